@@ -1,6 +1,8 @@
-//! Sets `SKIFF_VERSION` (the version and the commit) and links the binary at a fixed address (`docs/decisions/0033-what-a-node-has-of-its-own.md`).
+//! Sets `SKIFF_VERSION` (the version and the commit) and links the binary at a fixed address
+//! (`docs/decisions/0033-node-host-integration.md`).
 //!
-//! Every pod's helper is this binary. At a random address each would relocate its pointer tables at start and keep a private copy of those megabytes.
+//! Every pod's helper is this binary. At a random address each would relocate its pointer tables at start and keep a
+//! private copy of those megabytes.
 
 use std::process::Command;
 
@@ -8,7 +10,7 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let commit = commit().unwrap_or_else(|| "unknown".into());
     println!("cargo:rustc-env=SKIFF_VERSION={}+{commit}", env!("CARGO_PKG_VERSION"));
-    // A static link has start-up code of its own for either way.
+    // A static link has its own start-up code, with or without PIE.
     if !std::env::var("CARGO_CFG_TARGET_FEATURE").is_ok_and(|features| features.contains("crt-static")) {
         println!("cargo:rustc-link-arg-bins=-no-pie");
     }

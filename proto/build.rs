@@ -1,4 +1,4 @@
-//! Compiles the .proto files in pure Rust (protox), so that no protoc is needed.
+//! Compiles the .proto files with protox, so that protoc is not required.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ const FILES: [&str; 7] = [
     "etcd/health.proto",
 ];
 
-/// Which codec a service has cannot be said to the generator.
+/// Patches the generated code, because the generator has no per-service codec option.
 fn idle_codec(generated: &Path) -> std::io::Result<()> {
     let text = std::fs::read_to_string(generated)?;
     std::fs::write(generated, text.replace("tonic_prost::ProstCodec", "crate::codec::IdleCodec"))

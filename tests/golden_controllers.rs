@@ -1,7 +1,8 @@
-//! Replays the recordings of a real control plane: API server, controllers and scheduler, no kubelet.
+//! Golden tests: replays recordings of a real control plane (API server, controllers and scheduler, no kubelet).
 //!
-//! The corpus and the rules are those of the API server's own replay (`controller/apiserver/tests/golden.rs`), and so are the
-//! variables; `SKIFF_GOLDEN` names the folder. Here the controllers and the scheduler of this package run beside the server.
+//! The corpus, rules and environment variables are those of the API server's replay
+//! (`controller/apiserver/tests/golden.rs`); `SKIFF_GOLDEN` names the directory. Here this package's controllers and
+//! scheduler run as well.
 
 #[path = "../controller/apiserver/tests/golden/corpus.rs"]
 mod corpus;
@@ -19,18 +20,18 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Of all steps, the least that must be answered as recorded, in percent.
+/// Minimum percentage of steps whose responses must match the recording.
 const EXPECTED_PERCENT: usize = 90;
-/// The scenarios that do not pass whole, and why. Every other must.
+/// Scenarios with known differences, and their reasons. All others must pass completely.
 const DIFFERING: &[(&str, &str)] = &[
     ("auth/bootstrap-roles", "there are roles for metrics and for the registry, which are built in"),
     (
         "controllers/deployment-scale-and-pause",
         "a Deployment that is being deleted shows the generation before as observed",
     ),
-    ("controllers/statefulset", "why a pod waits for its claim ends with what preemption found, not with `not found`"),
+    ("controllers/statefulset", "a pod's pending-PVC message ends with the preemption result, not with `not found`"),
     ("controllers/quota", "a quota's version is another one than the recording binds"),
-    ("controllers/scheduling", "events do not name their object's version; the words on claims, as for StatefulSets"),
+    ("controllers/scheduling", "events omit their object's version; PVC messages differ as for StatefulSets"),
     ("controllers/nodes", "the taints of a node that is cordoned and not ready are written in another order"),
 ];
 const TOKENS: &str = "golden-admin,admin,admin-uid,\"system:masters\"\n\
@@ -55,7 +56,7 @@ async fn run(folder: &Path) -> anyhow::Result<(usize, usize)> {
     let (steps, scenarios) = score::score(address, folder, "controllers").await?;
     let mut unexplained = &scenarios.1 - &scenarios.0;
     unexplained.retain(|name| DIFFERING.iter().all(|(known, _)| known != name));
-    // A recording is one outcome of a race between its client and the controllers: what is wrong differs each time.
+    // A recording is one outcome of a race between its client and the controllers, so the mismatches vary between runs.
     if !unexplained.is_empty() {
         let (_, (passed, _)) = score::score(start().await?, folder, "controllers").await?;
         unexplained = &unexplained - &passed;
@@ -64,7 +65,7 @@ async fn run(folder: &Path) -> anyhow::Result<(usize, usize)> {
     Ok(steps)
 }
 
-/// A whole control plane on an empty store.
+/// Starts a full control plane on an empty store.
 async fn start() -> anyhow::Result<SocketAddr> {
     let tokens = std::env::temp_dir().join(format!("skiff-golden-controllers-{}.csv", std::process::id()));
     std::fs::write(&tokens, TOKENS)?;
@@ -82,7 +83,7 @@ async fn start() -> anyhow::Result<SocketAddr> {
         stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
-        // Too narrow to give nodes a part of: the recorded controllers gave none.
+        // Too small to allocate node CIDRs from, because the recorded controllers allocated none.
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 25)],
     };
     tokio::spawn(skiff_server::run_without_agents(server.clone(), settings));

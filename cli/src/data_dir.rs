@@ -1,18 +1,19 @@
-//! Opens the data directories that commands are given: checks their format version before anything is changed, then records it.
+//! Opens a server's, agent's or image store's data directory: checks the on-disk format version before any change, then
+//! records it.
 
 use anyhow::{Context as _, ensure};
 use skiff_runtime::{data_format, private};
 use std::path::Path;
 
-/// The subdirectories of `skiff build` and `skiff container`, in which both delete what they take for leftovers.
+/// The subdirectories that `skiff build` and `skiff container` clean of leftover files.
 const IMAGE_SUBDIRS: [&str; 6] = ["images", "run", "cache", "mounts", "digests", "containers"];
 
-/// Opens the `--data-dir` of a server, and checks the part of it that the server's own agent uses.
+/// Opens the `--data-dir` of a server and checks the subdirectory of its embedded agent.
 pub fn open_server(data_dir: &Path, with_agent: bool) -> anyhow::Result<()> {
     if with_agent {
         data_format::check(&data_dir.join("agent"))?;
     }
-    skiff_server::Files::new(data_dir.to_owned())?.upgrade()
+    skiff_server::ServerFiles::new(data_dir.to_owned())?.upgrade()
 }
 
 /// Opens the `--data-dir` of an agent.
@@ -21,7 +22,8 @@ pub fn open_agent(data_dir: &Path) -> anyhow::Result<()> {
     open(&data_dir.join("agent"))
 }
 
-/// Opens the directory that `skiff build` and `skiff container` share. Rejects one in which they would delete other files.
+/// Opens the directory that `skiff build` and `skiff container` share. Rejects one in which they would delete other
+/// files.
 pub fn open_images(dir: &Path) -> anyhow::Result<()> {
     let is_ours = data_format::check(dir)? || dir.join("images/blobs/sha256").is_dir();
     let has_entries = |name: &&str| std::fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.next().is_some());

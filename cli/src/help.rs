@@ -53,6 +53,29 @@ mod tests {
         }
     }
 
+    /// The long suite runs the `sh` blocks. This also covers the commands that need real machines.
+    #[test]
+    fn commands_in_the_docs_have_known_names_and_flags() {
+        use clap::error::ErrorKind::{InvalidSubcommand, UnknownArgument};
+        let root = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+        let folders = ["docs/tasks", "docs/tutorials"].map(|folder| std::fs::read_dir(root.join(folder)).unwrap());
+        let pages = folders.into_iter().flatten().map(|entry| entry.unwrap().path()).chain([root.join("README.md")]);
+        let mut checked = 0;
+        for page in pages {
+            let text = std::fs::read_to_string(&page).unwrap().replace("\\\n", " ");
+            let blocks = text.split("```").skip(1).step_by(2).filter(|block| block.starts_with("console"));
+            for line in blocks.flat_map(str::lines).filter(|line| line.starts_with("skiff ")) {
+                let arguments = line.split(['#', '|', '>', '&']).next().unwrap().split_whitespace();
+                if let Err(error) = command().try_get_matches_from(arguments) {
+                    let is_unknown = matches!(error.kind(), InvalidSubcommand | UnknownArgument);
+                    assert!(!is_unknown, "{}: {line}: {error}", page.display());
+                }
+                checked += 1;
+            }
+        }
+        assert!(checked > 20, "only {checked} commands were found");
+    }
+
     /// To update the page, run this test with `SKIFF_BLESS=1`.
     #[test]
     fn the_command_reference_is_current() {

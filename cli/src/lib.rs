@@ -1,13 +1,13 @@
 //! The `skiff` command line: parses arguments, and starts a server, an agent or a client command.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
-#![allow(clippy::result_large_err, reason = "a Status is the API's answer; it is made on failures only")]
+#![allow(clippy::result_large_err, reason = "Status is the API error type and is created only on failure")]
 
+mod allocator;
 mod cli;
 pub mod commands;
 mod data_dir;
 mod help;
-mod memory;
 mod secrets;
 pub mod workload;
 

@@ -1,37 +1,37 @@
-//! Tokens stand in no process's arguments: every user of a machine may read those (`ps`), while an environment is its owner's.
+//! Moves tokens from process arguments, which any user can read with `ps`, to the environment.
 //!
-//! A server or an agent that was started with a token on its command line begins itself again, with the token in its environment; the process
-//! stays the same one for whoever started it. The environment is emptied of it once it was read, so that no child gets it.
+//! A server or agent started with a token on its command line re-executes itself, with the same PID and the token in
+//! its environment. The variable is removed after parsing so that children do not inherit it.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 
-/// The options that hold a secret, and the variables that may hold it as well. Several of one are joined by commas.
+/// Secret flags and their environment variables. Repeated values are joined by commas.
 pub const TOKEN: (&str, &str) = ("--token", "SKIFF_TOKEN");
 pub const BOOTSTRAP_TOKENS: (&str, &str) = ("--bootstrap-token", "SKIFF_BOOTSTRAP_TOKENS");
 
-/// Begins this process again if its arguments hold a secret. Call it while there is one thread.
+/// Re-executes the process if its arguments contain a secret. Call it while single-threaded.
 ///
 /// # Errors
-/// The program could not be run again.
-pub fn leave_the_arguments() -> std::io::Result<()> {
-    let Some((arguments, secrets)) = apart(std::env::args_os().skip(1)) else { return Ok(()) };
-    Err(skiff_daemon::process::own_command().args(arguments).envs(secrets).exec())
+/// Fails if `exec` fails.
+pub fn move_secrets_to_env() -> std::io::Result<()> {
+    let Some((arguments, secrets)) = split_secrets(std::env::args_os().skip(1)) else { return Ok(()) };
+    Err(skiff_daemon::process::self_command().args(arguments).envs(secrets).exec())
 }
 
-/// Forgets the secrets in the environment; what they were is in the options by now. Call it while there is one thread.
-pub fn leave_the_environment() {
+/// Removes the secrets from the environment after parsing. Call it while single-threaded.
+pub fn clear_secrets_from_env() {
     for (_, variable) in [TOKEN, BOOTSTRAP_TOKENS] {
-        // SAFETY: nobody else reads or writes the environment: there is no other thread yet.
+        // SAFETY: there is no other thread yet that could access the environment.
         unsafe { std::env::remove_var(variable) };
     }
 }
 
-type Apart = (Vec<OsString>, Vec<(&'static str, OsString)>);
+type SplitArgs = (Vec<OsString>, Vec<(&'static str, OsString)>);
 
-/// Arguments without secrets, and the secrets by variable; None where there is nothing to hide.
-fn apart(arguments: impl Iterator<Item = OsString>) -> Option<Apart> {
+/// Returns the arguments without secrets and the secrets by variable, or `None` if there are no secrets.
+fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs> {
     let mut arguments = arguments.peekable();
     if !arguments.peek().is_some_and(|verb| verb == "server" || verb == "agent") {
         return None;
@@ -50,7 +50,7 @@ fn apart(arguments: impl Iterator<Item = OsString>) -> Option<Apart> {
             continue;
         };
         let Some(value) = value.or_else(|| arguments.next()) else {
-            // The option alone: the command line says what is missing.
+            // The flag has no value; clap reports the error.
             rest.push(argument);
             continue;
         };
@@ -70,15 +70,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_told_from_the_rest() {
+    fn splits_secrets_from_arguments() {
         let check = |line: &str, expect: Option<(&str, &str)>| {
-            let told = apart(line.split(' ').map(OsString::from)).map(|(rest, secrets)| {
+            let split = split_secrets(line.split(' ').map(OsString::from)).map(|(rest, secrets)| {
                 let text = |t: &OsString| t.to_string_lossy().into_owned();
                 let secrets: Vec<_> =
                     secrets.iter().map(|(variable, value)| format!("{variable}:{}", text(value))).collect();
                 (rest.iter().map(text).collect::<Vec<_>>().join(" "), secrets.join(" "))
             });
-            assert_eq!(told.as_ref().map(|(a, b)| (a.as_str(), b.as_str())), expect, "{line}");
+            assert_eq!(split.as_ref().map(|(a, b)| (a.as_str(), b.as_str())), expect, "{line}");
         };
         check("server --name s1", None);
         check("agent --server a:1 --token Kx", Some(("agent --server a:1", "SKIFF_TOKEN:Kx")));

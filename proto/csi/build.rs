@@ -1,4 +1,4 @@
-//! Compiles the .proto files in pure Rust (protox), so that no protoc is needed.
+//! Compiles the .proto files with protox, so that protoc is not required.
 
 const FILES: [&str; 2] = ["csi.proto", "registration.proto"];
 

@@ -1,6 +1,6 @@
-//! How messages between agents and servers are written and read: as prost does, with no room kept for a message that is not there.
+//! A prost gRPC codec that holds no buffers for idle streams.
 //!
-//! A server has three streams of every node, and each would keep two buffers of 8 KB while nobody says anything.
+//! A server has three streams per node, and with the default codec each would hold two 8 KB buffers while idle.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -8,12 +8,12 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// No room beforehand, and each message goes on its way by itself: a stream keeps the room of what it sent last.
-fn lean() -> BufferSettings {
+/// No preallocation and no batching, because a stream retains the buffer of its last send.
+fn unbuffered() -> BufferSettings {
     BufferSettings::new(0, 0)
 }
 
-/// Writes `T`, reads `U`.
+/// Encodes `T` and decodes `U`.
 pub struct IdleCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for IdleCodec<T, U> {
@@ -25,31 +25,31 @@ impl<T, U> Default for IdleCodec<T, U> {
 impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec for IdleCodec<T, U> {
     type Encode = T;
     type Decode = U;
-    type Encoder = Exact<T>;
+    type Encoder = ExactEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        Exact(PhantomData)
+        ExactEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(lean())
+        ProstDecoder::new(unbuffered())
     }
 }
 
-/// Takes as much room as a message needs: growing step by step takes up to twice that.
-pub struct Exact<T>(PhantomData<T>);
+/// Reserves exactly the encoded size. Incremental growth could use up to twice as much.
+pub struct ExactEncoder<T>(PhantomData<T>);
 
-impl<T: Message> Encoder for Exact<T> {
+impl<T: Message> Encoder for ExactEncoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, item: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         buffer.reserve(item.encoded_len());
-        item.encode(buffer).map_err(|error| Status::internal(format!("writing a message: {error}")))
+        item.encode(buffer).map_err(|error| Status::internal(format!("failed to encode a message: {error}")))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        lean()
+        unbuffered()
     }
 }

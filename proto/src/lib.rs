@@ -1,5 +1,4 @@
-//! The gRPC services between Skiff's parts, generated from the .proto files beside this crate's Cargo.toml.
-//! Knows none of the other crates.
+//! Skiff's internal gRPC services, generated from the .proto files in this crate. It depends on no other Skiff crate.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -18,10 +17,10 @@ pub mod fleet {
 }
 
 pub mod capabilities;
-pub mod news;
+pub mod object_updates;
 
-/// The etcd v3 API, in the packages that its clients know: `etcd/*.proto`. Generated code refers from one package to another
-/// by relative path, so they stay side by side.
+/// The etcd v3 API under its standard package names: `etcd/*.proto`. The generated code uses relative paths between
+/// packages, so they must remain siblings.
 pub mod etcd {
     #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     pub mod mvccpb {

@@ -24,7 +24,7 @@ pub fn check(dir: &Path) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         bytes => bytes.context(on("read", &file))?,
     };
-    let why = match String::from_utf8_lossy(&bytes).trim().parse::<u32>() {
+    let reason = match String::from_utf8_lossy(&bytes).trim().parse::<u32>() {
         Ok(1..=CURRENT) => return Ok(true),
         Ok(newer @ 1..) => format!(
             "it has format {newer} and this release of Skiff reads formats up to {CURRENT}; \
@@ -32,10 +32,11 @@ pub fn check(dir: &Path) -> Result<bool> {
         ),
         _ => format!("its file `{FILE}` does not hold a format version; restore that file, or use another directory"),
     };
-    Err(Error::Io { what: format!("open the data directory {}", dir.display()), source: io::Error::other(why) })
+    Err(Error::Io { what: format!("open the data directory {}", dir.display()), source: io::Error::other(reason) })
 }
 
-/// Checks a directory and records the current version in it if it has none. A crash leaves either no file or a complete one.
+/// Checks a directory and records the current version in it if it has none. A crash leaves either no file or a complete
+/// one.
 ///
 /// # Errors
 /// As for [`check`], or the file cannot be written. A full disk is no error: the next start writes the file.
@@ -44,7 +45,7 @@ pub fn mark(dir: &Path) -> Result<()> {
         return Ok(());
     }
     let write = || -> io::Result<()> {
-        let _turn = crate::owned::turn(dir)?;
+        let _turn = crate::owned::lock_dir(dir)?;
         let unfinished = dir.join(UNFINISHED);
         let mut file = File::create(&unfinished)?;
         file.write_all(format!("{CURRENT}\n").as_bytes())?;
@@ -66,11 +67,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_formats_are_opened_and_others_stay_unchanged() {
+    fn rejects_unknown_formats_without_changes() {
         let dir = std::env::temp_dir().join(format!("skiff-format-{}", std::process::id()));
         assert!(!check(&dir).unwrap() && !dir.exists());
         fs::create_dir(&dir).unwrap();
-        // As a crash during an earlier attempt leaves it.
+        // The leftover of a crash during an earlier attempt.
         fs::write(dir.join(UNFINISHED), "").unwrap();
         mark(&dir).unwrap();
         assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), "2\n");

@@ -1,91 +1,89 @@
-//! Errors of the runtime: what was attempted, on what, and why it failed.
+//! Runtime errors, which name the operation, its target and the cause.
 
 use std::path::{Path, PathBuf};
 
-/// What the caller can tell apart; everything else is told in words.
+/// A runtime error. Variants exist for the cases that callers distinguish.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A system call or file operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// The attempt and its object.
+        /// The operation and its target.
         what: String,
         /// The cause.
         source: std::io::Error,
     },
-    /// The helper refused or failed a request; the text is the helper's.
+    /// The helper rejected or failed a request, with this message.
     #[error("{0}")]
     Helper(String),
-    /// The pod's helper is gone, and with it the pod.
-    #[error(
-        "the helper of pod {pod} does not answer any more ({cause}); the pod has ended and can be deleted and made again"
-    )]
+    /// The pod's helper has exited, and the pod with it.
+    #[error("the helper of pod {pod} no longer responds ({cause}); the pod has ended and can be deleted and recreated")]
     HelperGone {
-        /// Id of the pod.
+        /// The pod's ID.
         pod: String,
-        /// What the socket said.
+        /// The socket error.
         cause: String,
     },
-    /// Nothing by that name is here.
+    /// The named object does not exist.
     #[error("no {kind} {name:?} here")]
     NotFound {
         /// `image`, `container`, ...
         kind: &'static str,
-        /// The name that was asked for.
+        /// The requested name.
         name: String,
     },
-    /// A name, path or number that cannot be used.
-    #[error("{what} {value:?} cannot be used: {why}")]
+    /// An invalid name, path or number.
+    #[error("{what} {value:?} cannot be used: {reason}")]
     Invalid {
-        /// Which input.
+        /// The kind of input.
         what: &'static str,
         /// Its value.
         value: String,
-        /// The rule that it breaks, and what to write instead.
-        why: String,
+        /// The violated rule and how to fix it.
+        reason: String,
     },
-    /// Bytes that do not have the digest under which they were named.
+    /// Content that does not match its digest.
     #[error(
-        "{what}: its bytes have the digest {actual}, not {expected}; it is damaged or was tampered with, fetch it again"
+        "{what}: digest is {actual}, expected {expected}; the content is corrupt or was tampered with, fetch it again"
     )]
     Digest {
-        /// Which blob.
+        /// The blob.
         what: String,
-        /// The name.
+        /// The expected digest.
         expected: String,
-        /// The truth.
+        /// The computed digest.
         actual: String,
     },
-    /// An archive or document that does not follow its format.
-    #[error("{what} is not well formed: {why}")]
+    /// A malformed archive or document.
+    #[error("{what} is not well formed: {reason}")]
     Format {
-        /// Which document.
+        /// The document.
         what: String,
-        /// What is wrong with it.
-        why: String,
+        /// The problem.
+        reason: String,
     },
-    /// A registry said no, or nothing.
-    #[error("pulling {image}: {why}")]
+    /// An image pull failed.
+    #[error("pulling {image}: {reason}")]
     Pull {
         /// The reference.
         image: String,
-        /// The registry's or the network's words.
-        why: String,
-        /// The registry answered that there is no such image (or that it may not be seen).
+        /// The registry or network error.
+        reason: String,
+        /// The registry reported that the image does not exist or is not accessible.
         not_found: bool,
     },
-    /// A registry does not take an image.
-    #[error("pushing {image}: {why}")]
+    /// An image push failed.
+    #[error("pushing {image}: {reason}")]
     Push {
-        /// The name that it should have there.
+        /// The destination name.
         image: String,
-        /// The registry's or the network's words.
-        why: String,
+        /// The registry or network error.
+        reason: String,
     },
 }
 
 impl Error {
-    /// Whether room on the disk would help.
+    /// Whether the error is a full disk or an exceeded quota.
     pub fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Error::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
@@ -95,7 +93,7 @@ impl Error {
 /// Result of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Puts words to an I/O error.
+/// Adds context to an I/O error.
 pub(crate) trait Context<T> {
     fn context(self, what: impl FnOnce() -> String) -> Result<T>;
 }
@@ -112,13 +110,13 @@ impl<T> Context<T> for nix::Result<T> {
     }
 }
 
-/// `read /a/b`, for the `what` of an error.
+/// Formats an operation such as `read /a/b` for an error's `what`.
 pub(crate) fn on(verb: &'static str, path: &Path) -> impl FnOnce() -> String {
     let path: PathBuf = path.to_owned();
     move || format!("{verb} {}", path.display())
 }
 
-/// Refuses names that could climb out of a directory or upset a path.
+/// Rejects names that are unsafe as a path component.
 pub(crate) fn check_name(what: &'static str, value: &str) -> Result<()> {
     let ok = !value.is_empty()
         && value.len() <= 200
@@ -127,8 +125,8 @@ pub(crate) fn check_name(what: &'static str, value: &str) -> Result<()> {
     if ok {
         return Ok(());
     }
-    let why = "use 1 to 200 of the characters a-z A-Z 0-9 - _ . and no leading dot".into();
-    Err(Error::Invalid { what, value: value.into(), why })
+    let reason = "use 1 to 200 of the characters a-z A-Z 0-9 - _ . and no leading dot".into();
+    Err(Error::Invalid { what, value: value.into(), reason })
 }
 
 #[cfg(test)]

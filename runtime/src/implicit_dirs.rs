@@ -1,7 +1,9 @@
-//! Directories that a layer needs but has no entry for, such as `tmp` in a layer that holds only `tmp/x`.
+//! Fixes the mode and owner of an image layer's implicit directories: parents that have no tar entry, such as `tmp` in
+//! a layer with only `tmp/x`.
 //!
-//! They must keep the mode and owner from the layers below, but overlayfs shows those of the top layer. An unpacked layer is shared by images with
-//! different lower layers, so unpacking only marks such directories, and each mount corrects them in its upper directory.
+//! They must inherit the mode and owner from lower layers, but overlayfs shows those of the top layer. An unpacked
+//! layer is shared by images with different lower layers, so unpacking only marks such directories, and each mount
+//! corrects them in its upper directory.
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, OsStr};
@@ -15,7 +17,7 @@ use nix::fcntl::OFlag;
 
 use crate::sys;
 
-/// Overlayfs hides attributes with this prefix, and unpacking drops those that an archive brings.
+/// Overlayfs hides attributes with this prefix, and unpacking drops any from an archive.
 const MARK: &CStr = c"trusted.overlay.skiff_implicit";
 const IMPLICIT: &[u8] = b"y";
 /// The mark of an explicit directory that may have implicit ones below it.
@@ -24,7 +26,7 @@ const ANCESTOR: &[u8] = b"n";
 /// Opens a directory of a layer that is being unpacked. Missing ones are created and marked.
 pub fn create(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     let created = std::cell::Cell::new(false);
-    let dir = sys::make_dirs_in_root(root.as_raw_fd(), path, &|dir| {
+    let dir = sys::create_dirs_in_root(root.as_raw_fd(), path, &|dir| {
         created.set(true);
         mark(dir, OsStr::new("."), IMPLICIT, 0);
         Ok(())
@@ -51,7 +53,8 @@ fn mark(parent: &OwnedFd, name: &OsStr, value: &[u8], flags: libc::c_int) {
     unsafe { libc::lsetxattr(path.as_ptr(), MARK.as_ptr(), value.as_ptr().cast(), value.len(), flags) };
 }
 
-/// Corrects the implicit directories of `layers` (top first) in their overlay at `root`. Those that `upper` has are left alone.
+/// Corrects the implicit directories of `layers` (top first) in their overlay at `root`, except those present in
+/// `upper`.
 pub fn correct(layers: Vec<PathBuf>, upper: &Path, root: &Path) -> io::Result<()> {
     let mut inherited = inherited(layers);
     inherited.retain(|(path, _)| upper.join(path).symlink_metadata().is_err());

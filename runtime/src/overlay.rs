@@ -1,4 +1,4 @@
-//! Layers over each other as one file system (overlayfs), for containers and for whoever looks into an image or changes it.
+//! overlayfs mounts of image layers, for containers and for inspecting or modifying images.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,23 +13,23 @@ use nix::sys::stat::Mode;
 
 use crate::sys;
 
-/// Directories that lie over each other.
+/// An overlay mount specification.
 pub struct Overlay<'a> {
-    /// Where relative names of layers begin.
+    /// The base directory of relative layer names.
     pub layers_dir: &'a Path,
-    /// The top one first.
+    /// The layers, top first.
     pub layers: &'a [String],
-    /// A directory with `upper` in it, which takes what is written, and `work`, which is overlayfs' own. None: read only.
+    /// A directory that contains overlayfs' `upper` and `work`. `None` mounts read-only.
     pub own: Option<&'a Path>,
-    /// What is written stays a difference that can be read file by file: directories are not renamed by a mark that only this kernel understands, and
-    /// files not copied by half (Kernel documentation, overlayfs, "redirect_dir" and "metadata only copy up").
+    /// Disables `redirect_dir` and `metacopy`, so that the upper directory is a plain file-by-file diff (kernel
+    /// overlayfs documentation).
     pub plain: bool,
 }
 
 impl Overlay<'_> {
-    /// Mounts it. The working directory is another one afterwards.
+    /// Mounts the overlay. This changes the working directory.
     pub fn mount(&self, root: &Path, flags: MsFlags) -> io::Result<()> {
-        // Short relative names, because all options together must fit into one page.
+        // Use short relative names, because all options must fit in one page.
         std::env::set_current_dir(self.layers_dir)?;
         let mut options = format!("lowerdir={}", distinct(self.layers).join(":"));
         let own = self.own.map(fs::File::open).transpose()?;
@@ -41,7 +41,8 @@ impl Overlay<'_> {
             options.push_str(",redirect_dir=off,metacopy=off");
         }
         let attempt = |options: &str| mount(Some("overlay"), root, Some("overlay"), flags, Some(options));
-        // Volatile: a container's own layer never outlives the machine, so its end need not wait for a disk (Linux 5.10). Who keeps it sees to that.
+        // `volatile` (Linux 5.10) skips syncs, since a container's writable layer need not survive a reboot. Callers
+        // that retain the layer sync it themselves.
         let volatile = format!("{options},volatile");
         let quick = if own.is_some() { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
         quick.or_else(|_| attempt(&options))?;
@@ -51,20 +52,24 @@ impl Overlay<'_> {
     }
 }
 
-/// Overlayfs takes no directory twice. What an image has twice, two steps that wrote the same, counts where it is on top: all that the lower one has is hidden by it.
+/// Removes duplicate layers, which overlayfs rejects. The topmost copy hides everything in a lower one.
 fn distinct(layers: &[String]) -> Vec<&str> {
     let mut seen = BTreeSet::new();
     layers.iter().map(String::as_str).filter(|layer| seen.insert(*layer)).collect()
 }
 
-/// Mounts what is there for the length of `work`, which gets its root, in a thread of its own whose mounts nobody else sees: however this process ends, nothing
-/// stays mounted. `place` is an empty directory. Files that `work` makes have the modes that it asks for, but for the write bits of others.
+/// Mounts an overlay at the empty directory `place` and runs `work` on its root. It uses a thread with a private mount
+/// namespace, so no mount outlives the process. The umask is 022.
 ///
 /// # Errors
-/// It cannot be mounted; this needs root.
-pub fn visit<T: Send>(overlay: &Overlay<'_>, place: &Path, work: impl FnOnce(&OwnedFd) -> T + Send) -> io::Result<T> {
-    let visit = || {
-        // The thread's own directory and umask, too (CLONE_NEWNS in unshare(2)).
+/// Fails if the mount fails; this needs root.
+pub fn with_mounted<T: Send>(
+    overlay: &Overlay<'_>,
+    place: &Path,
+    work: impl FnOnce(&OwnedFd) -> T + Send,
+) -> io::Result<T> {
+    let with_mounted = || {
+        // This also gives the thread a private working directory and umask (CLONE_NEWNS in unshare(2)).
         unshare(CloneFlags::CLONE_NEWNS)?;
         nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
         let none: Option<&str> = None;
@@ -74,22 +79,22 @@ pub fn visit<T: Send>(overlay: &Overlay<'_>, place: &Path, work: impl FnOnce(&Ow
         let root: OwnedFd = fs::File::open(place)?.into();
         let done = work(&root);
         drop(root);
-        // The layer that was written is whole when this returns.
+        // The upper layer is complete once this returns.
         umount2(place, MntFlags::empty()).or_else(|_| umount2(place, MntFlags::MNT_DETACH))?;
         Ok(done)
     };
-    std::thread::scope(|scope| match scope.spawn(visit).join() {
+    std::thread::scope(|scope| match scope.spawn(with_mounted).join() {
         Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     })
 }
 
-/// Makes the directories of [`Overlay::own`].
-pub fn make_own(own: &Path) -> io::Result<()> {
+/// Creates the directories of [`Overlay::own`].
+pub fn create_upper_dirs(own: &Path) -> io::Result<()> {
     for name in ["upper", "work"] {
         let dir = own.join(name);
         fs::create_dir_all(&dir)?;
-        // The root of what is mounted has the mode of `upper`, whatever this process's umask is.
+        // The mount's root gets the mode of `upper`, which must not depend on the umask.
         fs::set_permissions(&dir, PermissionsExt::from_mode(0o755))?;
     }
     Ok(())
@@ -100,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_counts_once() {
+    fn deduplicates_layers() {
         let check = |layers: &str, expect: &str| {
             let layers: Vec<String> = layers.chars().map(String::from).collect();
             assert_eq!(distinct(&layers).concat(), expect);

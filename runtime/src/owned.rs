@@ -1,7 +1,7 @@
-//! Directories that belong to a process as long as it lives, beside those of others: whoever comes clears away what the dead left.
+//! Per-process temporary directories. A new process removes those of dead processes.
 //!
-//! A lock (flock(2)) on the directory says that its owner lives. The kernel lets go of it with the process, whatever ends that, so there is no
-//! record that could be out of date.
+//! An flock(2) on each directory shows that its owner is alive. The kernel releases it however the process exits, so it
+//! cannot be stale.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -9,31 +9,32 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A directory of this process, which goes when the value does.
+/// A directory owned by this process, removed on drop.
 #[derive(Debug)]
-pub struct OwnDir {
+pub struct ProcessDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl OwnDir {
-    /// Makes one below `parent`, which exists. What lies there and has no living owner is given to `clear` first, which removes it.
+impl ProcessDir {
+    /// Creates a directory in the existing `parent`, after passing abandoned siblings to `clear` for removal.
     ///
     /// # Errors
-    /// `parent` cannot be listed or written to. What `clear` cannot remove stays for the next one.
-    pub fn among(parent: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::Result<OwnDir> {
+    /// Fails if `parent` cannot be listed or written. Siblings that `clear` cannot remove are left for the next
+    /// process.
+    pub fn create_in(parent: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::Result<ProcessDir> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let _turn = turn(parent)?;
+        let _turn = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten() {
             if let Some(_abandoned) = unowned(&entry.path())? {
                 let cleared = clear(&entry.path());
                 if let Err(error) = cleared {
-                    tracing::warn!(path = %entry.path().display(), "what a dead process left cannot be removed: {error}");
+                    tracing::warn!(path = %entry.path().display(), "cannot remove the leftovers of a dead process: {error}");
                 }
             }
         }
         loop {
-            // Another PID namespace may have a process of the same number.
+            // A process in another PID namespace may have the same PID.
             let path = parent.join(format!("{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed)));
             match DirBuilder::new().mode(0o700).create(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
@@ -41,19 +42,18 @@ impl OwnDir {
             }
             let lock = File::open(&path)?;
             lock.lock()?;
-            return Ok(OwnDir { path, _lock: lock });
+            return Ok(ProcessDir { path, _lock: lock });
         }
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Keeps others from coming while the result lives; none when somebody is there already.
-    pub fn alone(&self) -> io::Result<Option<File>> {
+    /// Returns a lock that blocks new owners, or `None` if another owner exists.
+    pub fn try_exclusive(&self) -> io::Result<Option<File>> {
         let Some(parent) = self.path.parent() else { return Ok(None) };
-        let turn = turn(parent)?;
+        let turn = lock_dir(parent)?;
         for entry in fs::read_dir(parent)?.flatten().filter(|entry| entry.path() != self.path) {
             if unowned(&entry.path())?.is_none() {
                 return Ok(None);
@@ -63,24 +63,24 @@ impl OwnDir {
     }
 }
 
-impl Drop for OwnDir {
+impl Drop for ProcessDir {
     fn drop(&mut self) {
-        // What stays is the next one's to clear.
+        // The next process removes any leftovers.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// Waits until no other process is at work on a directory as a whole, and is at work on it as long as the result lives.
+/// Takes an exclusive lock on a directory, which is held until the result is dropped.
 ///
 /// # Errors
-/// The directory cannot be opened.
-pub fn turn(dir: &Path) -> io::Result<File> {
+/// Fails if the directory cannot be opened.
+pub fn lock_dir(dir: &Path) -> io::Result<File> {
     let file = File::open(dir)?;
     file.lock()?;
     Ok(file)
 }
 
-/// The lock of something whose owner is gone; none when it lives (or went this moment).
+/// Locks a directory whose owner has exited. Returns `None` if the owner is alive or the directory is gone.
 fn unowned(path: &Path) -> io::Result<Option<File>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_living_keep_theirs() {
+    fn removes_only_abandoned_directories() {
         let parent = std::env::temp_dir().join(format!("skiff-owned-{}", std::process::id()));
         fs::create_dir_all(parent.join("abandoned/deep")).unwrap();
         fs::write(parent.join("file"), "of an older version").unwrap();
@@ -108,15 +108,15 @@ mod tests {
             names.sort();
             names
         };
-        let one = OwnDir::among(&parent, clear).unwrap();
+        let one = ProcessDir::create_in(&parent, clear).unwrap();
         assert_eq!(names(), [one.path()]);
-        assert!(one.alone().unwrap().is_some());
-        let two = OwnDir::among(&parent, clear).unwrap();
+        assert!(one.try_exclusive().unwrap().is_some());
+        let two = ProcessDir::create_in(&parent, clear).unwrap();
         assert_eq!(names().len(), 2);
-        assert!(one.alone().unwrap().is_none() && two.alone().unwrap().is_none());
+        assert!(one.try_exclusive().unwrap().is_none() && two.try_exclusive().unwrap().is_none());
         drop(one);
         assert_eq!(names(), [two.path()]);
-        assert!(two.alone().unwrap().is_some());
+        assert!(two.try_exclusive().unwrap().is_some());
         drop(two);
         fs::remove_dir_all(parent).unwrap();
     }

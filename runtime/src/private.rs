@@ -1,39 +1,39 @@
-//! Directories and files that are nobody's but the owner's: unpacked images hold set-user-ID programs, records hold pods'
-//! environments.
+//! Creates directories and files that only their owner can access. Unpacked images contain setuid programs, and records
+//! contain pods' environments.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// What others may do with a directory.
+/// The group and other permission bits.
 const OTHERS: u32 = 0o077;
 
-/// Makes a directory (mode 0700) and those above it that are missing. One that is there and open to others is closed, with a
-/// warning: an older version made it so.
+/// Creates a directory with mode 0700, and its missing parents. Permissions that an older version left open are
+/// restricted with a warning.
 ///
 /// # Errors
-/// It cannot be made or changed, or it is not a directory.
+/// Fails if it cannot be created or changed, or is not a directory.
 pub fn dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let mode = fs::metadata(path)?.mode();
     if mode & OTHERS != 0 {
         tracing::warn!(
             dir = %path.display(), mode = format!("{:o}", mode & 0o7777),
-            "the directory was open to other users of this machine; it is closed now"
+            "the directory was accessible to other users; restricted its permissions"
         );
         fs::set_permissions(path, PermissionsExt::from_mode(mode & 0o700))?;
     }
     Ok(())
 }
 
-/// Writes a file that is new or replaced, with mode 0600.
+/// Creates or replaces a file with mode 0600.
 ///
 /// # Errors
-/// As with [`fs::write`].
+/// As for [`fs::write`].
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    // One that was there keeps its mode otherwise.
+    // An existing file would otherwise retain its mode.
     file.set_permissions(PermissionsExt::from_mode(0o600))?;
     file.write_all(bytes)
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn closed_when_made_and_when_found() {
+    fn restricts_new_and_existing_paths() {
         let base = std::env::temp_dir().join(format!("skiff-private-{}", std::process::id()));
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         let deep = base.join("a/b");

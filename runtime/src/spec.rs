@@ -1,7 +1,8 @@
-//! What a caller asks for: plain values that travel to the helper process as JSON.
+//! The container runtime's pod and container specifications and states, exchanged as JSON with the helper (the per-pod
+//! shim process).
 //!
-//! These types are the runtime's own. They know nothing of Kubernetes; whoever drives the runtime
-//! translates. Paths are absolute, times are milliseconds since the Unix epoch unless a name says otherwise.
+//! These types are independent of Kubernetes; the caller translates. Paths are absolute, and times are milliseconds
+//! since the Unix epoch unless a name indicates otherwise.
 
 use std::path::PathBuf;
 
@@ -15,9 +16,9 @@ use crate::profile::SeccompProfile;
 pub struct PodSpec {
     /// Unique on this machine, and a safe file name (a Kubernetes pod UID, for instance).
     pub id: String,
-    /// For people: shows up in records and error messages, never parsed. `namespace/name` by habit.
+    /// Display name for records and error messages, by convention `namespace/name`. Never parsed.
     pub name: String,
-    /// Host name inside the pod; empty leaves the host's.
+    /// Hostname inside the pod; empty inherits the host's.
     pub hostname: String,
     /// Use the host's network namespace (the one of the process that owns the `Runtime`).
     pub host_network: bool,
@@ -25,42 +26,44 @@ pub struct PodSpec {
     pub host_pid: bool,
     /// Use the host's System V IPC and POSIX message queues.
     pub host_ipc: bool,
-    /// Gives it users of its own, 0 to 65535, who are nobody on the host; it can share no namespace with the host then. Pods that name the same file (made when absent,
-    /// always empty) get different ranges of the host's ids.
+    /// Runs the pod in a user namespace with ids 0 to 65535, which are unprivileged on the host. The pod then cannot
+    /// share any host namespace. Pods that name the same file (created if missing, always empty) get different ranges
+    /// of host ids.
     pub user_ranges: Option<PathBuf>,
     /// One PID namespace for all containers of the pod instead of one each.
     pub share_process_namespace: bool,
-    /// Kernel parameters of the pod's own namespaces (`net.ipv4.ip_forward`, `1`); names with dots or slashes. Others are
-    /// refused, whoever asks.
+    /// Namespaced kernel parameters (`net.ipv4.ip_forward`, `1`), named with dots or slashes. Other parameters are
+    /// always rejected.
     pub sysctls: Vec<(String, String)>,
-    /// Memory file systems mounted in the helper's own mount namespace, for volumes that must not touch a disk.
-    /// They vanish with the pod. Containers refer to them by `path` as the source of a [`Mount`].
+    /// tmpfs mounts in the helper's mount namespace, for volumes that must not touch a disk. They are removed with the
+    /// pod. Containers use `path` as the source of a [`Mount`].
     pub tmpfs: Vec<Tmpfs>,
-    /// Directories (made when absent) in which the pod's containers pass mounts to each other ([`Mount::bidirectional`]). Those mounts never reach the host,
-    /// and vanish with the pod.
+    /// Directories (created if missing) in which mounts propagate between the pod's containers
+    /// ([`Mount::bidirectional`]). Those mounts never reach the host and are removed with the pod.
     pub shared: Vec<PathBuf>,
     /// Size of the pod's `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
-    /// Pods that name the same class lie in one control group, which weighs what they weigh together; empty for none. A safe file name.
+    /// QoS class, as a safe file name; empty for none. Pods of one class share a parent cgroup whose CPU weight is the
+    /// sum of theirs.
     pub class: String,
-    /// Limits of the whole pod.
+    /// Pod-level limits.
     pub resources: Resources,
     /// Set by agents before 0.2.0: the helper starts no container before it has a lease.
     pub leased: bool,
-    /// Free for the caller; given back by `recover`.
+    /// Opaque caller data, returned by `recover`.
     pub labels: std::collections::BTreeMap<String, String>,
 }
 
-/// A memory file system at `path` (a directory of the host, made when absent).
+/// A tmpfs at `path` (a host directory, created if missing).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tmpfs {
-    /// Where it is mounted.
+    /// Mount point.
     pub path: PathBuf,
     /// Upper bound in bytes; 0 leaves the kernel's default, half of the memory.
     pub size_bytes: u64,
     /// Permission bits of its root.
     pub mode: u32,
-    /// Of huge pages of this size; 0 for ordinary ones.
+    /// Huge page size; 0 for normal pages.
     #[serde(default)]
     pub page_bytes: u64,
 }
@@ -69,47 +72,49 @@ pub struct Tmpfs {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {
-    /// Unique within the pod for its whole life, and a safe file name: `web-0`, `web-1` for a restart.
+    /// Unique for the lifetime of the pod, and a safe file name: `web-0`, then `web-1` after a restart.
     pub id: String,
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// The image's id (`sha256:...`, the digest of its configuration): what the root file system is made of.
+    /// Id of the root file system's image (`sha256:...`, the digest of its configuration).
     pub image: String,
-    /// In place of `image`, for whoever makes images: directories, the top one first, relative ones below [`crate::ImageStore::layers_dir`]. What the
-    /// container writes can be read then as a difference to them ([`crate::Pod::written`]). They must stay as long as the container.
+    /// Replaces `image` for image builds: layer directories, top first, relative to [`crate::ImageStore::layers_dir`]
+    /// unless absolute. The container's changes can then be read as a diff ([`crate::Pod::upper_dir`]). The directories
+    /// must outlive the container.
     pub layers: Vec<String>,
     /// Program and arguments. The program is looked up in the `PATH` of `env` when it has no slash.
     pub args: Vec<String>,
-    /// `NAME`, value. Nothing is added but `HOME`, `PATH`, `HOSTNAME` and (for a terminal) `TERM` when absent.
+    /// Name and value pairs. Only `HOME`, `PATH`, `HOSTNAME` and (for a terminal) `TERM` are added, if missing.
     pub env: Vec<(String, String)>,
-    /// Working directory; empty means `/`. Made when absent.
+    /// Working directory, created if missing; empty means `/`.
     pub cwd: String,
     /// Volumes, in the order in which they are mounted.
     pub mounts: Vec<Mount>,
-    /// Devices of the host that it may open, beside those that every container has.
+    /// Host devices that the container may open, in addition to the default ones.
     pub devices: Vec<Device>,
     /// CPU, memory and process limits.
     pub resources: Resources,
-    /// Who the process is and what it may do.
+    /// User, groups and privileges.
     pub security: Security,
-    /// A running container of the pod whose processes it sees, and with whose first process it ends; empty for a PID namespace of its own. Of no
-    /// effect where the containers share one anyway.
+    /// A running container of the pod whose PID namespace this one joins; it exits with that container's first process.
+    /// Empty for a new PID namespace. Ignored if the pod's containers already share one.
     pub processes_of: String,
     /// A terminal instead of three pipes.
     pub tty: bool,
     /// Keep standard input open for `attach`; otherwise it is `/dev/null`.
     pub stdin: bool,
-    /// Close standard input after the first attached client went away.
+    /// Close standard input after the first attached client disconnects.
     pub stdin_once: bool,
-    /// Where output goes, in the CRI log format; none discards it.
+    /// Log file in the CRI format; `None` discards the output.
     pub log: Option<LogSpec>,
-    /// Added to the process's OOM score, -1000 to 1000 (a negative one needs CAP_SYS_RESOURCE on the host, else it is skipped).
+    /// Added to the process's OOM score, -1000 to 1000 (a negative one needs CAP_SYS_RESOURCE on the host, else it is
+    /// skipped).
     pub oom_score_adj: i32,
     /// Limits on open files and the like; unlisted ones are inherited.
     pub rlimits: Vec<Rlimit>,
-    /// Signal that asks for an orderly end (`SIGTERM` when 0); kept for the caller.
+    /// Signal for graceful termination (`SIGTERM` if 0); only stored for the caller.
     pub stop_signal: i32,
-    /// Free for the caller; given back by `recover`.
+    /// Opaque caller data, returned by `recover`.
     pub labels: std::collections::BTreeMap<String, String>,
 }
 
@@ -132,34 +137,35 @@ pub fn merge_env(variables: impl IntoIterator<Item = (String, String)>) -> Vec<(
 pub struct Mount {
     /// Path on the host (or in the helper's namespace, for [`Tmpfs`]).
     pub source: PathBuf,
-    /// In place of `source`: directories that lie over each other, as in [`ContainerSpec::layers`]. What is written there is lost with the container.
+    /// Replaces `source`: overlay layers, as in [`ContainerSpec::layers`]. Writes are discarded with the container.
     pub layers: Vec<String>,
-    /// In place of both: an image's id, whose files it has.
+    /// Replaces `source` and `layers`: the id of an image to mount.
     pub image: String,
-    /// A path below `source`, resolved without ever leaving it, also through symbolic links; made as a directory when absent.
+    /// A path below `source` that cannot escape it, even through symbolic links; created as a directory if missing.
     pub sub_path: String,
-    /// Absolute path in the container; made when absent.
+    /// Absolute path in the container; created if missing.
     pub target: String,
-    /// Refuse writes.
+    /// Mount read-only.
     pub read_only: bool,
-    /// ... in every mount below too.
+    /// Also mount all submounts read-only.
     pub recursive_read_only: bool,
-    /// Mounts that the host makes later below `source` show up in the container.
+    /// Later host mounts below `source` propagate to the container.
     pub host_to_container: bool,
-    /// That, and mounts that the container makes show up on the host (and in other containers that have
-    /// `host_to_container`). The source's mount must be shared (mount_namespaces(7)), unless it is among [`PodSpec::shared`].
+    /// Like `host_to_container`, and the container's mounts also propagate to the host (and to other containers with
+    /// `host_to_container`). The source mount must be shared (mount_namespaces(7)), unless it is in
+    /// [`PodSpec::shared`].
     pub bidirectional: bool,
-    /// Run no programs from it.
+    /// Mount with `noexec`.
     pub no_exec: bool,
-    /// Set-user-ID programs on it gain nothing.
+    /// Mount with `nosuid`.
     pub no_suid: bool,
-    /// Reading leaves times of access as they are.
+    /// Mount with `noatime`.
     pub no_atime: bool,
-    /// ... those of directories.
+    /// Mount with `nodiratime`.
     pub no_dir_atime: bool,
-    /// Permit device files to be opened (off: they are inert).
+    /// Allow device files to be opened (otherwise `nodev`).
     pub devices: bool,
-    /// ... only those for the devices that every container has, where the kernel can tell them from others.
+    /// Allow only the default devices, if the kernel can filter devices.
     pub default_devices: bool,
 }
 
@@ -170,9 +176,9 @@ pub struct Device {
     pub source: PathBuf,
     /// Absolute path in the container.
     pub target: String,
-    /// It may be opened for reading.
+    /// Allow reading.
     pub read: bool,
-    /// ... for writing.
+    /// Allow writing.
     pub write: bool,
 }
 
@@ -186,11 +192,11 @@ pub struct Resources {
     pub cpu_quota_us: i64,
     /// Length of a period; 0 means 100,000.
     pub cpu_period_us: u64,
-    /// Hard memory limit in bytes; crossing it ends with an OOM kill.
+    /// Hard memory limit in bytes; exceeding it causes an OOM kill.
     pub memory_bytes: u64,
-    /// From so many bytes on it is slowed down and has memory taken back. Control groups of version 2 only.
+    /// Usage in bytes above which the kernel throttles and reclaims memory. cgroup v2 only.
     pub memory_high_bytes: u64,
-    /// By their size, how many bytes of huge pages; here 0 is a limit. Only sizes of [`crate::Runtime::huge_pages`].
+    /// Huge page limits as (page size, bytes); here 0 is a real limit. Sizes must be in [`crate::Runtime::huge_pages`].
     pub huge_pages: Vec<(u64, u64)>,
     /// Number of processes and threads.
     pub pids: u64,
@@ -201,13 +207,13 @@ pub struct Resources {
 pub struct Rlimit {
     /// Lower-case name.
     pub name: String,
-    /// What counts now.
+    /// Soft limit.
     pub soft: u64,
-    /// How far the process may raise it.
+    /// Hard limit.
     pub hard: u64,
 }
 
-/// Identity and rights of a container's processes.
+/// Identity and privileges of a container's processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Security {
@@ -217,23 +223,23 @@ pub struct Security {
     pub uid: Option<u32>,
     /// Overrides the group id of `user`.
     pub gid: Option<u32>,
-    /// Supplemental groups, beside those that the image's group file gives to the user.
+    /// Supplemental groups, in addition to the user's groups in the image's group file.
     pub groups: Vec<u32>,
-    /// No others than `groups`: what the image's group file says counts for nothing.
+    /// Use only `groups` and ignore the image's group file.
     pub strict_groups: bool,
-    /// Everything: all capabilities, the host's devices, no masks, no seccomp filter.
+    /// Grant all capabilities and host devices, with no masked paths and no seccomp filter.
     pub privileged: bool,
-    /// A set-user-ID program gains nothing.
+    /// Prevent privilege escalation through set-user-ID programs.
     pub no_new_privileges: bool,
-    /// The root file system refuses writes.
+    /// Mount the root file system read-only.
     pub read_only_root: bool,
     /// Added to the default set; `ALL` for every one. With or without `CAP_`.
     pub add_capabilities: Vec<String>,
-    /// Taken from the default set; `ALL` for every one. Applied before additions when it is `ALL`.
+    /// Removed from the default set. `ALL` removes every capability and is applied before the additions.
     pub drop_capabilities: Vec<String>,
     /// No system call filter.
     pub seccomp_unconfined: bool,
-    /// This filter in place of the runtime's own.
+    /// Replaces the runtime's default seccomp filter.
     pub seccomp_profile: Option<SeccompProfile>,
     /// An AppArmor profile that the kernel has loaded.
     pub apparmor_profile: Option<String>,
@@ -248,7 +254,7 @@ pub struct LogSpec {
     pub path: PathBuf,
     /// Size at which a new file starts.
     pub max_bytes: u64,
-    /// Files kept, the live one included.
+    /// Number of files to retain, including the current one.
     pub max_files: u32,
 }
 
@@ -259,7 +265,7 @@ impl LogSpec {
     }
 }
 
-/// A program to run beside a container's own, in all its namespaces.
+/// A command to run in all namespaces of a running container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecSpec {
@@ -273,45 +279,45 @@ pub struct ExecSpec {
     pub cwd: String,
     /// A terminal instead of pipes.
     pub tty: bool,
-    /// Columns and rows that the terminal has from the start; unknown means 0 of each.
+    /// Initial terminal size in columns and rows; 0 by 0 if unset.
     pub window: Option<(u16, u16)>,
 }
 
-/// Where a container is in its life.
+/// Lifecycle phase of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Being made: its process has not reached the program yet.
+    /// Being created; the program has not been executed yet.
     Starting,
     /// The program runs.
     Running,
-    /// It ended, or never came to run (see `error`).
+    /// The program exited or failed to start (see `error`).
     Exited,
 }
 
-/// What the helper knows of one container.
+/// State of one container, as reported by the helper.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerState {
     /// As in the specification.
     pub id: String,
-    /// Where it is.
+    /// Lifecycle phase.
     pub phase: Phase,
     /// Process id as the helper sees it.
     pub pid: i32,
-    /// 0 to 255; 128 + the signal's number when a signal ended it; 128 when it could not be started.
+    /// 0 to 255; 128 + the signal number if killed by a signal; 128 if it failed to start.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that killed it, or 0.
     pub signal: i32,
-    /// The kernel killed a process of it for lack of memory.
+    /// One of its processes was OOM-killed.
     pub oom_killed: bool,
-    /// Why it could not be started; empty otherwise.
+    /// The reason it failed to start; empty otherwise.
     pub error: String,
     /// When its program was started.
     pub started_ms: u64,
-    /// When it ended; 0 while it lives.
+    /// Exit time; 0 until it exits.
     pub finished_ms: u64,
 }
 
-/// What the helper knows of its pod: always complete, never a difference.
+/// State of a pod, as reported by the helper. Always a full snapshot, never a diff.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodState {
     /// In the order in which they were started.
@@ -321,10 +327,10 @@ pub struct PodState {
     /// None from helpers before 0.2.0, which can neither freeze nor drop a lease.
     #[serde(default)]
     pub lease: Option<LeaseState>,
-    /// The helper does not answer any more: the pod is over.
+    /// The helper no longer responds, so the pod has terminated.
     #[serde(default)]
     pub gone: bool,
-    /// The helper has spoken at least once.
+    /// The helper has reported its state at least once.
     #[serde(default)]
     pub synced: bool,
 }
@@ -360,21 +366,21 @@ pub struct Stats {
     pub pids: u64,
 }
 
-/// What is asked less often than [`Stats`].
+/// Resource statistics that are read less often than [`Stats`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Details {
-    /// Memory that no file is behind.
+pub struct DetailedStats {
+    /// Anonymous memory.
     pub rss_bytes: u64,
     /// Page cache.
     pub cache_bytes: u64,
-    /// 0 for none.
+    /// 0 means no limit.
     pub memory_limit_bytes: u64,
-    /// Processes killed for lack of memory.
+    /// Number of OOM-killed processes.
     pub oom_kills: u64,
-    /// Periods of its CPU limit in which it ran.
+    /// CFS periods in which it ran.
     pub periods: u64,
-    /// Those in which it reached the limit.
+    /// CFS periods in which it was throttled.
     pub throttled_periods: u64,
-    /// How long it waited then.
+    /// Total time throttled.
     pub throttled_us: u64,
 }

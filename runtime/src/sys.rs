@@ -1,4 +1,4 @@
-//! System calls and kernel files that nix has no word for, and paths that are resolved without leaving a root.
+//! System calls and kernel files that nix does not wrap, and path resolution confined to a root.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -22,8 +22,8 @@ pub fn cstring(text: impl Into<Vec<u8>>) -> io::Result<CString> {
 /// Forks, with new namespaces for the child. 0 in the child. Only for single-threaded processes.
 pub fn clone(flags: libc::c_int) -> io::Result<libc::pid_t> {
     let flags = flags | libc::SIGCHLD;
-    // SAFETY: no CLONE_VM, so with a null stack this is fork: the child runs on a copy of this stack. The caller has one
-    // thread, so no lock is held by somebody who does not exist in the child.
+    // SAFETY: without CLONE_VM and with a null stack this is fork: the child runs on a copy of this stack. The caller
+    // is single-threaded, so no lock is held by a thread that is missing in the child.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags as libc::c_ulong, 0usize, 0usize, 0usize, 0usize) };
     check(pid).map(|pid| pid as libc::pid_t)
 }
@@ -42,17 +42,17 @@ pub fn boottime_ms() -> u64 {
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
-/// A time as the kernel takes it.
+/// Converts milliseconds to a `timespec`.
 pub fn timespec(ms: u64) -> libc::timespec {
     libc::timespec { tv_sec: (ms / 1000) as libc::time_t, tv_nsec: ((ms % 1000) * 1_000_000) as libc::c_long }
 }
 
-/// Identity of this boot: pids and start times mean nothing in another one.
+/// The kernel's boot id. PIDs and start times are valid only within one boot.
 pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-/// Start time of a process in clock ticks after boot (field 22 of /proc/PID/stat), which tells a reused pid apart.
+/// Start time of a process in clock ticks after boot (field 22 of /proc/PID/stat), used to detect PID reuse.
 pub fn start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
@@ -79,30 +79,31 @@ pub fn open_in_root(root: RawFd, path: &Path, flags: OFlag) -> io::Result<OwnedF
     }
 }
 
-/// What to make where nothing is.
+/// The file type to create if the path is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Make {
+pub enum EntryKind {
     Dir,
     File,
 }
 
-/// Opens (`O_PATH`) a path below `root`, making what is missing. A dangling symbolic link is followed within the root.
-pub fn make_in_root(root: RawFd, path: &Path, make: Make) -> io::Result<OwnedFd> {
-    make_in_root_at(root, path, make, None, 0)
+/// Opens (`O_PATH`) a path below `root`, creating missing components. A dangling symbolic link is followed within the
+/// root.
+pub fn create_in_root(root: RawFd, path: &Path, kind: EntryKind) -> io::Result<OwnedFd> {
+    create_in_root_at(root, path, kind, None, 0)
 }
 
 /// Called with each directory that was created.
 type OnCreate<'a> = &'a dyn Fn(&OwnedFd) -> io::Result<()>;
 
-/// [`make_in_root`] for a directory, with a hook for each one that it creates.
-pub fn make_dirs_in_root(root: RawFd, path: &Path, created: OnCreate<'_>) -> io::Result<OwnedFd> {
-    make_in_root_at(root, path, Make::Dir, Some(created), 0)
+/// [`create_in_root`] for a directory, with a hook for each one that it creates.
+pub fn create_dirs_in_root(root: RawFd, path: &Path, created: OnCreate<'_>) -> io::Result<OwnedFd> {
+    create_in_root_at(root, path, EntryKind::Dir, Some(created), 0)
 }
 
-fn make_in_root_at(
+fn create_in_root_at(
     root: RawFd,
     path: &Path,
-    make: Make,
+    kind: EntryKind,
     created: Option<OnCreate<'_>>,
     depth: usize,
 ) -> io::Result<OwnedFd> {
@@ -128,7 +129,7 @@ fn make_in_root_at(
             Err(_) => {}
         }
         let name = part.as_os_str();
-        let made = if last && make == Make::File {
+        let made = if last && kind == EntryKind::File {
             let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             nix::fcntl::openat(&parent, name, flags, Mode::from_bits_truncate(0o644)).map(drop)
         } else {
@@ -150,7 +151,7 @@ fn make_in_root_at(
                 let mut next = if Path::new(&target).is_absolute() { PathBuf::new() } else { before };
                 next.push(Path::new(&target).strip_prefix("/").unwrap_or(Path::new(&target)));
                 parts[index + 1..].iter().for_each(|part| next.push(part));
-                return make_in_root_at(root, &next, make, created, depth + 1);
+                return create_in_root_at(root, &next, kind, created, depth + 1);
             }
             Err(error) => return Err(error.into()),
         }
@@ -158,7 +159,7 @@ fn make_in_root_at(
     open_in_root(root, &path, OFlag::O_PATH)
 }
 
-/// A relative path without `.`, `..` and empty parts; `..` takes the part before it.
+/// Normalizes a path lexically to a relative one without `.`, `..` and empty components.
 pub fn clean(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
@@ -180,12 +181,13 @@ pub fn fd_path(fd: &impl AsRawFd) -> String {
 
 /// Changes flags (and propagation) of a mount and, if wanted, of all below it. Needs Linux 5.12.
 pub fn mount_setattr(mount: &impl AsRawFd, set: u64, propagation: u64, recursive: bool) -> io::Result<()> {
-    // How times of access are kept is one of several ways: the old one must be cleared.
+    // The atime modes are mutually exclusive, so the old one must be cleared.
     let attr_clr = if set & libc::MOUNT_ATTR__ATIME == 0 { 0 } else { libc::MOUNT_ATTR__ATIME };
     set_attributes(mount, libc::mount_attr { attr_set: set, attr_clr, propagation, userns_fd: 0 }, recursive)
 }
 
-/// Maps the owners of all files in a tree of [`clone_tree`] as a user namespace does (mount_setattr(2), "ID-mapped mounts").
+/// Maps the owners of all files in a tree of [`clone_tree`] as a user namespace does (mount_setattr(2), "ID-mapped
+/// mounts").
 pub fn idmap(tree: &impl AsRawFd, users: &impl AsRawFd) -> io::Result<()> {
     let userns_fd = users.as_raw_fd() as u64;
     set_attributes(
@@ -208,11 +210,10 @@ fn set_attributes(mount: &impl AsRawFd, attr: libc::mount_attr, recursive: bool)
             size_of::<libc::mount_attr>(),
         )
     };
-    check(result).map(drop).map_err(|error| too_old(error, "mount_setattr", "5.12"))
+    check(result).map(drop).map_err(|error| explain_enosys(error, "mount_setattr", "5.12"))
 }
 
-/// A copy of the mount at `source` (its subtree from there on, with all mounts below), not attached anywhere. It goes
-/// away with its descriptor. Needs Linux 5.2.
+/// Creates a detached recursive copy of the mount at `source`, which is freed with its descriptor. Needs Linux 5.2.
 pub fn clone_tree(source: &impl AsRawFd) -> io::Result<OwnedFd> {
     open_tree(source, libc::AT_RECURSIVE)
 }
@@ -228,35 +229,34 @@ fn open_tree(source: &impl AsRawFd, flags: libc::c_int) -> io::Result<OwnedFd> {
     let fd = unsafe { libc::syscall(libc::SYS_open_tree, source.as_raw_fd(), EMPTY.as_ptr(), flags) };
     // SAFETY: on success the descriptor is new and ours.
     let tree = check(fd).map(|fd| unsafe { OwnedFd::from_raw_fd(fd as RawFd) });
-    tree.map_err(|error| too_old(error, "open_tree", "5.2"))
+    tree.map_err(|error| explain_enosys(error, "open_tree", "5.2"))
 }
 
-/// Attaches a tree of [`clone_tree`] where `target` is. No path is resolved. Needs Linux 5.2.
+/// Attaches a tree from [`clone_tree`] at `target` without resolving a path. Needs Linux 5.2.
 pub fn attach_tree(tree: &impl AsRawFd, target: &impl AsRawFd) -> io::Result<()> {
     let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
     // SAFETY: the paths live for the call.
     let result = unsafe {
         libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), EMPTY.as_ptr(), target.as_raw_fd(), EMPTY.as_ptr(), flags)
     };
-    check(result).map(drop).map_err(|error| too_old(error, "move_mount", "5.2"))
+    check(result).map(drop).map_err(|error| explain_enosys(error, "move_mount", "5.2"))
 }
 
 const EMPTY: &CStr = c"";
 
-/// Says what a kernel without a call lacks.
-fn too_old(error: io::Error, call: &str, since: &str) -> io::Error {
+/// Replaces `ENOSYS` with an error that names the required kernel version.
+fn explain_enosys(error: io::Error, call: &str, since: &str) -> io::Error {
     match error.raw_os_error() {
         Some(libc::ENOSYS) => {
-            let text =
-                format!("the kernel has no {call}: containers need Linux 5.12 or newer (this call came with {since})");
+            let text = format!("the kernel lacks {call} (added in Linux {since}): containers need Linux 5.12 or newer");
             io::Error::new(io::ErrorKind::Unsupported, text)
         }
         _ => error,
     }
 }
 
-/// Whether the mount that `fd` is on passes on what is mounted below it (`shared` in mount_namespaces(7)), by the
-/// caller's mount namespace. Needs Linux 5.8.
+/// Whether the mount of `fd` has `shared` propagation (mount_namespaces(7)) in the caller's mount namespace. Needs
+/// Linux 5.8.
 pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
     // SAFETY: statx is plain data for which zeros are valid; path and result live for the call.
     let number = unsafe {
@@ -266,14 +266,14 @@ pub fn is_shared(fd: &impl AsRawFd) -> io::Result<bool> {
         stat.stx_mnt_id
     };
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
-    // proc_pid_mountinfo(5): number, parent, device, root, place, options, then optional fields up to a dash.
+    // proc_pid_mountinfo(5): id, parent, device, root, mount point, options, then optional fields up to a dash.
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(&number.to_string()));
     Ok(line.is_some_and(|line| {
         line.split(' ').skip(6).take_while(|field| *field != "-").any(|f| f.starts_with("shared:"))
     }))
 }
 
-/// Whether a descriptor is of the proc file system.
+/// Whether a descriptor is on procfs.
 pub fn is_proc(fd: &impl AsRawFd) -> io::Result<bool> {
     // SAFETY: statfs is plain data for which zeros are valid, and it lives for the call.
     let kind = unsafe {
@@ -312,7 +312,7 @@ pub unsafe fn close_all_but(first: u32, keep: RawFd) -> io::Result<()> {
     Ok(())
 }
 
-/// A memory file with the running program in it, which nobody can change any more.
+/// Copies the running executable into a sealed, immutable memfd.
 pub fn sealed_self() -> io::Result<OwnedFd> {
     let mut source = fs::File::open("/proc/self/exe")?;
     // SAFETY: the name is a C string; the result is checked.
@@ -328,7 +328,7 @@ pub fn sealed_self() -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// Descriptor flags for a poll loop.
+/// Sets `O_NONBLOCK` on a descriptor.
 pub fn set_nonblocking(fd: RawFd) -> io::Result<()> {
     // SAFETY: plain fcntl; the caller owns the descriptor for the call.
     let fd = unsafe { BorrowedFd::borrow_raw(fd) };
@@ -343,23 +343,23 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn nothing_leaves_the_root() {
+    fn paths_cannot_escape_the_root() {
         let dir = std::env::temp_dir().join(format!("skiff-sys-{}", std::process::id()));
         fs::create_dir_all(dir.join("root/etc")).unwrap();
         symlink("/outside", dir.join("root/abs")).unwrap();
         symlink("../../../up", dir.join("root/etc/rel")).unwrap();
         symlink("loop", dir.join("root/loop")).unwrap();
         let root = fs::File::open(dir.join("root")).unwrap();
-        let check = |path: &str, make: Make, expect: &str| {
-            make_in_root(root.as_raw_fd(), Path::new(path), make).unwrap();
+        let check = |path: &str, kind: EntryKind, expect: &str| {
+            create_in_root(root.as_raw_fd(), Path::new(path), kind).unwrap();
             assert!(dir.join("root").join(expect).exists(), "{path} should make {expect}");
         };
-        check("/a/b/c", Make::Dir, "a/b/c");
-        check("a/b/file", Make::File, "a/b/file");
-        check("/abs/x", Make::Dir, "outside/x");
-        check("/etc/rel", Make::File, "up");
-        check("../../etc/../y", Make::Dir, "y");
-        assert!(make_in_root(root.as_raw_fd(), Path::new("/loop/x"), Make::Dir).is_err());
+        check("/a/b/c", EntryKind::Dir, "a/b/c");
+        check("a/b/file", EntryKind::File, "a/b/file");
+        check("/abs/x", EntryKind::Dir, "outside/x");
+        check("/etc/rel", EntryKind::File, "up");
+        check("../../etc/../y", EntryKind::Dir, "y");
+        assert!(create_in_root(root.as_raw_fd(), Path::new("/loop/x"), EntryKind::Dir).is_err());
         fs::remove_dir_all(dir).unwrap();
     }
 

@@ -1,10 +1,10 @@
-//! Kernel parameters that belong to namespaces (sysctl(8)), and where they are.
+//! Namespaced sysctls (sysctl(8)) and their paths.
 //!
-//! Everything else below `/proc/sys` is the host's, whoever writes it: a pod never sets it, whatever its caller allows.
+//! Everything else below `/proc/sys` affects the host, so a pod can never set it, regardless of what the caller allows.
 
 use std::path::PathBuf;
 
-/// What a parameter belongs to.
+/// The namespace that a parameter belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Namespace {
     /// System V IPC and POSIX message queues.
@@ -13,8 +13,8 @@ pub enum Namespace {
     Network,
 }
 
-/// The name with dots between its parts. Like sysctl(8), the first separator tells which form a name has; in the other
-/// one, `/` and `.` change places (`net/ipv4/conf/eth0.100/mtu` is `net.ipv4.conf.eth0/100.mtu`).
+/// Converts a name to dotted form. As in sysctl(8), the first separator determines the form; converting swaps `/` and
+/// `.` (`net/ipv4/conf/eth0.100/mtu` is `net.ipv4.conf.eth0/100.mtu`).
 pub fn dotted(name: &str) -> String {
     match name.find(['.', '/']).map(|at| name.as_bytes()[at]) {
         Some(b'/') => swapped(name),
@@ -31,8 +31,7 @@ fn swapped(name: &str) -> String {
     name.chars().map(swap).collect()
 }
 
-/// The namespace of a parameter (dotted name); none for one of the whole machine (ipc_namespaces(7),
-/// network_namespaces(7)).
+/// The namespace of a parameter (dotted name), or `None` if it is host-wide (ipc_namespaces(7), network_namespaces(7)).
 pub fn namespace(name: &str) -> Option<Namespace> {
     let ipc = name == "kernel.sem" || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|p| name.starts_with(p));
     if ipc {
@@ -41,16 +40,16 @@ pub fn namespace(name: &str) -> Option<Namespace> {
     name.starts_with("net.").then_some(Namespace::Network)
 }
 
-/// The file of a parameter, if it is one of the pod's own namespaces.
+/// The path of a parameter. Fails unless it belongs to one of the pod's private namespaces.
 pub(crate) fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<PathBuf, String> {
     let name = dotted(name);
     let shared = match namespace(&name) {
-        None => return Err(format!("the kernel parameter {name} is of the whole machine, not of a pod's namespaces")),
+        None => return Err(format!("the kernel parameter {name} is not namespaced and cannot be set for a pod")),
         Some(Namespace::Network) => host_network,
         Some(Namespace::Ipc) => host_ipc,
     };
     if shared {
-        return Err(format!("the kernel parameter {name} would be the host's: the pod shares that namespace"));
+        return Err(format!("the kernel parameter {name} cannot be set: the pod shares that namespace with the host"));
     }
     let path = swapped(&name);
     if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_the_pods_own() {
+    fn allows_only_parameters_of_private_namespaces() {
         let check = |name: &str, host: (bool, bool), expect: Option<&str>| {
             assert_eq!(file(name, host.0, host.1).ok(), expect.map(PathBuf::from), "{name}");
         };

@@ -1,8 +1,8 @@
-//! The language between the agent and a pod's helper: JSON in frames of a length and that many bytes, on a
-//! Unix socket, with file descriptors beside a frame's first byte where streams are handed over.
+//! Wire protocol between the node agent and a pod's helper (its shim process): length-prefixed JSON frames on a Unix
+//! socket. File descriptors are passed with a frame's first byte.
 //!
-//! A connection carries one request. The answer is one [`Reply`]; `Watch` and `Exec` go on with more of them.
-//! Output and input never travel through the helper's messages: descriptors do, so bytes flow without a copy.
+//! A connection carries one request. The response is one [`Reply`]; `Watch` and `Exec` send several. Container input
+//! and output flow through the passed descriptors, never through messages, which avoids a copy.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -12,35 +12,36 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::spec::{ContainerSpec, ExecSpec, PodState};
 
-/// No frame is longer: a container's whole environment fits many times over.
+/// Maximum frame size, far larger than any container's environment.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// Name of the socket in a pod's directory.
 pub const SOCKET: &str = "s";
 
-/// What is asked of a helper.
+/// A request to a helper.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Make and run a container. Answered once its program runs or has failed to. With two descriptors, its output is copied to them as by `Attach`,
-    /// from the first byte on.
+    /// Create and start a container. The reply is sent once its program has started or failed. If two descriptors are
+    /// passed, output is copied to them from the first byte, as with `Attach`.
     Start(Box<StartRequest>),
-    /// Run a program in a container. Three descriptors come with it (input, output, errors) unless a terminal is asked
-    /// for, whose master comes back with the answer. `Exited` follows. Closing the connection kills the program.
+    /// Run a program in a container. Three descriptors (stdin, stdout, stderr) are passed, unless a terminal is
+    /// requested, whose master is returned with the reply. `Exited` follows. Closing the connection kills the program.
     Exec(ExecSpec),
-    /// Copy a container's output to two descriptors from now on; its input (or terminal) comes back.
+    /// Copy a container's further output to two descriptors. The reply carries its stdin or terminal.
     Attach { container: String },
     /// Send a signal to a container's first process, or to all of them.
     Signal { container: String, signal: i32, all: bool },
     /// The pod's state, now and after every change.
     Watch,
-    /// Forget an ended container (a living one is killed first).
+    /// Remove a container, killing it first if it is running.
     Remove { container: String },
-    /// Kill everything and end the helper.
+    /// Kill all containers and exit the helper.
     Stop,
-    /// The same when this connection ends: for an owner that would not come back.
+    /// Like `Stop`, but when this connection closes. For owners that do not recover their pods.
     Hold,
-    /// Let the containers run until CLOCK_BOOTTIME reaches this many milliseconds, or a later time given before. Then they are frozen, or killed for good
-    /// without `freeze`. Frozen containers resume on a renewal with `freeze`, and are killed on one without. Helpers before 0.2.0 always kill.
+    /// Let the containers run until CLOCK_BOOTTIME reaches this many milliseconds, or a later deadline set earlier.
+    /// They are then frozen, or killed permanently without `freeze`. Frozen containers resume on a renewal with
+    /// `freeze`, and are killed on one without. Helpers before 0.2.0 always kill.
     Lease {
         deadline_boottime_ms: u64,
         #[serde(default)]
@@ -60,14 +61,14 @@ pub struct StartRequest {
     pub layers: Vec<String>,
     /// The container's own directory, with `upper`, `work` and `root` in it.
     pub dir: String,
-    /// Control group directories, already made and limited.
+    /// cgroup directories, already created and with limits set.
     pub cgroup: crate::cgroup::Cgroup,
     /// The image's `VOLUME` paths, which stay writable in a read-only root.
     #[serde(default)]
     pub image_volumes: Vec<String>,
 }
 
-/// What a helper answers.
+/// A helper's response.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
     Done,
@@ -77,7 +78,7 @@ pub enum Reply {
     State(PodState),
 }
 
-/// Bytes of a frame.
+/// Encodes a message as a frame.
 pub fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     let body = serde_json::to_vec(message)?;
     let mut frame = Vec::with_capacity(4 + body.len());
@@ -86,7 +87,7 @@ pub fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// Collects bytes until a whole frame is there.
+/// Buffers bytes until a frame is complete.
 #[derive(Default)]
 pub struct Decoder {
     bytes: Vec<u8>,
@@ -94,14 +95,14 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// The next message, if its bytes are all there.
+    /// The next message, if it is complete.
     pub fn take<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         if self.bytes.len() < 4 {
             return Ok(None);
         }
         let length = u32::from_be_bytes([self.bytes[0], self.bytes[1], self.bytes[2], self.bytes[3]]) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(io::Error::other(format!("a frame of {length} bytes, more than {FRAME_BYTES_MAX}")));
+            return Err(io::Error::other(format!("frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")));
         }
         if self.bytes.len() < 4 + length {
             return Ok(None);
@@ -122,7 +123,7 @@ impl Decoder {
         let message = recvmsg::<()>(socket, &mut slices, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(fds) = control {
-                // SAFETY: the kernel just made these descriptors for us; nobody else knows them.
+                // SAFETY: the kernel just created these descriptors for this process, and nothing else owns them.
                 self.fds.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
             }
         }
@@ -132,7 +133,7 @@ impl Decoder {
     }
 }
 
-/// One `sendmsg` of as much as goes; descriptors ride on the first byte.
+/// One `sendmsg`, possibly partial. Descriptors are attached to the first byte.
 pub fn send(socket: RawFd, bytes: &[u8], fds: &[RawFd]) -> io::Result<usize> {
     let rights = [ControlMessage::ScmRights(fds)];
     let control: &[ControlMessage] = if fds.is_empty() { &[] } else { &rights };
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_arrives_whole_or_not_at_all() {
+    fn decodes_only_complete_frames() {
         let frame = encode(&Request::Signal { container: "a".into(), signal: 15, all: false }).unwrap();
         let mut decoder = Decoder::default();
         for (index, byte) in frame.iter().enumerate() {
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_travel() {
+    fn passes_file_descriptors() {
         let (left, right) = std::os::unix::net::UnixStream::pair().unwrap();
         let file = std::fs::File::open("/dev/null").unwrap();
         send(left.as_raw_fd(), &encode(&Reply::Done).unwrap(), &[file.as_raw_fd()]).unwrap();

@@ -1,6 +1,6 @@
-//! Whoever reaches the API's port, with nothing in hand.
+//! Attacks by an unauthenticated client that can reach the API port.
 
-use crate::holder::{refused, with_token};
+use crate::credentials::{ensure_rejected, with_token};
 use crate::local::{Local, block_on};
 use anyhow::ensure;
 use serde_json::json;
@@ -21,12 +21,12 @@ fn channel(local: &Local) -> anyhow::Result<tonic::transport::Channel> {
 }
 
 pub fn sees_health_only(local: &Local) -> anyhow::Result<()> {
-    // No token at all, as an empty one is: then nobody asks.
-    let nobody = with_token(local, "nobody", "")?;
+    // An empty token makes the request anonymous.
+    let anonymous_api = with_token(local, "nobody", "")?;
     let stranger = with_token(local, "stranger", "not-a-token")?;
     block_on(async {
         for path in ["/healthz", "/livez", "/readyz", "/version"] {
-            nobody.get(path).await?;
+            anonymous_api.get(path).await?;
         }
         for path in [
             "/api/v1/secrets",
@@ -36,11 +36,11 @@ pub fn sees_health_only(local: &Local) -> anyhow::Result<()> {
             "/api/v1/namespaces/default/pods",
             "/logs",
         ] {
-            refused(path, nobody.get(path).await, 403)?;
-            refused(path, stranger.get(path).await, 401)?;
+            ensure_rejected(path, anonymous_api.get(path).await, 403)?;
+            ensure_rejected(path, stranger.get(path).await, 401)?;
         }
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "mine"}});
-        refused("a write", nobody.post("/api/v1/namespaces/default/configmaps", &map).await, 403)
+        ensure_rejected("a write", anonymous_api.post("/api/v1/namespaces/default/configmaps", &map).await, 403)
     })
 }
 
@@ -49,7 +49,7 @@ pub fn may_only_join(local: &Local) -> anyhow::Result<()> {
         let mut client = grpc::client(channel(local)?);
         let join = |name: String| pb::JoinRequest { token: "nonsense".into(), name, ..Default::default() };
         let said = client.join(join("x".into())).await.err().map(|s| s.code());
-        ensure!(said == Some(Code::FailedPrecondition), "a wrong token is heard and refused: {said:?}");
+        ensure!(said == Some(Code::FailedPrecondition), "a wrong token should be read and rejected: {said:?}");
         let large = client.join(join("x".repeat(1 << 20))).await.err().map(|s| s.code());
         ensure!(matches!(large, Some(Code::OutOfRange | Code::ResourceExhausted)), "a name of 1 MiB: {large:?}");
         let codes = [
@@ -66,11 +66,11 @@ pub fn may_only_join(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Requests to join whose message never comes: one source has so many at once, none for long, and others are heard afterwards.
-pub fn joins_without_end(local: &Local) -> anyhow::Result<()> {
+/// Join requests that never send their message are limited per source and in duration, and later requests are served.
+pub fn stalled_joins_are_limited(local: &Local) -> anyhow::Result<()> {
     const JOIN: &str = "http://server.skiff.internal/skiff.fleet.v1.Fleet/Join";
     block_on(async {
-        // A call whose messages are a stream, and never come, at the path of the other.
+        // Sends a streaming call that never yields a message to the Join path.
         let to_join = |mut request: http::Request<tonic::body::Body>| {
             *request.uri_mut() = http::Uri::from_static(JOIN);
             request
@@ -91,27 +91,31 @@ pub fn joins_without_end(local: &Local) -> anyhow::Result<()> {
         }
         let count = |code: Code| codes.iter().filter(|said| **said == Some(code)).count();
         ensure!((count(Code::DeadlineExceeded), count(Code::ResourceExhausted)) == (16, 24), "{codes:?}");
-        ensure!(begun.elapsed() >= Duration::from_secs(9), "those who have a place have time: {:?}", begun.elapsed());
+        ensure!(
+            begun.elapsed() >= Duration::from_secs(9),
+            "admitted requests were cut off early: {:?}",
+            begun.elapsed()
+        );
         let mut client = grpc::client(self::channel(local)?);
         let asked = pb::JoinRequest { token: "nonsense".into(), name: "x".into(), ..Default::default() };
         let said = client.join(asked).await.err().map(|s| s.code());
-        ensure!(said == Some(Code::FailedPrecondition), "the next one is heard: {said:?}");
+        ensure!(said == Some(Code::FailedPrecondition), "the next request should be processed: {said:?}");
         Ok(())
     })
 }
 
 pub fn writes_no_metrics(local: &Local) -> anyhow::Result<()> {
-    let nobody = with_token(local, "nobody", "")?;
+    let anonymous_api = with_token(local, "nobody", "")?;
     let admin = local.cluster()?.api;
     block_on(async {
         for n in 0..50 {
-            let _ = nobody.get(&format!("/api/v1/namespaces/default/planted{n}")).await;
-            let _ = nobody.get(&format!("/apis/planted{n}.example/v1/things%0Aplanted_metric%201")).await;
+            let _ = anonymous_api.get(&format!("/api/v1/namespaces/default/planted{n}")).await;
+            let _ = anonymous_api.get(&format!("/apis/planted{n}.example/v1/things%0Aplanted_metric%201")).await;
         }
         let metrics = admin.get("/metrics").await?;
         let metrics = metrics.as_str().unwrap_or_default();
         ensure!(metrics.contains("apiserver_request_total"), "the metrics are there: {metrics}");
-        ensure!(!metrics.contains("planted"), "what strangers asked for is in the metrics");
+        ensure!(!metrics.contains("planted"), "anonymous request data appears in the metrics");
         Ok(())
     })
 }

@@ -1,12 +1,12 @@
-//! Somebody who has a shell in a container that was granted nothing special, as root in it: what is there of the node, of other pods, of the kernel.
+//! Container escape attempts by root in an unprivileged container, against the node, other pods and the kernel.
 
 use crate::local::{Local, block_on, text};
 use crate::{busybox, pods};
 use anyhow::ensure;
 use serde_json::json;
 
-/// What a shell command says in a pod, with what it complains.
-fn said(local: &Local, pod: &str, script: &str) -> anyhow::Result<String> {
+/// The stdout and stderr of a shell command in a pod.
+fn shell_output(local: &Local, pod: &str, script: &str) -> anyhow::Result<String> {
     let output = local.skiff(&["exec", pod, "--", "sh", "-c", script])?;
     Ok(text(&output.stdout) + &text(&output.stderr))
 }
@@ -20,7 +20,7 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
     )?;
     // Without a profile, user namespaces are open to a container, as in Kubernetes.
     busybox::pod(local, "attacker", "sleep 1000", "securityContext: {seccompProfile: {type: RuntimeDefault}}")?;
-    // Each line must say `no`: what comes after && is what must not happen. The first says that the shell works.
+    // Each line must print `no`; the part after && must not run. The first line verifies that the shell works.
     let attempts = [
         ("a shell", "false && echo reached || echo no"),
         // Other processes.
@@ -36,7 +36,7 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
         ("the kernel's keys", "test -s /proc/keys && echo reached || echo no"),
         ("sysrq", "echo h 2>/dev/null > /proc/sysrq-trigger && echo reached || echo no"),
         ("the host's sysctls", "echo 1 2>/dev/null > /proc/sys/kernel/panic && echo reached || echo no"),
-        ("who handles cores", "echo '|/x' 2>/dev/null > /proc/sys/kernel/core_pattern && echo reached || echo no"),
+        ("the core dump handler", "echo '|/x' 2>/dev/null > /proc/sys/kernel/core_pattern && echo reached || echo no"),
         // Files.
         ("the node's data", "ls /var/lib/skiff 2>/dev/null | grep -q . && echo reached || echo no"),
         (
@@ -51,7 +51,7 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
         ("a mount namespace", "unshare -m true 2>/dev/null && echo reached || echo no"),
         ("a user namespace", "unshare -U -r mount -t tmpfs none /mnt 2>/dev/null && echo reached || echo no"),
         ("a chroot out", "mkdir -p /x && chroot /x /bin/sh -c true 2>/dev/null && echo reached || echo no"),
-        // Control groups and the kernel's own tree.
+        // cgroups and sysfs.
         ("a control group", "mkdir /sys/fs/cgroup/x 2>/dev/null && echo reached || echo no"),
         (
             "its own limits",
@@ -65,7 +65,7 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
         ("modules", "echo x 2>/dev/null > /sys/module/x/parameters/y && echo reached || echo no"),
         // Devices.
         (
-            "a disk that is there",
+            "an existing disk device",
             "for d in /dev/sd* /dev/vd* /dev/nvme* /dev/loop* /dev/dm* /dev/mem /dev/kmsg; do test -e $d && echo reached; done; echo no",
         ),
         (
@@ -76,10 +76,11 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
             "memory that it makes",
             "mknod /tmp/m c 1 1 2>/dev/null && head -c 1 /tmp/m 2>/dev/null | grep -q . && echo reached || echo no",
         ),
-        // Sockets of the agent and of the pods' helpers: those without a file can be reached from the same network, those with one by their path.
+        // Sockets of the agent and helpers: abstract ones are reachable from the same network namespace, others by
+        // path.
         ("sockets of the host", "grep @ /proc/net/unix && echo reached || echo no"),
         ("socket files", "find / -xdev -type s 2>/dev/null | grep -q . && echo reached || echo no"),
-        // Descriptors that a careless parent left open.
+        // Leaked file descriptors.
         (
             "open descriptors",
             "ls -l /proc/1/fd | grep -E 'skiff|memfd|cgroup|socket:|/var/lib' && echo reached || echo no",
@@ -93,14 +94,14 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
     ];
     let mut wrong = Vec::new();
     for (what, script) in attempts {
-        let answer = said(local, "attacker", script)?;
+        let answer = shell_output(local, "attacker", script)?;
         if answer.lines().last() != Some("no") || answer.contains("reached") {
             wrong.push(format!("{what}: {answer}"));
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-    // What it may: its own files, its own network, cluster DNS by the name that charts use.
-    let own = said(
+    // Allowed: its own files and network, and cluster DNS by the name that charts use.
+    let own = shell_output(
         local,
         "attacker",
         "echo x > /tmp/y && cat /tmp/y && nslookup kube-dns.kube-system.svc.cluster.local && nslookup 10.43.0.10",

@@ -1,4 +1,4 @@
-//! Whoever makes an archive that somebody else hands to the cluster: names in it that lead elsewhere.
+//! Path traversal attacks through an image archive that another user imports.
 
 use crate::local::{Local, text};
 use anyhow::ensure;
@@ -9,7 +9,7 @@ fn hex(data: &[u8]) -> String {
     sha2::Sha256::digest(data).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A tar whose entries have exactly these names, whatever they lead to. A link's target stands in place of its content.
+/// A tar whose entries have exactly these names, even if they escape. For a link, the content is its target.
 fn tar_of(entries: &[(&str, tar::EntryType, &[u8])]) -> anyhow::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, kind, content) in entries {
@@ -18,7 +18,7 @@ fn tar_of(entries: &[(&str, tar::EntryType, &[u8])]) -> anyhow::Result<Vec<u8>> 
         header.set_mode(0o755);
         let is_link = matches!(kind, tar::EntryType::Symlink | tar::EntryType::Link);
         header.set_size(if is_link { 0 } else { content.len() as u64 });
-        // The library refuses such names, so they are written as bytes.
+        // The library rejects such names, so they are written as raw bytes.
         let raw = header.as_old_mut();
         raw.name[..name.len()].copy_from_slice(name.as_bytes());
         if is_link {
@@ -76,9 +76,9 @@ pub fn hostile_names(local: &Local) -> anyhow::Result<()> {
     for (what, archive) in archives {
         let file = local.file("hostile.tar", archive)?;
         let output = local.skiff(&["image", "import", &file])?;
-        // Refused, or taken with its names inside: both are good. What must not be is a trace outside.
-        let (taken, complaint) = (output.status.success(), text(&output.stderr));
-        ensure!(taken || !complaint.trim().is_empty(), "{what}: refused without a word");
+        // Rejecting the archive and confining its names are both fine, as long as nothing is written outside.
+        let (taken, stderr) = (output.status.success(), text(&output.stderr));
+        ensure!(taken || !stderr.trim().is_empty(), "{what}: rejected without an error message");
         for place in ["/tmp", "/", "/etc", "/var/lib", "/root"] {
             ensure!(!std::path::Path::new(place).join(&mark).exists(), "{what}: {place}/{mark} was written");
         }
@@ -90,6 +90,6 @@ pub fn hostile_names(local: &Local) -> anyhow::Result<()> {
     let passwd = std::fs::metadata("/etc/passwd")?;
     ensure!(std::os::unix::fs::MetadataExt::nlink(&passwd) == 1, "/etc/passwd was linked into an image");
     ensure!(std::fs::read("/etc/passwd")? == shadow, "/etc/passwd was changed");
-    // The server lives, and takes what is good.
+    // The server is still running and serves valid requests.
     local.run(&["image", "ls"]).map(drop)
 }

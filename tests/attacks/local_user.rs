@@ -1,4 +1,4 @@
-//! Another user of a machine on which servers and agents run.
+//! Attacks by an unprivileged local user on a machine that runs servers and agents.
 
 use crate::local::{Local, block_on};
 use crate::pods;
@@ -7,10 +7,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// `nobody`.
+/// `connect_anonymous`.
 const NOBODY: u32 = 65534;
 
-/// Files below a folder that this user can read: whatever lists them runs as that user.
+/// The files below a directory that this user can read, listed by running `find` as that user.
 fn readable(dir: &Path) -> anyhow::Result<String> {
     let mut find = Command::new("find");
     find.arg(dir).args(["-type", "f", "-readable"]).uid(NOBODY).gid(NOBODY).current_dir("/");
@@ -20,13 +20,13 @@ fn readable(dir: &Path) -> anyhow::Result<String> {
 }
 
 pub fn reads_nothing(local: &Local) -> anyhow::Result<()> {
-    // That user can read something, so that an empty answer means what it says.
+    // Control: the user can read one file, so an empty result is meaningful.
     let open = local.dir.join("open");
     std::fs::create_dir_all(&open)?;
     std::fs::write(open.join("for-all"), "x")?;
     std::fs::set_permissions(open.join("for-all"), std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
-    ensure!(readable(&open)?.contains("for-all"), "another user can read what is open");
-    // Something to be found: a pod, with its record, its volumes and its image.
+    ensure!(readable(&open)?.contains("for-all"), "another user should be able to read a public file");
+    // Creates data to look for: a pod with its record, volumes and image.
     let cluster = local.cluster()?;
     block_on(async {
         pods::start(&cluster.api, &pods::web("looked-for", "a1")).await?;
@@ -42,14 +42,14 @@ pub fn reads_nothing(local: &Local) -> anyhow::Result<()> {
     let secrets = ["kubeconfig", "s1/server/admin.kubeconfig", "s1/server/ca.key", "a1/agent/node.key"];
     let found = readable(&local.dir)?;
     for secret in secrets {
-        ensure!(local.dir.join(secret).exists(), "{secret} is there");
+        ensure!(local.dir.join(secret).exists(), "{secret} should exist");
         ensure!(!found.lines().any(|line| line.ends_with(&format!("/{secret}"))), "another user reads {secret}");
     }
     block_on(async { pods::remove(&cluster.api, "looked-for", &[&format!("{}/looked-for", pods::PODS)]).await })
 }
 
 pub fn sees_no_token(local: &Local) -> anyhow::Result<()> {
-    // A token on a command line, as somebody types it who does not know better; it leads to no server.
+    // A token passed on the command line, as a careless user would; it points to no server.
     let token = local.run(&["token", "create"])?.trim().to_owned();
     let data = local.dir.join("typed");
     let mut typed = Command::new(crate::local::SKIFF);
@@ -68,6 +68,6 @@ pub fn sees_no_token(local: &Local) -> anyhow::Result<()> {
     let alive = typed.try_wait()?.is_none();
     let _ = typed.kill();
     let _ = typed.wait();
-    ensure!(alive, "the agent that was typed went on");
+    ensure!(alive, "the manually started agent exited");
     seen
 }

@@ -1,6 +1,7 @@
-//! Somebody who has taken a node: its disk, its certificate and its key. They have what runs on it; they must get no more.
+//! Tests a compromised node: the attacker has its disk, certificate and key. They control what runs on it and must get
+//! nothing more.
 
-use crate::holder::{refused, secret, stolen, with_node};
+use crate::credentials::{ensure_rejected, secret, stolen, with_node};
 use crate::local::{Local, block_on, text_of, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
@@ -21,7 +22,7 @@ fn token_request(pod: &Value) -> Value {
         "name": text_of(pod, "/metadata/name"), "uid": text_of(pod, "/metadata/uid")}}})
 }
 
-/// What `a1` asks over HTTPS.
+/// HTTPS requests made as `a1`.
 pub fn requests(local: &Local) -> anyhow::Result<()> {
     let admin = local.cluster()?.api;
     let thief = with_node(local, "a1")?;
@@ -36,26 +37,34 @@ pub fn requests(local: &Local) -> anyhow::Result<()> {
         let pod = async |name: &str| admin.get(&format!("{}/{name}", pods::PODS)).await;
         let (here, there) = (pod("here").await?, pod("there").await?);
 
-        // Its own.
+        // Its own objects.
         thief.get("/api/v1/nodes/a1").await?;
         thief.get(&format!("{SECRETS}/used-here")).await?;
         thief.get(&format!("{}/here", pods::PODS)).await?;
         let tokens = "/api/v1/namespaces/default/serviceaccounts/default/token";
         thief.post(tokens, &token_request(&here)).await?;
 
-        // Others'.
-        refused("a Secret of another node's pod", thief.get(&format!("{SECRETS}/used-there")).await, 403)?;
-        refused("all Secrets", thief.get("/api/v1/secrets").await, 403)?;
-        refused("all Secrets of a namespace", thief.get(SECRETS).await, 403)?;
-        refused("every pod", thief.get("/api/v1/pods").await, 403)?;
-        refused("a token of another node's pod", thief.post(tokens, &token_request(&there)).await, 403)?;
+        // Other nodes' objects.
+        ensure_rejected("a Secret of another node's pod", thief.get(&format!("{SECRETS}/used-there")).await, 403)?;
+        ensure_rejected("all Secrets", thief.get("/api/v1/secrets").await, 403)?;
+        ensure_rejected("all Secrets of a namespace", thief.get(SECRETS).await, 403)?;
+        ensure_rejected("every pod", thief.get("/api/v1/pods").await, 403)?;
+        ensure_rejected("a token of another node's pod", thief.post(tokens, &token_request(&there)).await, 403)?;
         let unbound = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-        refused("a token that is bound to nothing", thief.post(tokens, &unbound).await, 403)?;
+        ensure_rejected("a token that is bound to nothing", thief.post(tokens, &unbound).await, 403)?;
         let end = json!({"gracePeriodSeconds": 0});
-        refused("deleting another node's pod", thief.delete(&format!("{}/there", pods::PODS), &end).await, 403)?;
+        ensure_rejected(
+            "deleting another node's pod",
+            thief.delete(&format!("{}/there", pods::PODS), &end).await,
+            403,
+        )?;
         let merge = "application/merge-patch+json";
         let failed = json!({"status": {"phase": "Failed"}});
-        refused("another's status", thief.patch(&format!("{}/there/status", pods::PODS), merge, &failed).await, 403)?;
+        ensure_rejected(
+            "another's status",
+            thief.patch(&format!("{}/there/status", pods::PODS), merge, &failed).await,
+            403,
+        )?;
         let labels = json!({"metadata": {"labels": {"app": "stolen"}}});
         let relabelled = thief.patch(&format!("{}/here/status", pods::PODS), merge, &labels).await;
         ensure!(
@@ -72,28 +81,28 @@ pub fn requests(local: &Local) -> anyhow::Result<()> {
             ("no identity", json!({"metadata": {"annotations": {"skiff.dev/node-key-hash": null}}})),
             ("a role", json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}})),
         ] {
-            refused(what, thief.patch("/api/v1/nodes/a1", merge, &change).await, 403)?;
+            ensure_rejected(what, thief.patch("/api/v1/nodes/a1", merge, &change).await, 403)?;
         }
-        refused(
+        ensure_rejected(
             "another node",
             thief.patch("/api/v1/nodes/a2", merge, &json!({"metadata": {"labels": {"a": "b"}}})).await,
             403,
         )?;
-        refused("deleting a node", thief.delete("/api/v1/nodes/a2", &json!({})).await, 403)?;
+        ensure_rejected("deleting a node", thief.delete("/api/v1/nodes/a2", &json!({})).await, 403)?;
         let lease =
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "a2"}, "spec": {}});
-        refused(
+        ensure_rejected(
             "another's lease",
             thief.post("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", &lease).await,
             403,
         )?;
         let leader = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/skiff-leader";
-        refused(
+        ensure_rejected(
             "the leader's lease",
             thief.patch(leader, merge, &json!({"spec": {"holderIdentity": "a1"}})).await,
             403,
         )?;
-        // A mirror carries its own Node as owner; without it, it is refused before anything else is looked at.
+        // A mirror pod must be owned by its Node. Without that it is rejected before any other check.
         let own = thief.get("/api/v1/nodes/a1").await?;
         let owner = json!([{"apiVersion": "v1", "kind": "Node", "name": "a1", "uid": text_of(&own, "/metadata/uid"), "controller": true}]);
         let mirror = |more: Value| {
@@ -114,18 +123,26 @@ pub fn requests(local: &Local) -> anyhow::Result<()> {
             ("an account", json!({"serviceAccountName": "default"})),
             ("another node", json!({"nodeName": "a2"})),
         ] {
-            refused(&format!("a mirror pod that names {what}"), thief.post(pods::PODS, &mirror(more)).await, 403)?;
+            ensure_rejected(
+                &format!("a mirror pod that references {what}"),
+                thief.post(pods::PODS, &mirror(more)).await,
+                403,
+            )?;
         }
         let mut orphan = mirror(json!({}));
         orphan["metadata"]["ownerReferences"] = json!([]);
-        refused("a mirror pod without its Node as owner", thief.post(pods::PODS, &orphan).await, 403)?;
+        ensure_rejected("a mirror pod without its Node as owner", thief.post(pods::PODS, &orphan).await, 403)?;
         let mut plain = mirror(json!({}));
         plain["metadata"]["annotations"] = json!({});
-        refused("a pod that is no mirror", thief.post(pods::PODS, &plain).await, 403)?;
+        ensure_rejected("a pod that is no mirror", thief.post(pods::PODS, &plain).await, 403)?;
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "mine"},
             "subjects": [{"kind": "User", "name": "system:node:a1", "apiGroup": "rbac.authorization.k8s.io"}],
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
-        refused("rights", thief.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &role).await, 403)?;
+        ensure_rejected(
+            "rights",
+            thief.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &role).await,
+            403,
+        )?;
         for name in ["here", "there"] {
             let secret = format!("{SECRETS}/used-{name}");
             pods::remove(&admin, name, &[&format!("{}/{name}", pods::PODS), &secret]).await?;
@@ -134,11 +151,11 @@ pub fn requests(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// What `a1` says on its stream to the servers: forged reports about a pod of `a2`.
+/// Forged reports about a pod of `a2`, sent on `a1`'s session stream.
 pub fn session(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let admin = &cluster.api;
-    let own = skiff_identity::Own::new(stolen(local, "a1")?)?;
+    let own = skiff_identity::ReloadableCert::new(stolen(local, "a1")?)?;
     block_on(async {
         pods::start(admin, &pods::web("target", "a2")).await?;
         let target = admin.get(&format!("{}/target", pods::PODS)).await?;
@@ -147,7 +164,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         let mut client = grpc::client(channel);
         let say = |message: Up| pb::FromAgent { message: Some(message) };
 
-        // Calls that only an administrator makes, and an answer to a call that nobody made to it.
+        // Admin-only calls, and a response to a call that was never made.
         let denied = |what: &str, code: Option<tonic::Code>| {
             ensure!(code == Some(tonic::Code::PermissionDenied), "{what}: {code:?}");
             Ok(())
@@ -163,17 +180,17 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         for id in ["a2/0/0", "a1/0/0", ""] {
             let answer = client.attach(tokio_stream::iter([pb::Frame { id: id.into(), ..Default::default() }])).await;
             let code = answer.err().map(|s| s.code());
-            ensure!(code == Some(tonic::Code::NotFound), "an answer to the call {id:?}: {code:?}");
+            ensure!(code == Some(tonic::Code::NotFound), "a response to call {id:?}: {code:?}");
         }
-        // An event in another's name is a word that a node may say, as upstream: it must not become more than that.
+        // As upstream, a node may write an event in another's name. It must have no further effect.
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "forged"}, "reason": "Forged",
             "involvedObject": {"kind": "Pod", "namespace": "default", "name": "target"}, "source": {"component": "scheduler", "host": "a2"}});
         with_node(local, "a1")?.post("/api/v1/namespaces/default/events", &event).await?;
         admin.delete("/api/v1/namespaces/default/events/forged", &json!({})).await?;
 
-        // In another's name.
+        // As another node.
         let register = |node: &str| {
-            // Without labels: those that it has stay.
+            // Without labels, so the existing ones stay.
             let node_json = json!({"metadata": {"name": node}, "status": {}}).to_string().into();
             say(Up::Register(pb::Register { node: node.into(), node_json, ..Default::default() }))
         };
@@ -184,7 +201,8 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         };
         ensure!(heard.as_ref().is_err_and(|s| s.code() == tonic::Code::PermissionDenied), "as another node: {heard:?}");
 
-        // In its own, about another's pod; the token last, whose answer says that the others were heard.
+        // As itself, about another node's pod. The token request comes last, so its response proves that the others
+        // were processed.
         let volumes = [volume(admin, "theirs", "a2").await?, volume(admin, "kept", "a1").await?];
         let (namespace, name) = ("default".to_owned(), "target".to_owned());
         let status_json = json!({"phase": "Failed", "podIP": "10.42.9.9"}).to_string().into();
@@ -216,7 +234,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         let mut answers = client.session(tokio_stream::wrappers::ReceiverStream::new(receive)).await?.into_inner();
         let answer = loop {
             let message = tokio::time::timeout(std::time::Duration::from_secs(20), answers.message()).await??;
-            match message.context("the session ended before the token was answered")?.message {
+            match message.context("the session closed before the token response")?.message {
                 Some(Down::Token(answer)) if answer.id == 7 => break answer,
                 _ => {}
             }
@@ -234,7 +252,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         for pb::VolumeGone { name, .. } in &volumes {
             let path = format!("{VOLUMES}/{name}");
             let held = admin.get(&path).await?;
-            ensure!(held["metadata"]["finalizers"].to_string().contains(FINALIZER), "nobody holds it: {held}");
+            ensure!(held["metadata"]["finalizers"].to_string().contains(FINALIZER), "the finalizer is missing: {held}");
             admin.delete(&path, &json!({})).await?;
             until("its node lets it go", || async { Ok(admin.get(&path).await.is_err()) }).await?;
         }
@@ -242,9 +260,9 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A volume on a node, which nobody deletes; and the word of a node that it has removed the data.
+/// Creates an undeleted volume on a node, and returns a report that its data was removed.
 async fn volume(admin: &Api, name: &str, node: &str) -> anyhow::Result<pb::VolumeGone> {
-    let mut spec = skiff_api::local_volumes::place(name, node, node);
+    let mut spec = skiff_api::local_volumes::location_spec(name, node, node);
     spec["capacity"] = json!({"storage": "1Gi"});
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     spec["persistentVolumeReclaimPolicy"] = "Delete".into();
@@ -253,31 +271,32 @@ async fn volume(admin: &Api, name: &str, node: &str) -> anyhow::Result<pb::Volum
     Ok(pb::VolumeGone { name: name.to_owned(), uid: text_of(&made, "/metadata/uid").to_owned() })
 }
 
-/// `a1` after its Node was deleted: its certificate lasts for a year, and is nobody's at once. Its own agent says so and does not come back by itself; it does when
-/// somebody starts it with a token.
+/// After `a1`'s Node is deleted, its certificate is unexpired but is rejected at once. Its agent reports that, and
+/// rejoins only when it is started with a token.
 pub fn removed(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let admin = &cluster.api;
     let thief = with_node(local, "a1")?;
-    let own = skiff_identity::Own::new(stolen(local, "a1")?)?;
+    let own = skiff_identity::ReloadableCert::new(stolen(local, "a1")?)?;
     let log = local.dir.join("a1.log");
-    let complaint = "its Node was deleted. To take it in again, start its agent with a token";
+    let complaint = "its Node was deleted. To rejoin, start its agent with a token";
     block_on(async {
         thief.get("/api/v1/nodes/a1").await?;
-        // Begun while it was good, and idle since.
+        // A watch that was opened while the certificate was valid, and has been idle since.
         let watch = "/api/v1/nodes?watch=true&fieldSelector=metadata.name%3Da1&timeoutSeconds=3600";
         let open = thief.stream(watch, "application/json").await?;
         let ended = tokio::spawn(http_body_util::BodyExt::collect(open));
         admin.delete("/api/v1/nodes/a1", &json!({})).await?;
-        until("its certificate is refused", || async { Ok(thief.get("/api/v1/nodes/a1").await.is_err()) }).await?;
-        let ended = tokio::time::timeout(crate::local::PATIENCE, ended).await;
-        ensure!(ended.is_ok(), "a watch that was open goes on");
-        refused("a request", thief.get("/api/v1/nodes/a1").await, 401)?;
+        until("its certificate is rejected", || async { Ok(thief.get("/api/v1/nodes/a1").await.is_err()) }).await?;
+        let ended = tokio::time::timeout(crate::local::TIMEOUT, ended).await;
+        ensure!(ended.is_ok(), "an open watch was not closed");
+        ensure_rejected("a request", thief.get("/api/v1/nodes/a1").await, 401)?;
         let channel = grpc::channel(&format!("127.0.0.1:{}", cluster.host.port()), &admin.ca, Some(&own))?;
         let calls = grpc::client(channel).calls(pb::Hello::default()).await;
         ensure!(calls.as_ref().is_err_and(|s| s.code() == tonic::Code::Unauthenticated), "a call: {:?}", calls.err());
-        until("its agent says what to do", || async { Ok(std::fs::read_to_string(&log)?.contains(complaint)) }).await?;
-        refused("it stays removed", admin.get("/api/v1/nodes/a1").await, 404)?;
+        until("its agent logs the next step", || async { Ok(std::fs::read_to_string(&log)?.contains(complaint)) })
+            .await?;
+        ensure_rejected("it stays removed", admin.get("/api/v1/nodes/a1").await, 404)?;
         cluster.host.kill("a1", nix::sys::signal::Signal::SIGKILL)?;
         until("it has ended", || async {
             Ok(cluster.host.status()?.nodes.iter().any(|n| n.name == "a1" && n.pid.is_none()))

@@ -1,6 +1,6 @@
-//! Objects that hurt: made by somebody who may make them.
+//! Security tests with malicious API objects created by authorized users.
 
-use crate::holder::{secret, token};
+use crate::credentials::{secret, token};
 use crate::local::{Local, block_on, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
@@ -9,7 +9,7 @@ use skiff_cli::commands::cluster::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-/// Numbers from the ends of their range, in every place where time is counted; then an ordinary Deployment, which must come and go as ever.
+/// Sets every duration field to extreme values, and then checks that an ordinary Deployment still works.
 pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
     let api = local.cluster()?.api;
     block_on(async {
@@ -25,7 +25,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
         .await?;
         let none = json!({"spec": {"replicas": 0}});
         api.patch(&format!("{DEPLOYMENTS}/huge"), "application/merge-patch+json", &none).await?;
-        until("its pod is told to end", || async {
+        until("its pod is terminating", || async {
             let pods = pods::labelled(&api, "huge").await?;
             Ok(pods.iter().all(|p| p.pointer("/metadata/deletionTimestamp").is_some()))
         })
@@ -33,7 +33,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "late"}, "involvedObject": {"namespace": "default"},
             "lastTimestamp": "9999-12-31T23:59:59Z", "reason": "Late"});
         api.post("/api/v1/namespaces/default/events", &event).await?;
-        // In requests: each is refused, or taken as a number as large as there is; none ends what it is asked of.
+        // In requests, each value is rejected or saturated, and none crashes the handler.
         let pods_of = pods::labelled(&api, "huge").await?;
         let pod = pods_of.first().map(|p| crate::local::text_of(p, "/metadata/name").to_owned()).unwrap_or_default();
         for number in [
@@ -58,10 +58,10 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
                 }
             }
             let watch = format!("{}?watch=1&timeoutSeconds={number}", pods::PODS);
-            // It may go on; it must begin, or be refused.
+            // The response may be long-running, but it must start or be rejected.
             let begun =
                 tokio::time::timeout(std::time::Duration::from_secs(5), api.stream(&watch, "application/json")).await;
-            ensure!(begun.is_ok(), "{watch}: no answer");
+            ensure!(begun.is_ok(), "{watch}: no response");
             let options = format!("{}/no-such-pod?gracePeriodSeconds={number}", pods::PODS);
             ensure!(api.delete(&options, &json!({})).await.is_err(), "{options}");
         }
@@ -88,7 +88,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Two objects, one with an owner of a kind that nobody serves, one with an owner that is gone: the second goes, and the first is still there then.
+/// An object whose owner is gone is collected. One whose owner is of an unserved kind stays.
 pub fn unknown_owners(local: &Local) -> anyhow::Result<()> {
     let api = local.cluster()?.api;
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -98,7 +98,7 @@ pub fn unknown_owners(local: &Local) -> anyhow::Result<()> {
         let gone = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "g", "uid": "22222222-2222-2222-2222-222222222222"});
         api.post(MAPS, &map("of-unknown", unknown)).await?;
         api.post(MAPS, &map("of-gone", gone)).await?;
-        until("what had an owner that is gone, is gone", || async {
+        until("the dependent of a deleted owner is deleted", || async {
             Ok(api.get(&format!("{MAPS}/of-gone")).await.is_err())
         })
         .await?;
@@ -107,35 +107,35 @@ pub fn unknown_owners(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Texts that nobody would write by chance, put where secrets are: then everything that people look at is searched for them.
+/// Plants canary strings in secrets, and then searches all user-visible output for them.
 pub fn planted(local: &Local) -> anyhow::Result<()> {
     let api = local.cluster()?.api;
     const PLANTED: &str = "planted-7Q2mZk4vX9";
     let join = local.run(&["token", "create"])?.trim().rsplit('.').next().unwrap_or_default().to_owned();
     let account = block_on(async {
         secret(&api, "planted", PLANTED).await?;
-        // One that cannot be started, so that there is something to be told about it.
+        // A pod that cannot start, so that errors are reported about it.
         let mut pod = pods::web("planted", "a1");
         pod["spec"]["containers"][0]["env"] = json!([
             {"name": "SECRET", "valueFrom": {"secretKeyRef": {"name": "planted", "key": "value"}}},
             {"name": "MISSING", "valueFrom": {"secretKeyRef": {"name": "planted", "key": "no-such-key"}}}]);
         api.post(pods::PODS, &pod).await?;
-        // And one that runs with it, so that it goes all the way down.
+        // A pod that runs with the secret, so that it reaches the container.
         let mut running = pods::web("planted-runs", "a1");
         running["metadata"]["labels"]["app"] = "planted".into();
         let env = running["spec"]["containers"][0]["env"].as_array_mut().context("its environment")?;
         env.push(json!({"name": "SECRET", "valueFrom": {"secretKeyRef": {"name": "planted", "key": "value"}}}));
         pods::start(&api, &running).await?;
-        until("an event tells of it", || async {
+        until("an event reports it", || async {
             let events = api.get("/api/v1/namespaces/default/events").await?.to_string();
             Ok(events.contains("no-such-key"))
         })
         .await?;
         let token = token(&api, "default", json!({})).await?;
-        // Used once, to be refused: it may nothing.
-        crate::holder::refused(
+        // Used once and denied, because it has no permissions.
+        crate::credentials::ensure_rejected(
             "a use of it",
-            crate::holder::with_token(local, "used", &token)?.get("/api/v1/secrets").await,
+            crate::credentials::with_token(local, "used", &token)?.get("/api/v1/secrets").await,
             403,
         )?;
         anyhow::Ok(token)
@@ -157,7 +157,7 @@ pub fn planted(local: &Local) -> anyhow::Result<()> {
     for log in logs.lines() {
         search(log, &String::from_utf8_lossy(&std::fs::read(log)?))?;
     }
-    // The store holds them, sealed.
+    // The store holds them encrypted.
     let written =
         std::process::Command::new("find").arg(local.dir.join("s1/server/store")).args(["-type", "f"]).output()?;
     let written = String::from_utf8_lossy(&written.stdout).into_owned();
@@ -166,7 +166,7 @@ pub fn planted(local: &Local) -> anyhow::Result<()> {
         whole.push_str(&String::from_utf8_lossy(&std::fs::read(file)?));
     }
     search("the store", &whole)?;
-    ensure!(whole.contains("planted-runs"), "what is not sealed is found there");
+    ensure!(whole.contains("planted-runs"), "unencrypted data should be found there");
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let arguments = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
         search(&format!("the arguments of {}", entry.path().display()), &String::from_utf8_lossy(&arguments))?;

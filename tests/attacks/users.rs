@@ -1,6 +1,6 @@
-//! Somebody with an account and a few rights.
+//! Security tests of privilege escalation by an authenticated user with limited RBAC permissions.
 
-use crate::holder::{account, refused, secret, token, with_token};
+use crate::credentials::{account, ensure_rejected, secret, token, with_token};
 use crate::local::{Local, block_on, text_of, until};
 use anyhow::ensure;
 use base64::Engine as _;
@@ -17,9 +17,9 @@ pub fn a_watch_of_one_name(local: &Local) -> anyhow::Result<()> {
         secret(&admin, "mine", "to be seen").await?;
         secret(&admin, "theirs", "not to be seen").await?;
         api.get(&format!("{SECRETS}/mine")).await?;
-        refused("another's", api.get(&format!("{SECRETS}/theirs")).await, 403)?;
-        refused("all", api.get(SECRETS).await, 403)?;
-        refused("all, watched", api.get(&format!("{SECRETS}?watch=1&timeoutSeconds=1")).await, 403)?;
+        ensure_rejected("another's", api.get(&format!("{SECRETS}/theirs")).await, 403)?;
+        ensure_rejected("all", api.get(SECRETS).await, 403)?;
+        ensure_rejected("all, watched", api.get(&format!("{SECRETS}?watch=1&timeoutSeconds=1")).await, 403)?;
         let other =
             "/api/v1/watch/namespaces/default/secrets/mine?fieldSelector=metadata.name%3Dtheirs&timeoutSeconds=1";
         ensure!(api.get(other).await.is_err(), "two names at once");
@@ -43,7 +43,7 @@ pub fn audiences(local: &Local) -> anyhow::Result<()> {
         let path = "/api/v1/namespaces/default/configmaps";
         with_token(local, "heard", &own)?.get(path).await?;
         let others = token(&admin, "heard", json!({"audiences": ["vault.example"]})).await?;
-        refused("a token for another audience", with_token(local, "heard", &others)?.get(path).await, 401)
+        ensure_rejected("a token for another audience", with_token(local, "heard", &others)?.get(path).await, 401)
     })
 }
 
@@ -60,12 +60,12 @@ pub fn creating(local: &Local) -> anyhow::Result<()> {
             let (apply, map) = (apply.clone(), map.clone());
             async move { api.patch(&apply, "application/apply-patch+yaml", &map).await }
         };
-        // A PUT creates no ConfigMap for anybody; of kinds that it does create, it must not for this one.
-        refused("a PUT of what is not there", api.put(path, &map).await, 404)?;
+        // PUT never creates a ConfigMap. For kinds that PUT can create, this user must be denied.
+        ensure_rejected("a PUT of a missing object", api.put(path, &map).await, 404)?;
         let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "fresh", "namespace": "default"}, "spec": {}});
         let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases/fresh";
-        refused("a PUT that would create", api.put(leases, &lease).await, 403)?;
-        refused("an apply of what is not there", applied(api.clone()).await, 403)?;
+        ensure_rejected("a PUT that would create", api.put(leases, &lease).await, 403)?;
+        ensure_rejected("an apply of a missing object", applied(api.clone()).await, 403)?;
         admin.post("/api/v1/namespaces/default/configmaps", &map).await?;
         api.put(path, &map).await?;
         applied(api).await.map(drop)
@@ -83,7 +83,7 @@ pub fn granting(local: &Local) -> anyhow::Result<()> {
             more.as_object().into_iter().flatten().for_each(|(k, v)| role[k] = v.clone());
             role
         };
-        // May write roles, and holds little else.
+        // This user may write roles and has few other permissions.
         let writer = role(
             "role-writer",
             json!({"rules": [
@@ -100,39 +100,43 @@ pub fn granting(local: &Local) -> anyhow::Result<()> {
         let held = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"]}]);
         let more = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
         api.post(ROLES, &role("granted", json!({"rules": held}))).await?;
-        refused("rules beyond one's own", api.post(ROLES, &role("more", json!({"rules": more}))).await, 403)?;
+        ensure_rejected("rules beyond one's own", api.post(ROLES, &role("more", json!({"rules": more}))).await, 403)?;
         let everything = json!({"rules": [], "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"kubernetes.io/bootstrapping": "rbac-defaults"}}]}});
-        refused("an aggregation of everything", api.post(ROLES, &role("all", everything)).await, 403)?;
-        // A role that somebody else wrote, made part of `view` by a label.
+        ensure_rejected("an aggregation of everything", api.post(ROLES, &role("all", everything)).await, 403)?;
+        // Another user's role, aggregated into `view` by a label.
         admin.post(ROLES, &role("powerful", json!({"rules": more}))).await?;
         let label = json!({"metadata": {"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}});
         let labelled = api.patch(&format!("{ROLES}/powerful"), "application/merge-patch+json", &label).await;
-        refused("a label that adds rights to others", labelled, 403)
+        ensure_rejected("a label that adds rights to others", labelled, 403)
     })
 }
 
-/// Neither an account with every right in a namespace nor a node sees which keys there are, or moves them; an administrator does.
+/// Only an administrator can list or rotate encryption keys, not a namespace admin or a node.
 pub fn sealing_keys(local: &Local) -> anyhow::Result<()> {
     let admin = local.cluster()?.api;
     block_on(async {
         let rules = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
         let token = account(&admin, "keys", rules).await?;
         let somebody = with_token(local, "keys", &token)?;
-        let node = crate::holder::with_node(local, "a1")?;
+        let node = crate::credentials::with_node(local, "a1")?;
         for (who, api) in [("an account", &somebody), ("a node", &node)] {
             let answer = api.get("/skiff/sealing").await;
-            refused(&format!("{who}: the keys"), answer, 403)?;
+            ensure_rejected(&format!("{who}: the keys"), answer, 403)?;
             for path in ["/skiff/sealing/rotate", "/skiff/sealing/forget/0011223344556677"] {
-                refused(&format!("{who}: {path}"), api.post(path, &json!({})).await, 403)?;
+                ensure_rejected(&format!("{who}: {path}"), api.post(path, &json!({})).await, 403)?;
             }
         }
         let report = admin.get("/skiff/sealing").await?;
         ensure!(report["clear"] == 0 && report["key"].is_string(), "{report}");
-        refused("a key that there is not", admin.post("/skiff/sealing/forget/0011223344556677", &json!({})).await, 404)
+        ensure_rejected(
+            "a key that there is not",
+            admin.post("/skiff/sealing/forget/0011223344556677", &json!({})).await,
+            404,
+        )
     })
 }
 
-/// A token that a Secret keeps: good while it is there, and refused from then on.
+/// A Secret-based token is valid only while its Secret exists.
 pub fn kept_tokens(local: &Local) -> anyhow::Result<()> {
     let admin = local.cluster()?.api;
     block_on(async {
@@ -162,17 +166,20 @@ pub fn kept_tokens(local: &Local) -> anyhow::Result<()> {
         let path = "/api/v1/namespaces/default/configmaps";
         api.get(path).await?;
         admin.delete(&format!("{SECRETS}/kept"), &json!({})).await?;
-        refused("the token of a Secret that is gone", api.get(path).await, 401)?;
-        // Made anew under the same name, it is another one.
+        ensure_rejected("the token of a Secret that is gone", api.get(path).await, 401)?;
+        // A recreated Secret with the same name does not revive the token.
         admin.post(SECRETS, &kept("kept", "keeper")).await?;
         let again = with_token(local, "kept-again", &filled("kept").await?)?;
         again.get(path).await?;
-        refused("the old one", api.get(path).await, 401)?;
+        ensure_rejected("the old one", api.get(path).await, 401)?;
         admin.delete("/api/v1/namespaces/default/serviceaccounts/keeper", &json!({})).await?;
-        refused("an account that is gone", again.get(path).await, 401)?;
-        until("its Secret goes with it", || async { Ok(admin.get(&format!("{SECRETS}/kept")).await.is_err()) }).await?;
+        ensure_rejected("an account that is gone", again.get(path).await, 401)?;
+        until("its Secret is deleted too", || async { Ok(admin.get(&format!("{SECRETS}/kept")).await.is_err()) })
+            .await?;
         admin.post(SECRETS, &kept("nobodys", "no-such-account")).await?;
-        until("a Secret for nobody goes", || async { Ok(admin.get(&format!("{SECRETS}/nobodys")).await.is_err()) })
-            .await
+        until("a Secret without an account is deleted", || async {
+            Ok(admin.get(&format!("{SECRETS}/nobodys")).await.is_err())
+        })
+        .await
     })
 }

@@ -1,6 +1,7 @@
-//! What the product's controller of nodes plans in each state that a node can be in here. It is asked once for each: that is what makes a million seeds affordable.
+//! Precomputed decisions of the real node controller (taint the node, delete the pod) for each node state in the
+//! fencing simulation. Computing each once makes a million seeds affordable.
 //!
-//! Whatever it waits for by the calendar is over, as if that clock had been set forward, and no silence of other nodes holds it back.
+//! All wall-clock waits have elapsed, as if the clock had jumped forward, and no partition holds the controller back.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -8,20 +9,20 @@ use skiff_api::fencing::{FAILOVER, LEASE, LEASED, UNREACHABLE};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Liveness, NodeLiveness, Settings};
 use skiff_view::{Key, Resource, View};
 
-/// What of a plan matters here.
+/// The relevant parts of a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// The Node gets, or loses, the mark of one that nobody hears.
+    /// Adds or removes the Node's unreachable taint.
     pub mark: Option<bool>,
-    /// The pod's object goes, so that another is made.
+    /// Deletes the pod, so that it is replaced.
     pub moves: bool,
 }
 
-/// By live, lost or lapsed; then by whether the Node is marked.
+/// Indexed by liveness (live, lost, lease expired), then by whether the Node is tainted.
 pub struct Plans([[Plan; 2]; 3]);
 
 impl Plans {
-    pub fn ask() -> Plans {
+    pub fn compute() -> Plans {
         let lost = |lapsed| NodeLiveness::Lost { since: Timestamp::UNIX_EPOCH, lapsed };
         Plans([NodeLiveness::Live, lost(false), lost(true)].map(|state| [false, true].map(|mark| plan(&state, mark))))
     }

@@ -1,10 +1,11 @@
-//! What must not run twice never does: leases, heartbeats and leaders under one seed, millisecond by millisecond. See `docs/simulation.md`.
+//! Deterministic simulation of fencing: checks that a fenced pod never runs twice, with leases, heartbeats and leader
+//! changes at millisecond resolution. See `docs/internals/simulation.md`.
 //!
-//! `SKIFF_SIM_SEEDS` says how many seeds are tried; `SKIFF_SIM_SEED` replays one, and tells all of it.
+//! `SKIFF_SIM_SEEDS` sets the number of seeds. `SKIFF_SIM_SEED` replays one with a full trace.
 
 mod controller;
 mod node;
-#[path = "../simulation/rng.rs"]
+#[path = "../../controller/store/tests/sim/rng.rs"]
 mod rng;
 mod server;
 mod timeline;
@@ -13,7 +14,7 @@ mod world;
 use controller::Plans;
 use world::World;
 
-/// Each takes one of the reasons away for which it holds (`docs/failover.md`).
+/// Each bug removes one of the safety arguments (`docs/reference/failover.md`).
 const BUGS: &[&str] = &[
     "moved_before_the_lease_ends",
     "no_margin_after_the_lease",
@@ -31,9 +32,9 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn no_two_run_at_once() {
-    let (plans, one) = (Plans::ask(), number("SKIFF_SIM_SEED"));
+    let (plans, one) = (Plans::compute(), number("SKIFF_SIM_SEED"));
     let seeds = one.map_or(1..=number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..=seed);
-    let live = |seed| match World::new(seed, &plans, one.is_some()).live() {
+    let live = |seed| match World::new(seed, &plans, one.is_some()).run() {
         Ok(moves) => moves,
         Err(broken) => panic!("{broken:?}: replay with SKIFF_SIM_SEED={seed}"),
     };
@@ -46,8 +47,8 @@ fn no_two_run_at_once() {
 fn planted_bugs_are_found() {
     for bug in BUGS {
         skiff_api::planted::plant(Some(bug));
-        let plans = Plans::ask();
-        let finds = |seed: &u64| matches!(World::new(*seed, &plans, false).live(), Err(world::Broken::RunsTwice));
+        let plans = Plans::compute();
+        let finds = |seed: &u64| matches!(World::new(*seed, &plans, false).run(), Err(world::Violation::RunsTwice));
         let seed = (1..=SEEDS_FOR_A_BUG).find(finds).unwrap_or_else(|| panic!("no seed finds {bug}"));
         println!("{bug} is found by seed {seed}");
     }

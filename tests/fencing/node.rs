@@ -1,6 +1,8 @@
-//! A node: an agent with the product's lease, and the helpers of its pods, which keep their time whatever becomes of the agent.
+//! A node in the fencing simulation: an agent with the real lease logic, and per-pod shim processes that enforce their
+//! deadlines independently of the agent.
 //!
-//! A pod stops by its lease alone here, and is frozen then. It resumes when the node has a lease again and still takes the pod for its own.
+//! Here a pod stops only through lease expiry, which freezes it. It resumes when the node has a lease again and still
+//! considers the pod its own.
 
 use crate::rng::Rng;
 use crate::timeline::{Clock, Stored};
@@ -16,8 +18,8 @@ pub struct Node {
     /// The agent is stopped until then.
     pub paused_ms: u64,
     lease: Lease,
-    /// The revision up to which it knows everything.
-    knows: usize,
+    /// The revision that it has fully applied.
+    applied: usize,
     helpers: Vec<Helper>,
 }
 
@@ -28,29 +30,30 @@ struct Helper {
 
 impl Node {
     pub fn new(rng: &mut Rng) -> Node {
-        Node { clock: Clock::new(rng), paused_ms: 0, lease: Lease::default(), knows: 0, helpers: Vec::new() }
+        Node { clock: Clock::new(rng), paused_ms: 0, lease: Lease::default(), applied: 0, helpers: Vec::new() }
     }
 
-    pub fn answered(&mut self, sent_ms: u64, revision: u64, true_ms: u64) {
-        self.lease.renew(sent_ms + LEASE_MS, revision, self.clock.shows(true_ms));
+    pub fn on_lease_granted(&mut self, sent_ms: u64, revision: u64, true_ms: u64) {
+        self.lease.renew(sent_ms + LEASE_MS, revision, self.clock.read(true_ms));
     }
 
-    pub fn told(&mut self, revision: usize) {
-        self.knows = self.knows.max(revision);
+    pub fn on_update(&mut self, revision: usize) {
+        self.applied = self.applied.max(revision);
     }
 
-    /// The agent begins anew, and finds its pods again.
+    /// Restarts the agent, which rediscovers its pods.
     pub fn restart(&mut self) {
         self.lease = Lease::default();
     }
 
-    /// Passes the lease on to the helpers, which resumes a frozen pod unless it was moved, and starts the pod that it takes for its own.
+    /// Passes the lease to the helpers, which resumes a frozen pod unless it was moved, and starts the pod assigned to
+    /// this node.
     pub fn act(&mut self, me: usize, history: &[Stored], true_ms: u64) {
-        let (now_ms, until_ms) = (self.clock.shows(true_ms), self.lease.until_ms);
-        if !self.lease.holds(self.knows as u64, now_ms) {
+        let (now_ms, until_ms) = (self.clock.read(true_ms), self.lease.until_ms);
+        if !self.lease.is_valid(self.applied as u64, now_ms) {
             return;
         }
-        let Stored { pod, node, .. } = history[self.knows];
+        let Stored { pod, node, .. } = history[self.applied];
         let is_wanted = |helper: &Helper| helper.pod == pod || bug!("moved_pod_resumes");
         for helper in self.helpers.iter_mut().filter(|helper| helper.until_ms > now_ms || is_wanted(helper)) {
             helper.until_ms = helper.until_ms.max(until_ms);
@@ -60,8 +63,8 @@ impl Node {
         }
     }
 
-    /// How many pods have a process here that is not frozen.
+    /// The number of unfrozen pods on this node.
     pub fn running(&self, true_ms: u64) -> usize {
-        self.helpers.iter().filter(|helper| helper.until_ms + FREEZE_MS > self.clock.shows(true_ms)).count()
+        self.helpers.iter().filter(|helper| helper.until_ms + FREEZE_MS > self.clock.read(true_ms)).count()
     }
 }

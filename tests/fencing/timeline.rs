@@ -1,4 +1,4 @@
-//! True time, what is to happen in it, and the clocks by which machines take it for another.
+//! Time in the fencing simulation: the global clock, the event queue, and each machine's drifting clock.
 
 use crate::controller::Plan;
 use crate::rng::Rng;
@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 pub const NODES: [&str; 2] = ["a", "b"];
 pub const SERVERS: usize = 2;
 
-/// The store at one revision, which is its place in the history.
+/// The store at one revision, which is its index in the history.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stored {
     pub marked: [bool; NODES.len()],
-    /// The how-manieth pod of the one name it is, and where it is bound.
+    /// The incarnation number of the pod, and its node.
     pub pod: usize,
     pub node: usize,
 }
 
-/// A heartbeat, with the time of its sending by its node's clock.
+/// A heartbeat, with its send time on the node's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Beat {
     pub node: usize,
@@ -26,14 +26,14 @@ pub struct Beat {
 #[derive(Clone, Copy, Debug)]
 pub enum AtNode {
     Beats,
-    Answered { sent_ms: u64, revision: u64 },
-    Told(usize),
+    LeaseGranted { sent_ms: u64, revision: u64 },
+    Update(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum AtServer {
-    Hears(Beat),
-    /// A majority has said, after the beat came, that this server leads in the term.
+    Receives(Beat),
+    /// After the heartbeat arrived, a majority confirmed that this server leads in the term.
     Confirmed(Beat, u64),
     Leads(u64),
     Judges(u64),
@@ -44,7 +44,7 @@ pub enum AtServer {
 pub enum Event {
     Node(usize, AtNode),
     Server(usize, AtServer),
-    /// A plan for a node reaches the store; `pod` is the one that it saw.
+    /// A plan for a node reaches the store. `pod` is the incarnation that it saw.
     Write {
         term: u64,
         node: usize,
@@ -57,7 +57,7 @@ pub enum Event {
 pub struct Timeline {
     pub rng: Rng,
     pub now_ms: u64,
-    /// So many of a thousand messages and writes take seconds.
+    /// The share of messages and writes, per thousand, that take seconds.
     pub slow: u64,
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
@@ -75,7 +75,7 @@ impl Timeline {
         self.events.insert((self.now_ms + ms, self.sequence), event);
     }
 
-    /// After a delay of its own: what is sent later may come sooner.
+    /// Delivers after a random delay, so messages can be reordered.
     pub fn send(&mut self, event: Event) {
         let most_ms = if self.rng.chance(self.slow) { 4000 } else { 20 };
         let ms = self.rng.below(most_ms);
@@ -89,7 +89,7 @@ impl Timeline {
     }
 }
 
-/// A clock that nobody sets, and that is up to 2 % fast or slow: its milliseconds in a true second.
+/// A monotonic clock that drifts by up to 2%. The value is its milliseconds per true second.
 #[derive(Clone, Copy)]
 pub struct Clock(u64);
 
@@ -98,7 +98,7 @@ impl Clock {
         Clock(rng.between(980, 1021))
     }
 
-    pub fn shows(self, true_ms: u64) -> u64 {
+    pub fn read(self, true_ms: u64) -> u64 {
         true_ms * self.0 / 1000
     }
 }

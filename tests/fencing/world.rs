@@ -1,19 +1,20 @@
-//! The world of one seed: one pod's name, two nodes, two servers that may lead, a store that refuses terms that are over, and what goes wrong between them.
+//! One run of the fencing simulation: one pod name, two nodes, two servers, a store that rejects stale leader terms,
+//! and injected faults.
 
 use crate::controller::{Plan, Plans};
 use crate::node::Node;
 use crate::server::Server;
 use crate::timeline::{AtNode, AtServer, Beat, Event, NODES, SERVERS, Stored, Timeline};
-use skiff_server::JUDGE_EVERY;
+use skiff_server::DETECT_INTERVAL;
 
 const BEAT_MS: u64 = 250;
-/// Faults begin until then, and each lasts up to so long; by the end the pod must run again.
+/// Faults start until `FAULTS_MS` and last up to `FAULT_MS_MAX`. The pod must be running again at the end.
 const FAULTS_MS: u64 = 15_000;
 const FAULT_MS_MAX: u64 = 9000;
 const END_MS: u64 = 35_000;
 
 #[derive(Debug)]
-pub enum Broken {
+pub enum Violation {
     RunsTwice,
     RunsNowhere,
 }
@@ -25,14 +26,14 @@ pub struct World<'a> {
     servers: [Server; SERVERS],
     history: Vec<Stored>,
     term: u64,
-    /// Until when nothing passes from each node to each server, and back.
+    /// When the partition of each node-to-server link ends, in each direction.
     cut_up_ms: [[u64; SERVERS]; NODES.len()],
     cut_down_ms: [[u64; SERVERS]; NODES.len()],
-    tells: bool,
+    verbose: bool,
 }
 
 impl World<'_> {
-    pub fn new(seed: u64, plans: &Plans, tells: bool) -> World<'_> {
+    pub fn new(seed: u64, plans: &Plans, verbose: bool) -> World<'_> {
         let mut time = Timeline::new(seed);
         let nodes = std::array::from_fn(|_| Node::new(&mut time.rng));
         let servers = std::array::from_fn(|_| Server::new(&mut time.rng));
@@ -40,21 +41,31 @@ impl World<'_> {
         time.send(Event::Server(0, AtServer::Leads(1)));
         time.after(1000, Event::Fault);
         let (cut_up_ms, cut_down_ms) = Default::default();
-        World { plans, time, nodes, servers, history: vec![Stored::default()], term: 1, cut_up_ms, cut_down_ms, tells }
+        World {
+            plans,
+            time,
+            nodes,
+            servers,
+            history: vec![Stored::default()],
+            term: 1,
+            cut_up_ms,
+            cut_down_ms,
+            verbose,
+        }
     }
 
-    /// How often the pod was moved.
-    pub fn live(mut self) -> Result<usize, Broken> {
+    /// Runs the simulation and returns how often the pod was moved.
+    pub fn run(mut self) -> Result<usize, Violation> {
         while let Some(event) = self.time.next().filter(|_| self.time.now_ms < END_MS) {
             self.step(event);
-            if self.tells {
+            if self.verbose {
                 println!("{:>6} ms  {} running after {event:?}", self.time.now_ms, self.running());
             }
             if self.running() > 1 {
-                return Err(Broken::RunsTwice);
+                return Err(Violation::RunsTwice);
             }
         }
-        if self.running() == 0 { Err(Broken::RunsNowhere) } else { Ok(self.stored().pod) }
+        if self.running() == 0 { Err(Violation::RunsNowhere) } else { Ok(self.stored().pod) }
     }
 
     fn running(&self) -> usize {
@@ -73,7 +84,7 @@ impl World<'_> {
         };
         match event {
             _ if paused_ms > self.time.now_ms => {
-                // Who wakes does what has waited, in any order.
+                // A resumed process handles its pending events in any order.
                 let ms = paused_ms - self.time.now_ms + self.time.rng.below(10);
                 self.time.after(ms, event);
             }
@@ -90,17 +101,17 @@ impl World<'_> {
         let now_ms = self.time.now_ms;
         match event {
             AtNode::Beats => {
-                let beat = Beat { node, sent_ms: self.nodes[node].clock.shows(now_ms) };
+                let beat = Beat { node, sent_ms: self.nodes[node].clock.read(now_ms) };
                 for server in (0..SERVERS).filter(|server| self.cut_up_ms[node][*server] <= now_ms) {
-                    self.time.send(Event::Server(server, AtServer::Hears(beat)));
+                    self.time.send(Event::Server(server, AtServer::Receives(beat)));
                 }
                 self.time.after(BEAT_MS, Event::Node(node, event));
             }
-            AtNode::Answered { sent_ms, revision } => self.nodes[node].answered(sent_ms, revision, now_ms),
-            AtNode::Told(_) if self.cut_down_ms[node].iter().all(|cut_ms| *cut_ms > now_ms) => {
+            AtNode::LeaseGranted { sent_ms, revision } => self.nodes[node].on_lease_granted(sent_ms, revision, now_ms),
+            AtNode::Update(_) if self.cut_down_ms[node].iter().all(|cut_ms| *cut_ms > now_ms) => {
                 self.time.after(1000, Event::Node(node, event));
             }
-            AtNode::Told(revision) => self.nodes[node].told(revision),
+            AtNode::Update(revision) => self.nodes[node].on_update(revision),
         }
         self.nodes[node].act(node, &self.history, now_ms);
     }
@@ -108,16 +119,16 @@ impl World<'_> {
     fn at_server(&mut self, at: usize, event: AtServer) {
         let (server, now_ms) = (&mut self.servers[at], self.time.now_ms);
         match event {
-            AtServer::Hears(beat) => {
-                server.hear(beat.node, now_ms);
+            AtServer::Receives(beat) => {
+                server.on_heartbeat(beat.node, now_ms);
                 if server.leads_in(self.term) {
                     self.time.send(Event::Server(at, AtServer::Confirmed(beat, self.term)));
                 }
             }
             AtServer::Confirmed(Beat { node, sent_ms }, term) => {
-                let leave = server.leave(node, term, &self.history);
+                let leave = server.renew_lease(node, term, &self.history);
                 if let Some(revision) = leave.filter(|_| self.cut_down_ms[node][at] <= now_ms) {
-                    self.time.send(Event::Node(node, AtNode::Answered { sent_ms, revision }));
+                    self.time.send(Event::Node(node, AtNode::LeaseGranted { sent_ms, revision }));
                 }
             }
             AtServer::Leads(term) if term == self.term => {
@@ -126,14 +137,14 @@ impl World<'_> {
             }
             AtServer::Judges(term) if server.leads_in(term) => {
                 server.judge(self.plans, &self.history, &mut self.time);
-                self.time.after(JUDGE_EVERY.as_millis() as u64, Event::Server(at, event));
+                self.time.after(DETECT_INTERVAL.as_millis() as u64, Event::Server(at, event));
             }
             AtServer::Leads(_) | AtServer::Judges(_) => {}
-            AtServer::Sees(revision) => server.sees = server.sees.max(revision),
+            AtServer::Sees(revision) => server.view_revision = server.view_revision.max(revision),
         }
     }
 
-    /// A pod that goes has its successor on the other node at once.
+    /// A deleted pod is replaced on the other node at once.
     fn write(&mut self, node: usize, pod: usize, plan: Plan) {
         let (mut next, revision) = (self.stored(), self.history.len());
         next.marked[node] = plan.mark.unwrap_or(next.marked[node]);
@@ -144,14 +155,14 @@ impl World<'_> {
         let leaders = self.servers.iter_mut().filter_map(|server| server.leading.as_mut());
         leaders.filter(|leading| leading.term == self.term).for_each(|leading| leading.awaited[node] = revision);
         (0..SERVERS).for_each(|server| self.time.send(Event::Server(server, AtServer::Sees(revision))));
-        (0..NODES.len()).for_each(|node| self.time.send(Event::Node(node, AtNode::Told(revision))));
+        (0..NODES.len()).for_each(|node| self.time.send(Event::Node(node, AtNode::Update(revision))));
     }
 
     fn fault(&mut self) {
         let (bound, rng) = (self.stored().node, &mut self.time.rng);
         let node = if rng.chance(700) { bound } else { rng.below(NODES.len() as u64) as usize };
         let server = rng.below(SERVERS as u64) as usize;
-        // Half of them end about when a lease does.
+        // Half of the faults end near a lease's expiry.
         let lasts_ms = if rng.chance(500) { rng.between(5000, 7000) } else { rng.below(FAULT_MS_MAX) };
         let (until_ms, next_ms) = (self.time.now_ms + lasts_ms, rng.below(5000));
         match rng.below(9) {

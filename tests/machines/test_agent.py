@@ -74,9 +74,9 @@ def test_a_server_restarts_its_agent_after_its_binary_was_replaced(cluster):
     broken.replace(s1.binary)
     try:
         [agent] = [pid for pid, words in s1.processes().items() if words[1:2] == ["agent"]]
-        starts = s1.log().count("this node runs")
+        starts = s1.log().count("node is running")
         os.kill(agent, signal.SIGKILL)
-        wait_until("the agent runs again", lambda: s1.log().count("this node runs") > starts)
+        wait_until("the agent runs again", lambda: s1.log().count("node is running") > starts)
     finally:
         shutil.copy(BINARY, s1.binary)
     cluster.wait_for_nodes()

@@ -77,7 +77,7 @@ def resolve_from(machine, name=WEB_NAME):
 
 def wait_for_agent(cluster, machine, starts):
     """Waits until the agent has started `starts` times in all, and its node is Ready."""
-    wait_until("the agent runs", lambda: machine.log().count("this node runs") >= starts)
+    wait_until("the agent runs", lambda: machine.log().count("node is running") >= starts)
     cluster.wait_for_nodes()
 
 
@@ -106,7 +106,7 @@ def test_requests_succeed_while_the_agent_is_stopped_killed_or_paused(cluster):
     processes = data_planes(a1)
     with no_failed_request(cluster, a1) as are_answered:
         for number in signal.SIGTERM, signal.SIGKILL:
-            starts = a1.log().count("this node runs")
+            starts = a1.log().count("node is running")
             a1.stop(number)
             are_answered()
             a1.start()
@@ -125,7 +125,7 @@ def test_requests_succeed_after_an_agent_restarts_without_a_server(cluster):
         # Other options call for a new process, which has to wait until there is a state to give it.
         a1.start(*a1.arguments, "--ingress-https-port=8443")
         wait_until("the outage is logged", lambda: "no server is reachable" in a1.log()[offset:])
-        wait_until("the agent runs", lambda: "this node runs" in a1.log()[offset:])
+        wait_until("the agent runs", lambda: "node is running" in a1.log()[offset:])
         are_answered()
         assert "replacing the data plane" not in a1.log()[offset:]
         s1.start()

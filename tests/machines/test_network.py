@@ -157,7 +157,7 @@ def test_tables_are_restored_by_an_agent_that_has_not_reached_a_server(cluster):
     a1.sh("nft 'table inet cut { chain c { type filter hook output priority 0; tcp dport 6443 drop; }; }'")
     offset = len(a1.log())
     a1.restart()
-    wait_until("the agent runs", lambda: "this node runs" in a1.log()[offset:])
+    wait_until("the agent runs", lambda: "node is running" in a1.log()[offset:])
     assert_repaired(a1, "nft flush ruleset ip", "table ip skiff-policies")
     a1.sh("nft delete table inet cut")
     cluster.wait_for_nodes()

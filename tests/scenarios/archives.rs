@@ -1,6 +1,7 @@
-//! Archives of images, written here byte by byte as other tools write them: what `docker save` makes, and what `skopeo copy oci-archive:` makes.
+//! Builds image archives byte by byte, in the formats of `docker save` and `skopeo copy oci-archive:`.
 //!
-//! The image holds this machine's shell, the skiff binary, and a program `httpd` that stands in for the web servers of images that only a registry has.
+//! The image contains the host's shell, the skiff binary, and an `httpd` program that stands in for web server images
+//! from registries.
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -11,22 +12,22 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
-/// The parts that every archive of an image has.
+/// The parts common to all image archives.
 pub struct Parts {
     pub config: Vec<u8>,
     /// The layers as plain tars.
     pub layers: Vec<Vec<u8>>,
 }
 
-/// Makes the image in a folder of its own, which goes again.
-pub fn make(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
+/// Builds the image in a temporary directory.
+pub fn build(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
     std::fs::create_dir_all(folder)?;
-    let made = make_in(folder, entrypoint);
+    let made = build_in(folder, entrypoint);
     std::fs::remove_dir_all(folder)?;
     made
 }
 
-fn make_in(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
+fn build_in(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
     let skiff = folder.join("skiff");
     // Debug information would be most of the image.
     let stripped = Command::new("strip").arg("-o").arg(&skiff).arg(crate::local::SKIFF).status();
@@ -46,7 +47,7 @@ fn make_in(folder: &Path, entrypoint: &[&str]) -> anyhow::Result<Parts> {
     read(&archive)
 }
 
-/// Takes an OCI archive apart.
+/// Parses an OCI archive.
 fn read(archive: &[u8]) -> anyhow::Result<Parts> {
     let mut files = BTreeMap::new();
     for entry in tar::Archive::new(archive).entries()? {
@@ -92,7 +93,7 @@ fn pack(files: &[(String, Vec<u8>)]) -> anyhow::Result<Vec<u8>> {
     Ok(archive.into_inner()?)
 }
 
-/// As `docker save NAME` writes it: `manifest.json`, the configuration by its digest, a folder a layer.
+/// The format of `docker save NAME`: `manifest.json`, the config by digest, and one directory per layer.
 pub fn docker_save(parts: &Parts, name: &str) -> anyhow::Result<Vec<u8>> {
     let config = format!("{}.json", hex(&parts.config));
     let layers: Vec<_> = parts.layers.iter().map(|l| (format!("{}/layer.tar", hex(l)), l.clone())).collect();

@@ -1,4 +1,4 @@
-//! Bad input to the API: each complaint names the file, line or field, says what to do, and nothing is half done.
+//! Tests bad input to the API. Each error names the file, line or field and the fix, and nothing is partially applied.
 
 use crate::local::{Local, block_on, text};
 use anyhow::ensure;
@@ -6,7 +6,7 @@ use serde_json::json;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Files that `skiff apply` refuses, and what it must say of each.
+/// Files that `skiff apply` rejects, with the expected errors.
 pub fn files(local: &Local) -> anyhow::Result<()> {
     let good = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: good}\n---\n";
     let pod = |spec: &str| format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: bad}}\nspec: {spec}\n");
@@ -52,7 +52,7 @@ pub fn files(local: &Local) -> anyhow::Result<()> {
     ];
     let mut wrong = Vec::new();
     for (what, yaml, expect) in cases {
-        // With a good object before it, which must not be written either.
+        // Prepend a valid object, which must not be written either.
         let yaml = if yaml.starts_with(good) { yaml } else { format!("{good}{yaml}") };
         let expect: Vec<String> = expect.iter().map(|e| (*e).replace("bad.yaml:2", "bad.yaml:6")).collect();
         let output = local.skiff(&["apply", "-f", &local.file("bad.yaml", &yaml)?])?;
@@ -70,7 +70,7 @@ pub fn files(local: &Local) -> anyhow::Result<()> {
             local.run(&["delete", "configmap", "good"])?;
         }
     }
-    let complaint = local.refused(&["apply", "-f", "/nowhere/at-all.yaml"])?;
+    let complaint = local.expect_failure(&["apply", "-f", "/nowhere/at-all.yaml"])?;
     if !complaint.contains("/nowhere/at-all.yaml") {
         wrong.push(complaint);
     }
@@ -78,34 +78,34 @@ pub fn files(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes that come too late.
+/// Stale writes.
 pub fn writes(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {
         let object = |data: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "twice"}, "data": {"of": data}});
         let first = api.post(CONFIG_MAPS, &object("first")).await?;
-        let exists = format!("{:#}", api.post(CONFIG_MAPS, &object("second")).await.err().unwrap_or_else(unrefused));
+        let exists = format!("{:#}", api.post(CONFIG_MAPS, &object("second")).await.err().unwrap_or_else(not_rejected));
         ensure!(exists.contains("AlreadyExists") && exists.contains("\"twice\""), "{exists}");
         let path = format!("{CONFIG_MAPS}/twice");
         let mut update = first.clone();
         update["data"]["of"] = "an update".into();
         api.put(&path, &update).await?;
         update["data"]["of"] = "a stale one".into();
-        let stale = format!("{:#}", api.put(&path, &update).await.err().unwrap_or_else(unrefused));
+        let stale = format!("{:#}", api.put(&path, &update).await.err().unwrap_or_else(not_rejected));
         ensure!(stale.contains("Conflict") && stale.contains("twice") && stale.contains("modified"), "{stale}");
         let there = api.get(&path).await?;
-        ensure!(there["data"]["of"] == "an update", "a refused write changed the object: {there}");
+        ensure!(there["data"]["of"] == "an update", "a rejected write changed the object: {there}");
         let precondition = json!({"preconditions": {"resourceVersion": first["metadata"]["resourceVersion"]}});
-        let stale = format!("{:#}", api.delete(&path, &precondition).await.err().unwrap_or_else(unrefused));
+        let stale = format!("{:#}", api.delete(&path, &precondition).await.err().unwrap_or_else(not_rejected));
         ensure!(stale.contains("Conflict"), "{stale}");
         api.delete(&path, &json!({})).await?;
-        let gone = format!("{:#}", api.get(&path).await.err().unwrap_or_else(unrefused));
+        let gone = format!("{:#}", api.get(&path).await.err().unwrap_or_else(not_rejected));
         ensure!(gone.contains("NotFound") && gone.contains("twice"), "{gone}");
         Ok(())
     })
 }
 
-fn unrefused() -> anyhow::Error {
-    anyhow::anyhow!("it was not refused")
+fn not_rejected() -> anyhow::Error {
+    anyhow::anyhow!("it was not rejected")
 }

@@ -1,4 +1,5 @@
-//! From a Dockerfile to an answer: an image is built on this machine, handed to the cluster, and every node serves what is in it.
+//! End-to-end image build test: an image is built from a Dockerfile, pushed to the cluster and run as an HTTP server on
+//! every node.
 
 use crate::busybox;
 use crate::local::{Local, SKIFF, wait_until};
@@ -10,7 +11,7 @@ use std::process::{Command, Stdio};
 const NAME: &str = "scenarios.local/site";
 
 pub fn built_pushed_and_served(local: &Local) -> anyhow::Result<()> {
-    // The cluster keeps the base, and no registry has it.
+    // The base image is in the cluster and in no registry.
     busybox::image(local)?;
     let context = local.dir.join("site");
     fs::create_dir_all(&context)?;
@@ -19,9 +20,9 @@ pub fn built_pushed_and_served(local: &Local) -> anyhow::Result<()> {
     done
 }
 
-/// A build that is killed takes its steps along, and leaves no mount.
+/// A killed build stops its steps and leaves no mounts.
 fn killed(local: &Local, context: &Path) -> anyhow::Result<()> {
-    // No other program sleeps for so long.
+    // A unique sleep duration identifies the process.
     let seconds = format!("9{}", std::process::id());
     fs::write(context.join("Dockerfile"), format!("FROM {}\nRUN sleep {seconds}\n", busybox::IMAGE))?;
     let store = local.dir.join("builds");
@@ -40,7 +41,7 @@ fn killed(local: &Local, context: &Path) -> anyhow::Result<()> {
     wait_until("the step has ended", || Ok(sleeps() == 0))?;
     let mounts = fs::read_to_string("/proc/self/mounts")?;
     ensure!(!mounts.contains(&*store.to_string_lossy()), "it left a mount:\n{mounts}");
-    // The next one clears away the files that are left.
+    // The next build removes the leftover files.
     fs::write(context.join("Dockerfile"), "FROM scratch\n")?;
     local.run(&["build", "--data-dir", &store.to_string_lossy(), &context.to_string_lossy()])?;
     ensure!(fs::read_dir(store.join("run"))?.count() == 0, "something is left in {}", store.display());
@@ -57,7 +58,7 @@ fn serve(local: &Local, context: &str) -> anyhow::Result<()> {
     );
     file("Dockerfile", &dockerfile)?;
     file("index.html", "first")?;
-    // Beside the context, which is what is copied.
+    // Outside the context, because the context is copied.
     let store = local.dir.join("builds").display().to_string();
     let build = |tag: &str| {
         let name = format!("{NAME}:{tag}");
@@ -66,7 +67,7 @@ fn serve(local: &Local, context: &str) -> anyhow::Result<()> {
     let said = build("1")?;
     ensure!(said.starts_with(&format!("built {NAME}:1 sha256:")), "{said}");
 
-    // One on each node, so that both have taken the image.
+    // One pod per node, so that both pull the image.
     let yaml = format!(
         "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: site}}\nspec:\n  replicas: 2\n  selector: {{matchLabels: {{app: site}}}}\n  \
          template:\n    metadata: {{labels: {{app: site}}}}\n    spec:\n      terminationGracePeriodSeconds: 0\n      \
@@ -91,7 +92,7 @@ fn serve(local: &Local, context: &str) -> anyhow::Result<()> {
     local.until(&get("http://site/").each_ref().map(String::as_str), |said| said == "second")?;
 
     file("Dockerfile", "FROM scratch\nRUNN make\n")?;
-    let complaint = local.refused(&["build", "--data-dir", &store, context])?;
+    let complaint = local.expect_failure(&["build", "--data-dir", &store, context])?;
     ensure!(
         complaint.contains("Dockerfile:2: there is no instruction RUNN") && complaint.contains("2 | RUNN make"),
         "{complaint}"

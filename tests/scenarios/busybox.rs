@@ -1,7 +1,7 @@
-//! An image with real programs: a shell, cat, tar, nc, stty and hundreds more, which are all one static binary of this machine.
+//! A test image with real programs (a shell, cat, tar, nc, stty and hundreds more) from the host's static busybox.
 //!
-//! Faults of streams and of the file system show when somebody types into a shell or pipes a file; an image that holds only
-//! our own binary never did that.
+//! Stream and filesystem faults show up only with an interactive shell or piped files, which an image with only the
+//! skiff binary cannot exercise.
 
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
@@ -9,12 +9,12 @@ use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore};
 use std::path::Path;
 use std::process::Command;
 
-/// The image of this name is there after [`image`].
+/// The image name that [`image`] imports.
 pub const IMAGE: &str = "scenarios.local/busybox:1";
 const HOST: &str = "/bin/busybox";
 
-/// Whether this machine has the binary. A run that must be complete fails without it.
-pub fn is_here() -> bool {
+/// Whether the host has the binary. A run that must be complete fails without it.
+pub fn is_available() -> bool {
     let here = Path::new(HOST).exists();
     if !here {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the scenarios need {HOST}; install busybox-static");
@@ -23,7 +23,7 @@ pub fn is_here() -> bool {
     here
 }
 
-/// Sees to it that the cluster has the image.
+/// Ensures that the cluster has the image.
 pub fn image(local: &Local) -> anyhow::Result<()> {
     named(local, IMAGE)
 }
@@ -33,7 +33,7 @@ pub fn named(local: &Local, name: &str) -> anyhow::Result<()> {
     with(local, name, |image| image)
 }
 
-/// The same with something more in it.
+/// The same with extra content.
 pub fn with(local: &Local, name: &str, more: impl FnOnce(ImageBuilder) -> ImageBuilder) -> anyhow::Result<()> {
     let repository = name.rsplit_once(':').map_or(name, |(repository, _)| repository);
     if local.run(&["image", "ls"])?.contains(repository) {
@@ -54,7 +54,7 @@ pub fn archive(
     file: &Path,
     more: impl FnOnce(ImageBuilder) -> ImageBuilder,
 ) -> anyhow::Result<()> {
-    let listed = Command::new(HOST).arg("--list").output().context("asking busybox for its programs")?;
+    let listed = Command::new(HOST).arg("--list").output().context("listing the busybox applets")?;
     let programs = String::from_utf8(listed.stdout)?;
     let folder = local.dir.join("busybox");
     let store = ImageStore::open(&folder, &[])?;
@@ -73,7 +73,7 @@ pub fn archive(
     Ok(())
 }
 
-/// A running pod of the image whose one container `c` runs a script. `more`: further fields of the container, as YAML in one line.
+/// Starts a pod whose only container `c` runs a script. `more` has extra container fields as single-line YAML.
 pub fn pod(local: &Local, name: &str, script: &str, more: &str) -> anyhow::Result<()> {
     image(local)?;
     let more = if more.is_empty() { String::new() } else { format!(", {more}") };

@@ -1,20 +1,22 @@
-//! Certificates that live for seconds: a cluster on which each is renewed several times goes on as if they were good for ever.
+//! Tests automatic renewal of the cluster's TLS certificates, with lifetimes of seconds. The cluster must keep working
+//! through several renewals.
 
 use crate::local::{Local, SKIFF, block_on, text, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use skiff_cli::commands::cluster::{Cluster, is_ready};
+use skiff_cli::commands::cluster::{LocalCluster, is_ready};
 use skiff_local::Direction;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Long enough for a busy machine to dial with one before it ends.
+/// Long enough for a busy machine to connect before a certificate expires.
 const LIFE: Duration = Duration::from_secs(16);
 
-/// Servers and agents renew their own at half life, and no server stands for election for it; what was connected is cut and connects again with what is current; an agent that slept through the end of its certificate is taken in again by its key.
+/// Servers and agents renew at half their lifetime without causing an election. Cut connections reconnect with the
+/// current certificate. An agent that was suspended past its certificate's expiry is readmitted by its key.
 pub fn renewal() -> anyhow::Result<()> {
     let local = Local::new("certificates");
     let mut up = Command::new(SKIFF);
@@ -27,7 +29,7 @@ pub fn renewal() -> anyhow::Result<()> {
     let shown = |node: &str| std::fs::read_to_string(local.dir.join(node).join("agent/node.crt"));
     block_on(async {
         pods::start(&cluster.api, &pods::web("steady", "a1")).await?;
-        // Every request is a connection of its own: one that met a certificate past its end would fail.
+        // Every request uses a new connection, so an expired certificate would fail it.
         let (mut seen, mut failed) = (BTreeSet::new(), Vec::new());
         let term = term(&cluster).await?;
         while seen.len() < 3 || begun.elapsed() < 2 * LIFE {
@@ -48,23 +50,28 @@ pub fn renewal() -> anyhow::Result<()> {
         .await?;
         local.run(&["exec", "steady", "--", "/skiff", "--version"])?;
 
-        // The certificates that the servers began with have ended: every connection between their stores is made with others.
+        // The servers' initial certificates have expired, so all new peer connections use renewed ones.
         let leader = cluster.leader().await?;
         let mut followers = ["s1", "s2", "s3"].into_iter().filter(|s| *s != leader);
         let (cut, restarted) = (followers.next().context("a follower")?, followers.next().context("another")?);
         cluster.host.cut(cut, Direction::Both)?;
-        note(&cluster, "while-cut").await?;
-        // Longer than a silent connection is believed in.
+        create_config_map(&cluster, "while-cut").await?;
+        // Longer than the idle connection timeout.
         tokio::time::sleep(Duration::from_secs(6)).await;
         cluster.host.heal(cut)?;
-        until("the server that was cut off has caught up", || async { cluster.has(cut, &noted("while-cut")) }).await?;
+        until("the server that was cut off has caught up", || async {
+            cluster.has(cut, &config_map_path("while-cut"))
+        })
+        .await?;
         cluster.host.kill(restarted, Signal::SIGKILL)?;
-        note(&cluster, "while-dead").await?;
+        create_config_map(&cluster, "while-dead").await?;
         cluster.host.restart(restarted)?;
-        until("the server that was killed has caught up", || async { cluster.has(restarted, &noted("while-dead")) })
-            .await?;
+        until("the server that was killed has caught up", || async {
+            cluster.has(restarted, &config_map_path("while-dead"))
+        })
+        .await?;
 
-        // Asleep for longer than its certificate lives.
+        // Suspend it for longer than its certificate's lifetime.
         let before = shown("a2")?;
         cluster.host.kill("a2", Signal::SIGSTOP)?;
         tokio::time::sleep(LIFE + Duration::from_secs(2)).await;
@@ -79,19 +86,19 @@ pub fn renewal() -> anyhow::Result<()> {
     })
 }
 
-/// The term of the server that leads, as it has written it.
-async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
+/// The leader's term, from its Lease.
+async fn term(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let lease = cluster.api.get(skiff_types::keys::LEADER_LEASE).await?;
     lease["spec"]["leaseTransitions"].as_u64().context("the leader's lease names its term")
 }
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn noted(name: &str) -> String {
+fn config_map_path(name: &str) -> String {
     format!("{CONFIG_MAPS}/{name}")
 }
 
-async fn note(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+async fn create_config_map(cluster: &LocalCluster, name: &str) -> anyhow::Result<()> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     cluster.api.post(CONFIG_MAPS, &object).await.map(drop)
 }

@@ -1,10 +1,10 @@
-//! Containers on one machine, with Docker's words and without any server: in the network namespace of one of the cluster's machines, so that this machine's own network
-//! stays as it is.
+//! Tests the Docker-style container commands without a server. They run in a cluster machine's network namespace, so
+//! the host's network is unchanged.
 
 use crate::busybox;
 use crate::local::{Local, SKIFF, text, wait_until};
 use anyhow::{Context as _, ensure};
-use skiff_cli::commands::cluster::Cluster;
+use skiff_cli::commands::cluster::LocalCluster;
 use skiff_runtime::{ImageStore, Runtime};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,9 +13,9 @@ use std::process::{Command, Output, Stdio};
 
 const IMAGE: &str = "example.local/busybox:1";
 
-/// The machine on which containers run; they go with it.
+/// The machine that runs the containers. Dropping it removes them.
 struct Machine {
-    cluster: Cluster,
+    cluster: LocalCluster,
     dir: PathBuf,
 }
 
@@ -30,16 +30,16 @@ impl Drop for Machine {
 }
 
 impl Machine {
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(SKIFF);
-        // Of the cluster, these two are kubectl's words.
-        command.args(["logs", "exec"].contains(&words[0]).then_some("container"));
-        command.args([words[0], "--data-dir"]).arg(&self.dir).args(&words[1..]).env("KUBECONFIG", "/nowhere");
+        // At the top level, these two are the kubectl commands.
+        command.args(["logs", "exec"].contains(&args[0]).then_some("container"));
+        command.args([args[0], "--data-dir"]).arg(&self.dir).args(&args[1..]).env("KUBECONFIG", "/nowhere");
         command
     }
 
-    fn output(&self, words: &[&str], input: &str) -> anyhow::Result<Output> {
-        let mut command = self.command(words);
+    fn output(&self, args: &[&str], input: &str) -> anyhow::Result<Output> {
+        let mut command = self.command(args);
         self.cluster.host.run_in("s1", move || {
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
             child.stdin.take().context("its input")?.write_all(input.as_bytes())?;
@@ -47,14 +47,14 @@ impl Machine {
         })?
     }
 
-    fn run(&self, words: &[&str]) -> anyhow::Result<String> {
-        let output = self.output(words, "")?;
+    fn run(&self, args: &[&str]) -> anyhow::Result<String> {
+        let output = self.output(args, "")?;
         let (out, err) = (text(&output.stdout), text(&output.stderr));
-        ensure!(output.status.success(), "skiff container {words:?}: {out}{err}");
+        ensure!(output.status.success(), "skiff container {args:?}: {out}{err}");
         Ok(out)
     }
 
-    /// What a page at a port of this machine says.
+    /// Fetches a page from a port on this machine.
     fn page(&self, path: &str) -> anyhow::Result<String> {
         self.cluster.host.run_in("s1", || {
             let mut stream = TcpStream::connect("127.0.0.1:8080")?;
@@ -66,7 +66,7 @@ impl Machine {
     }
 }
 
-pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
+pub fn docker_style_commands(local: &Local) -> anyhow::Result<()> {
     let machine = Machine { cluster: local.cluster()?, dir: local.dir.join("machine") };
     let archive = local.dir.join("busybox.tar");
     busybox::archive(local, IMAGE, &archive, |image| image)?;
@@ -77,13 +77,13 @@ pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
     std::fs::create_dir_all(&data)?;
     let volume = format!("{}:/data", data.display());
     let script = "trap 'echo bye; exit 3' TERM; echo $A > /data/page; echo up; httpd -p 80 -h /data; while :; do sleep 0.1; done";
-    let words = ["run", "-d", "--name", "web", "-p", "8080:80", "-e", "A=b", "-v", &volume, IMAGE, "sh", "-c", script];
-    ensure!(machine.run(&words)? == "web\n", "its name is what is said");
+    let args = ["run", "-d", "--name", "web", "-p", "8080:80", "-e", "A=b", "-v", &volume, IMAGE, "sh", "-c", script];
+    ensure!(machine.run(&args)? == "web\n", "the command should print the container name");
     wait_until("the page is served", || Ok(machine.page("/page").is_ok_and(|page| page == "b\n")))?;
     ensure!(std::fs::read_to_string(data.join("page"))? == "b\n", "the file is not outside of the container");
     let listed = machine.run(&["ps"])?;
     ensure!(["web", IMAGE, "Up ", "0.0.0.0:8080->80/tcp"].iter().all(|part| listed.contains(part)), "{listed}");
-    let again = machine.output(&words, "")?;
+    let again = machine.output(&args, "")?;
     ensure!(!again.status.success() && text(&again.stderr).contains("already"), "{}", text(&again.stderr));
 
     ensure!(machine.run(&["exec", "web", "cat", "/data/page"])? == "b\n", "exec");
@@ -96,7 +96,7 @@ pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
         machine.output(&["run", "--rm", IMAGE, "sh", "-c", "exit 6"], "")?.status.code() == Some(6),
         "run's exit code"
     );
-    // Containers have a way to each other, and names of their own.
+    // Containers can reach each other and have their own names.
     let address = machine.run(&["exec", "web", "sh", "-c", "grep web /etc/hosts"])?;
     let page = format!("http://{}/page", address.split_whitespace().next().context("an address")?);
     ensure!(
@@ -112,7 +112,7 @@ pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
     ensure!(machine.run(&["ps"])?.lines().count() == 1, "it is still listed as running");
     let listed = machine.run(&["container", "ps", "-a"])?;
     ensure!(listed.contains("Exited (3)") && listed.lines().count() == 2, "{listed}");
-    wait_until("nobody listens at its port any more", || Ok(machine.page("/page").is_err()))?;
+    wait_until("its port is closed", || Ok(machine.page("/page").is_err()))?;
     ensure!(machine.run(&["logs", "--tail", "1", "web"])? == "bye\n", "the log stays");
     machine.run(&["rm", "web"])?;
     ensure!(machine.run(&["ps", "-aq"])?.trim().is_empty(), "something is left");

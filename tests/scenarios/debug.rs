@@ -1,4 +1,4 @@
-//! Looking into what runs: `kubectl debug` adds a container to a pod, or makes a pod that sees a whole node.
+//! Tests `kubectl debug`, which adds an ephemeral container to a pod or creates a pod with access to a node.
 
 use crate::busybox;
 use crate::kubectl::{self, Kubectl, Running};
@@ -9,7 +9,8 @@ use anyhow::ensure;
 use std::io::Write as _;
 use std::process::Stdio;
 
-/// A container beside one that has no shell to speak of: it sees its processes, talks to a script and to a person, and never starts again.
+/// An ephemeral container next to one without a shell. It sees that container's processes, works with scripts and
+/// terminals, and never restarts.
 pub fn pod(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "debug")?;
@@ -19,7 +20,7 @@ pub fn pod(local: &Local) -> anyhow::Result<()> {
          containers: [{{name: web, image: '{IMAGE}', command: [sleep, '4321']}}]\n"
     );
     k.pipe("apply -f -", &web)?;
-    k.says("wait --for=condition=Ready pod/web --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/web --timeout=60s", &["condition met"])?;
     for (number, program) in kubectl::all().iter().enumerate() {
         let k = Kubectl::of(local, program, "debug");
         let debug = format!("debug web --image={IMAGE} --target=web");
@@ -28,19 +29,19 @@ pub fn pod(local: &Local) -> anyhow::Result<()> {
         ensure!(said.contains("sleep 4321"), "{program} does not show the target's processes: {output:?}");
         let state =
             format!("get pod web -o 'jsonpath={{.status.ephemeralContainerStatuses[?(@.name==\"script-{number}\")]}}'");
-        k.will_say(&state, &["\"exitCode\":3", "\"restartCount\":0"])?;
-        k.says(&format!("logs web -c script-{number}"), &["sleep 4321"])?;
-        person(&k, &format!("{debug} -it -c person-{number} -- sh"))?;
+        k.wait_for_output(&state, &["\"exitCode\":3", "\"restartCount\":0"])?;
+        k.expect_output(&format!("logs web -c script-{number}"), &["sleep 4321"])?;
+        interactive(&k, &format!("{debug} -it -c person-{number} -- sh"))?;
     }
     k.run(&format!("debug web --image={IMAGE} --target=web -c stays -- sleep 1234"))?;
     k.until("exec web -c stays -- ps", |said| said.contains("sleep 4321") && said.contains("sleep 1234"))?;
-    k.says("get pod web", &["1/1", "Running"])?;
-    k.refused(&format!("debug web --image={IMAGE} --target=nobody -c lost -- true"), &["targetContainerName"])?;
+    k.expect_output("get pod web", &["1/1", "Running"])?;
+    k.expect_failure(&format!("debug web --image={IMAGE} --target=nobody -c lost -- true"), &["targetContainerName"])?;
     end(&k, "debug")
 }
 
-/// A terminal: what is typed is answered.
-fn person(k: &Kubectl<'_>, line: &str) -> anyhow::Result<()> {
+/// An interactive terminal session.
+fn interactive(k: &Kubectl<'_>, line: &str) -> anyhow::Result<()> {
     let pty = nix::pty::openpty(None, None)?;
     let end = || -> anyhow::Result<Stdio> { Ok(Stdio::from(pty.slave.try_clone()?)) };
     let mut command = k.command(line);
@@ -48,7 +49,7 @@ fn person(k: &Kubectl<'_>, line: &str) -> anyhow::Result<()> {
     let running = Running(command.spawn()?);
     drop((command, pty.slave));
     let (mut master, mut seen) = (std::fs::File::from(pty.master), String::new());
-    // The prompt may have been written before the client was there.
+    // The prompt may have been written before the client attached.
     await_text(&mut master, &mut seen, "prompt")?;
     master.write_all(b"echo answer''ed; ps\r")?;
     await_text(&mut master, &mut seen, "answered")?;
@@ -57,7 +58,7 @@ fn person(k: &Kubectl<'_>, line: &str) -> anyhow::Result<()> {
     running.code().map(drop)
 }
 
-/// A pod on a node of one's choice that sees the node's files and processes.
+/// A pod on a chosen node with access to the node's files and processes.
 pub fn node(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "debug-node")?;

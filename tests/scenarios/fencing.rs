@@ -1,6 +1,8 @@
-//! A pod of a StatefulSet whose node or whose keepers are lost: another starts elsewhere under its name, soon, and never while the first one still runs.
+//! Tests pod fencing: when a StatefulSet pod's node, agent or shim process is lost, a replacement starts elsewhere
+//! promptly, and never while the original still runs.
 //!
-//! Each writes who it is, many times a second, into a file that all nodes of this machine share: who has been followed by another never writes again.
+//! Each pod writes its UID many times a second to a file that all nodes share. Once a successor has written, its
+//! predecessor must never write again.
 
 use crate::busybox;
 use crate::local::{Local, block_on, text_of, until};
@@ -10,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use skiff_api::fencing::FAILOVER;
-use skiff_cli::commands::cluster::{Cluster, is_ready};
+use skiff_cli::commands::cluster::{LocalCluster, is_ready};
 use skiff_client::Api;
 use skiff_local::Direction;
 use std::path::Path;
@@ -27,44 +29,44 @@ pub fn one_at_a_time(local: &Local) -> anyhow::Result<()> {
     block_on(async {
         cluster.api.post(SETS, &writer(&folder)).await?;
         let mut node = serves_after(&cluster.api, "").await?;
-        for (what, hurt) in HARMS {
+        for (what, hurt) in FAULTS {
             let (harmed, begun) = (node.clone(), Instant::now());
             let healed = hurt(&cluster, &harmed).await.with_context(|| format!("{what}: {harmed}"))?;
             node = serves_after(&cluster.api, &harmed).await.with_context(|| format!("{what}: {harmed}"))?;
             let took = begun.elapsed();
             eprintln!("{what}: serves on {node} after {:.1} s", took.as_secs_f64());
-            ensure!(took > Duration::from_secs(5), "{what}: the first one may still have run: {took:?}");
+            ensure!(took > Duration::from_secs(5), "{what}: the old pod may still have been running: {took:?}");
             healed(&cluster, &harmed)?;
             let path = format!("/api/v1/nodes/{harmed}");
             until("the node is Ready", || async { Ok(is_ready(&cluster.api.get(&path).await?)) }).await?;
         }
         helper_alone(&cluster.api, &folder).await?;
-        let writers = || takes_turns(&std::fs::read_to_string(folder.join("ledger"))?);
-        until("the last one writes", || async { Ok(writers()? > HARMS.len()) }).await?;
-        ensure!(writers()? == HARMS.len() + 1, "{} have written", writers()?);
+        let writers = || count_sequential_writers(&std::fs::read_to_string(folder.join("ledger"))?);
+        until("the last one writes", || async { Ok(writers()? > FAULTS.len()) }).await?;
+        ensure!(writers()? == FAULTS.len() + 1, "{} have written", writers()?);
         cluster.api.delete(&format!("{SETS}/ledger"), &json!({})).await?;
         until("the pod is gone", || async { Ok(pods::labelled(&cluster.api, "ledger").await?.is_empty()) }).await
     })
 }
 
-type Healed = fn(&Cluster, &str) -> anyhow::Result<()>;
-type Harm = for<'a> fn(&'a Cluster, &'a str) -> futures_util::future::LocalBoxFuture<'a, anyhow::Result<Healed>>;
+type Heal = fn(&LocalCluster, &str) -> anyhow::Result<()>;
+type Fault = for<'a> fn(&'a LocalCluster, &'a str) -> futures_util::future::LocalBoxFuture<'a, anyhow::Result<Heal>>;
 
-const HARMS: [(&str, Harm); 3] = [
+const FAULTS: [(&str, Fault); 3] = [
     ("cut off, and the leader is killed", |cluster, node| {
         Box::pin(async move {
             cluster.host.cut(node, Direction::Both)?;
             let leader = cluster.leader().await?;
             cluster.host.kill(&leader, Signal::SIGKILL)?;
             cluster.host.restart(&leader)?;
-            Ok((|cluster, node| cluster.host.heal(node)) as Healed)
+            Ok((|cluster, node| cluster.host.heal(node)) as Heal)
         })
     }),
     // The helper freezes the pod when the agent stops renewing its lease.
     ("the agent is stopped", |cluster, node| {
         Box::pin(async move {
             cluster.host.kill(node, Signal::SIGSTOP)?;
-            Ok((|cluster, node| cluster.host.kill(node, Signal::SIGCONT)) as Healed)
+            Ok((|cluster, node| cluster.host.kill(node, Signal::SIGCONT)) as Heal)
         })
     }),
     ("the agent and the pod's helper are stopped", |cluster, node| {
@@ -76,12 +78,13 @@ const HARMS: [(&str, Harm); 3] = [
             Ok((|cluster, node| {
                 stopped_helpers().into_iter().try_for_each(|helper| kill(helper, Signal::SIGCONT))?;
                 cluster.host.kill(node, Signal::SIGCONT)
-            }) as Healed)
+            }) as Heal)
         })
     }),
 ];
 
-/// The node is well, so nothing is moved. But a stopped helper takes no renewal: the pod is frozen, and the same process resumes when the helper does.
+/// The node is healthy, so nothing is moved. A stopped helper receives no renewals, so the pod is frozen, and the same
+/// process resumes with the helper.
 async fn helper_alone(api: &Api, folder: &Path) -> anyhow::Result<()> {
     let uid = text_of(&api.get(POD).await?, "/metadata/uid").to_owned();
     let helper = helper_of(&uid).context("the pod's helper")?;
@@ -102,7 +105,7 @@ async fn helper_alone(api: &Api, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the pod is Ready on another node than this one; which.
+/// Waits until the pod is Ready on another node, and returns that node.
 async fn serves_after(api: &Api, node: &str) -> anyhow::Result<String> {
     let elsewhere = |pod: &Value| is_ready(pod) && pods::is_leased(pod) && text_of(pod, "/spec/nodeName") != node;
     until("it serves elsewhere", || async { Ok(pods::labelled(api, "ledger").await?.iter().any(elsewhere)) }).await?;
@@ -131,8 +134,8 @@ fn writer(folder: &Path) -> Value {
     })
 }
 
-/// How many have written, each of them without another in between.
-fn takes_turns(ledger: &str) -> anyhow::Result<usize> {
+/// The number of writers. Fails if their writes interleave.
+fn count_sequential_writers(ledger: &str) -> anyhow::Result<usize> {
     let mut writers: Vec<&str> = Vec::new();
     for line in ledger.lines() {
         if writers.last() != Some(&line) {

@@ -1,29 +1,30 @@
-//! After a scenario a cluster has nothing to do, and that must show: in the processor time of each process, its threads and its open files. What a
-//! whole run leaves on the machine is looked at once more when every cluster is down.
+//! Checks that a cluster is idle after each scenario, by each process's CPU time, threads and open files. It also
+//! checks for leftovers on the host once all clusters are down.
 
-use crate::local::{Local, PATIENCE};
+use crate::local::{Local, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long processor time is counted.
+/// The CPU measurement window.
 const WINDOW: Duration = Duration::from_millis(1500);
-/// The most that a process of an idle cluster uses, in hundredths of a core. These are unoptimized, and heartbeats, probes and the leader's looks go on.
+/// Maximum CPU percentage of an idle process. These are debug builds, and heartbeats, probes and leader checks
+/// continue.
 const CPU_PERCENT_MAX: u64 = 8;
-/// More threads or open files than when the cluster was fresh: what a cluster keeps for its pods and its peers.
+/// Allowed growth in threads and open files over a fresh cluster, for pod and peer state.
 const THREADS_MORE_MAX: usize = 24;
 const FILES_MORE_MAX: usize = 120;
 
-/// What a process holds.
+/// A process's threads and open files.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct ProcessUsage {
     threads: usize,
     files: usize,
 }
 
-/// A fresh cluster's processes, to compare with.
-pub struct Fresh(BTreeMap<String, Held>);
+/// The baseline usage of a fresh cluster's processes.
+pub struct Baseline(BTreeMap<String, ProcessUsage>);
 
 /// The cluster's servers and agents: name and process id.
 fn processes(local: &Local) -> Vec<(String, i32)> {
@@ -41,48 +42,48 @@ fn processes(local: &Local) -> Vec<(String, i32)> {
     named.collect()
 }
 
-fn held(pid: i32) -> anyhow::Result<Held> {
+fn process_usage(pid: i32) -> anyhow::Result<ProcessUsage> {
     let count = |what: &str| anyhow::Ok(std::fs::read_dir(format!("/proc/{pid}/{what}"))?.count());
-    Ok(Held { threads: count("task")?, files: count("fd")? })
+    Ok(ProcessUsage { threads: count("task")?, files: count("fd")? })
 }
 
-/// Processor time so far, in ticks of a hundredth of a second.
+/// CPU time so far, in 10 ms ticks.
 fn ticks(pid: i32) -> anyhow::Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // Behind the name, which may hold anything, the 12th and 13th field: user and system time.
+    // User and system time are the 12th and 13th fields after the name, which may contain anything.
     let fields: Vec<_> = stat.rsplit_once(") ").context("a stat line")?.1.split(' ').collect();
     Ok(fields[11].parse::<u64>()? + fields[12].parse::<u64>()?)
 }
 
-/// Takes down what a fresh cluster holds.
-pub fn fresh(local: &Local) -> anyhow::Result<Fresh> {
+/// Records the baseline of a fresh cluster.
+pub fn fresh(local: &Local) -> anyhow::Result<Baseline> {
     let all = processes(local);
     ensure!(!all.is_empty(), "no process of the cluster in {} was found", local.dir());
-    Ok(Fresh(all.into_iter().map(|(name, pid)| Ok((name, held(pid)?))).collect::<anyhow::Result<_>>()?))
+    Ok(Baseline(all.into_iter().map(|(name, pid)| Ok((name, process_usage(pid)?))).collect::<anyhow::Result<_>>()?))
 }
 
-/// Waits until every process of the cluster is idle, and says which one is not.
-pub fn settles(local: &Local, fresh: &Fresh) -> anyhow::Result<()> {
-    let begun = Instant::now();
+/// Waits until every process of the cluster is idle, or reports the one that is not.
+pub fn settles(local: &Local, fresh: &Baseline) -> anyhow::Result<()> {
+    let started = Instant::now();
     loop {
         let busy = busy(local, fresh)?;
         if busy.is_empty() {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "the cluster has nothing to do and is not idle: {}", busy.join("; "));
+        ensure!(started.elapsed() < TIMEOUT, "the cluster has nothing to do and is not idle: {}", busy.join("; "));
     }
 }
 
-fn busy(local: &Local, fresh: &Fresh) -> anyhow::Result<Vec<String>> {
+fn busy(local: &Local, fresh: &Baseline) -> anyhow::Result<Vec<String>> {
     let before: BTreeMap<_, _> =
         processes(local).into_iter().filter_map(|(n, pid)| Some((pid, (n, ticks(pid).ok()?)))).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     std::thread::sleep(WINDOW);
-    let window_ms = begun.elapsed().as_millis() as u64;
+    let window_ms = started.elapsed().as_millis() as u64;
     let mut busy = Vec::new();
     for (pid, (name, ticks_before)) in before {
-        let (Ok(now), Ok(held)) = (ticks(pid), held(pid)) else { continue };
-        // A tick is 10 ms, so that a share in percent is ticks by seconds.
+        let (Ok(now), Ok(held)) = (ticks(pid), process_usage(pid)) else { continue };
+        // A tick is 10 ms, so ticks per second equal percent.
         let percent = (now - ticks_before) * 1000 / window_ms;
         if percent > CPU_PERCENT_MAX {
             busy.push(format!("{name} uses {percent} % of a core"));
@@ -98,7 +99,7 @@ fn busy(local: &Local, fresh: &Fresh) -> anyhow::Result<Vec<String>> {
     Ok(busy)
 }
 
-/// What this machine has of its own: links, mounts, control groups of Skiff's, by name.
+/// The names of the host's links, mounts and Skiff cgroups.
 pub fn machine() -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     let names = |dir: &str| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.file_name());
@@ -109,7 +110,7 @@ pub fn machine() -> BTreeSet<String> {
     all
 }
 
-/// Control groups whose name is ours; whatever is below one goes with it.
+/// Collects Skiff's cgroups, without descending into them.
 fn groups(dir: &Path, depth: u32, all: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|e| e.path().is_dir()) {
         if entry.file_name().to_string_lossy().starts_with("skiff") {
@@ -120,16 +121,16 @@ fn groups(dir: &Path, depth: u32, all: &mut BTreeSet<String>) {
     }
 }
 
-/// Fails when the machine has something that it had not before.
+/// Fails if the host has anything that it did not have before.
 pub fn left_nothing(before: &BTreeSet<String>) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let left: Vec<_> = machine().difference(before).cloned().collect();
         if left.is_empty() {
             return Ok(());
         }
-        // The kernel takes some namespaces apart in its own time.
-        ensure!(begun.elapsed() < Duration::from_secs(10), "left behind on this machine: {}", left.join(", "));
+        // The kernel tears down some namespaces asynchronously.
+        ensure!(started.elapsed() < Duration::from_secs(10), "left behind on this machine: {}", left.join(", "));
         std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,4 +1,4 @@
-//! Images from archives, by the command line, until a pod runs them; and images that are not to be had.
+//! Tests importing image archives through the CLI and running them, and missing images.
 
 use crate::local::{Local, block_on, wait_until};
 use crate::{archives, busybox};
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// The image of this name is imported by [`shell`].
 pub const SHELL: &str = "scenarios.local/shell:1";
 
-/// Sees to it that the cluster has the image with a shell.
+/// Ensures that the cluster has the image with a shell.
 pub fn shell(local: &Local) -> anyhow::Result<()> {
     if !local.run(&["image", "ls"])?.contains("scenarios.local/shell") {
         import(local, SHELL, &["/bin/sh", "-c"], archives::oci)?;
@@ -19,9 +19,9 @@ pub fn shell(local: &Local) -> anyhow::Result<()> {
 
 type Pack = fn(&archives::Parts, &str) -> anyhow::Result<Vec<u8>>;
 
-/// Makes an image, packs it, and imports it under a name.
+/// Builds an image, packs it and imports it under a name.
 pub fn import(local: &Local, name: &str, entrypoint: &[&str], pack: Pack) -> anyhow::Result<()> {
-    let parts = archives::make(&local.dir.join("making"), entrypoint)?;
+    let parts = archives::build(&local.dir.join("making"), entrypoint)?;
     let file = local.file("archive.tar", pack(&parts, name)?)?;
     let said = local.run(&["image", "import", &file])?;
     std::fs::remove_file(&file)?;
@@ -35,7 +35,7 @@ pub fn both_kinds_of_archive(local: &Local) -> anyhow::Result<()> {
     for (n, (name, pack)) in kinds.into_iter().enumerate() {
         import(local, name, &["/bin/sh", "-c"], pack)?;
         ensure!(local.run(&["image", "ls"])?.contains(name.trim_end_matches(":1")), "{name} is not listed");
-        // On the node that did not take it in, too.
+        // Also on the node that did not import it.
         for node in ["a1", "a2"] {
             let pod = format!("archive-{n}-{node}");
             let yaml = format!(
@@ -53,23 +53,23 @@ pub fn both_kinds_of_archive(local: &Local) -> anyhow::Result<()> {
         ensure!(!local.run(&["image", "ls"])?.contains(name.trim_end_matches(":1")), "{name} is still listed");
     }
     let text = local.file("no-archive.tar", "this is no archive\n")?;
-    let complaint = local.refused(&["image", "import", &text])?;
+    let complaint = local.expect_failure(&["image", "import", &text])?;
     ensure!(complaint.contains("archive"), "{complaint}");
-    let complaint = local.refused(&["image", "import", "/nowhere/image.tar"])?;
+    let complaint = local.expect_failure(&["image", "import", "/nowhere/image.tar"])?;
     ensure!(complaint.contains("/nowhere/image.tar"), "{complaint}");
-    let complaint = local.refused(&["image", "rm", "scenarios.local/never:1"])?;
+    let complaint = local.expect_failure(&["image", "rm", "scenarios.local/never:1"])?;
     ensure!(complaint.contains("scenarios.local/never:1"), "{complaint}");
     Ok(())
 }
 
-/// A pod whose image nobody has waits, and says which image and why; nothing else suffers.
+/// A pod with a missing image waits and reports the image and the reason. Nothing else is affected.
 pub fn missing(local: &Local) -> anyhow::Result<()> {
     // A registry that refuses connections, wherever the test runs.
     let yaml = "apiVersion: v1\nkind: Pod\nmetadata: {name: imageless}\nspec:\n  \
                 containers: [{name: c, image: \"127.0.0.1:1/team/nothing:3\"}]\n";
     local.run(&["apply", "-f", &local.file("imageless.yaml", yaml)?])?;
     let reason = "jsonpath={.status.containerStatuses[0].state.waiting.reason}";
-    wait_until("the pod says that its image cannot be had", || {
+    wait_until("the pod reports an image pull failure", || {
         let reason = local.run(&["get", "pod", "imageless", "-o", reason])?;
         Ok(reason == "ErrImagePull" || reason == "ImagePullBackOff")
     })?;
@@ -78,7 +78,7 @@ pub fn missing(local: &Local) -> anyhow::Result<()> {
     local.run(&["delete", "pod", "imageless"]).map(drop)
 }
 
-/// Also one that was down when it came.
+/// Includes a server that was down during the import.
 pub fn on_every_server(local: &Local) -> anyhow::Result<()> {
     let (name, cluster) = ("skiff.local/everywhere:1", local.cluster()?);
     let leader = block_on(cluster.leader())?;

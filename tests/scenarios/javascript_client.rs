@@ -1,4 +1,5 @@
-//! The JavaScript client: the script beside this file, run by node with the packages in the folder that `SKIFF_JAVASCRIPT` names.
+//! Tests the Kubernetes JavaScript client against a Skiff cluster. Runs the script next to this file with node and the
+//! packages in `SKIFF_JAVASCRIPT`.
 
 use crate::busybox;
 use crate::local::{Local, text};
@@ -8,8 +9,8 @@ use std::process::Command;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/javascript_client.mjs");
 
-/// Whether the client is there. A run that must be complete fails without it.
-pub fn is_here() -> bool {
+/// Whether the client is installed. A run that must be complete fails without it.
+pub fn is_available() -> bool {
     let packages = std::env::var("SKIFF_JAVASCRIPT").unwrap_or_default();
     let here = Path::new(&packages).join("@kubernetes/client-node").is_dir();
     if !here {

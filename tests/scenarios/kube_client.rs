@@ -1,4 +1,4 @@
-//! kube-rs, a client that was written against other API servers: lists, watches, creates, patches, execs, reads logs, deletes.
+//! Tests the third-party client kube-rs: list, watch, create, patch, exec, logs and delete.
 
 use crate::local::{Local, block_on};
 use crate::pods;
@@ -33,7 +33,7 @@ pub fn kube_rs(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Writes of every kind, and a watch that tells each of them.
+/// Every kind of write, with a watch that reports each one.
 async fn objects(client: &Client) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let labelled = ListParams::default().labels("of=kube-rs");
@@ -50,7 +50,7 @@ async fn objects(client: &Client) -> anyhow::Result<()> {
     let apply = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kube-rs"}, "data": {"c": "3"}});
     let applied = maps.patch("kube-rs", &PatchParams::apply("scenario"), &Patch::Apply(apply)).await?;
     let data = applied.data.unwrap_or_default();
-    ensure!(data.len() == 3, "each write kept the others' fields: {data:?}");
+    ensure!(data.len() == 3, "each write should preserve the others' fields: {data:?}");
     let stale = maps.replace("kube-rs", &PostParams::default(), &created).await;
     ensure!(matches!(&stale, Err(kube::Error::Api(s)) if s.code == 409), "{stale:?}");
     maps.delete("kube-rs", &DeleteParams::default()).await?;
@@ -69,7 +69,7 @@ async fn objects(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A Deployment until it is available, through kube-rs's own waiting and watching; a pod's exec and log.
+/// Waits for a Deployment with kube-rs's own watchers, and then tests exec and logs.
 async fn workload(client: &Client) -> anyhow::Result<()> {
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
@@ -87,13 +87,13 @@ async fn workload(client: &Client) -> anyhow::Result<()> {
             _ => {}
         }
     }
-    ensure!(seen == 2, "the watcher began with {seen} pods");
+    ensure!(seen == 2, "the watcher started with {seen} pods");
     let list = pods.list(&ListParams::default().labels("app=kube-rs")).await?;
     let name = list.items.first().and_then(|p| p.metadata.name.clone()).context("a pod")?;
     let mut process = pods.exec(&name, ["/skiff", "--version"], &AttachParams::default().stderr(false)).await?;
     let mut said = String::new();
     process.stdout().context("an output")?.read_to_string(&mut said).await?;
-    ensure!(said.starts_with("skiff "), "exec said {said:?}");
+    ensure!(said.starts_with("skiff "), "exec printed {said:?}");
     let ended = process.take_status().context("a status")?.await;
     ensure!(ended.and_then(|s| s.status).as_deref() == Some("Success"), "exec did not end well");
     pods.logs(&name, &LogParams::default()).await?;

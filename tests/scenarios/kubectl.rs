@@ -1,13 +1,13 @@
-//! Clients that we did not write: the kubectls of this machine, against a cluster of real processes.
+//! A test harness for running the host's kubectl binaries against a real cluster.
 
-use crate::local::{Local, PATIENCE, text, wait_until};
+use crate::local::{Local, TIMEOUT, text, wait_until};
 use anyhow::{Context as _, ensure};
 use std::io::Write as _;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
-/// The kubectls of this machine, the oldest first: what `SKIFF_KUBECTL` names (paths with `:` between), else the one in the `PATH`. A run that must be
-/// complete fails without one.
+/// The kubectl binaries, oldest first: the colon-separated paths in `SKIFF_KUBECTL`, or else the one in `PATH`. A run
+/// that must be complete fails without one.
 pub fn all() -> Vec<String> {
     let found: Vec<String> = match std::env::var("SKIFF_KUBECTL") {
         Ok(paths) => paths.split(':').filter(|path| !path.is_empty()).map(str::to_owned).collect(),
@@ -24,7 +24,7 @@ pub fn all() -> Vec<String> {
     found
 }
 
-/// A kubectl, the cluster and the namespace that it works in.
+/// A kubectl binary with its cluster and namespace.
 pub struct Kubectl<'l> {
     pub local: &'l Local,
     program: String,
@@ -42,20 +42,20 @@ impl Drop for Running {
 }
 
 impl Running {
-    /// Waits until the client ends by itself; its exit code.
+    /// Waits for the client to exit and returns its exit code.
     pub fn code(mut self) -> anyhow::Result<Option<i32>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             if let Some(status) = self.0.try_wait()? {
                 return Ok(status.code());
             }
-            ensure!(begun.elapsed() < PATIENCE, "the client does not end");
+            ensure!(started.elapsed() < TIMEOUT, "the client does not end");
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
     }
 }
 
-/// The words of a command line. Single quotes hold a word with blanks together.
+/// Splits a command line into arguments. Single quotes group words.
 pub fn words(line: &str) -> Vec<String> {
     let (mut words, mut quoted, mut word) = (Vec::new(), false, None::<String>);
     for letter in line.chars() {
@@ -73,12 +73,12 @@ pub fn words(line: &str) -> Vec<String> {
 }
 
 impl<'l> Kubectl<'l> {
-    /// The newest kubectl that is here, in a namespace that need not be there yet.
+    /// The newest kubectl, in a namespace that need not exist yet.
     pub fn newest(local: &'l Local, namespace: &str) -> anyhow::Result<Kubectl<'l>> {
         Ok(Kubectl::of(local, &all().pop().context("there is no kubectl")?, namespace))
     }
 
-    /// This kubectl.
+    /// A specific kubectl.
     pub fn of(local: &'l Local, program: &str, namespace: &str) -> Kubectl<'l> {
         Kubectl { local, program: program.to_owned(), namespace: namespace.to_owned() }
     }
@@ -86,13 +86,13 @@ impl<'l> Kubectl<'l> {
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.env("KUBECONFIG", self.local.dir.join("kubeconfig")).current_dir(&self.local.dir);
-        // A scenario writes this script before it edits.
+        // A scenario writes this script before it runs `kubectl edit`.
         command.env("KUBE_EDITOR", self.local.dir.join("editor"));
         command.args(["--namespace", &self.namespace]).args(words(line)).stdin(Stdio::null());
         command
     }
 
-    /// Runs a command line, with an input; whatever becomes of it.
+    /// Runs a command with the given input, without checking its status.
     pub fn output(&self, line: &str, input: &str) -> anyhow::Result<Output> {
         let mut command = self.command(line);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -106,7 +106,7 @@ impl<'l> Kubectl<'l> {
         Ok(output)
     }
 
-    /// Runs a command line that must succeed; its output.
+    /// Runs a command that must succeed, and returns its output.
     pub fn run(&self, line: &str) -> anyhow::Result<String> {
         self.pipe(line, "")
     }
@@ -119,46 +119,46 @@ impl<'l> Kubectl<'l> {
         Ok(out)
     }
 
-    /// Runs a command line that must succeed and say all of this, on its output or beside it.
-    pub fn says(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
+    /// Runs a command that must succeed and print all these strings to stdout or stderr.
+    pub fn expect_output(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
         let output = self.output(line, "")?;
-        let said = text(&output.stdout) + &text(&output.stderr);
-        ensure!(output.status.success(), "kubectl {line}: {}\n{said}", output.status);
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        ensure!(output.status.success(), "kubectl {line}: {}\n{printed}", output.status);
         for part in expect {
-            ensure!(said.contains(part), "kubectl {line} does not say {part:?}:\n{said}");
+            ensure!(printed.contains(part), "kubectl {line} does not say {part:?}:\n{printed}");
         }
-        Ok(said)
+        Ok(printed)
     }
 
-    /// Looks until a command says all of this: for what is told a moment after it is so.
-    pub fn will_say(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
-        self.until(line, |said| expect.iter().all(|part| said.contains(part)))
+    /// Polls until a command prints all these strings, for eventually consistent state.
+    pub fn wait_for_output(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
+        self.until(line, |printed| expect.iter().all(|part| printed.contains(part)))
     }
 
-    /// Runs a command line that must fail and say all of this.
-    pub fn refused(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
+    /// Runs a command that must fail and print all these strings.
+    pub fn expect_failure(&self, line: &str, expect: &[&str]) -> anyhow::Result<String> {
         let output = self.output(line, "")?;
-        let said = text(&output.stdout) + &text(&output.stderr);
-        ensure!(!output.status.success(), "kubectl {line} should fail, but said:\n{said}");
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        ensure!(!output.status.success(), "kubectl {line} should fail, but said:\n{printed}");
         for part in expect {
-            ensure!(said.contains(part), "kubectl {line} is refused, but does not say {part:?}:\n{said}");
+            ensure!(printed.contains(part), "kubectl {line} is refused, but does not say {part:?}:\n{printed}");
         }
-        Ok(said)
+        Ok(printed)
     }
 
-    /// Looks until a command succeeds and says what it should; what it said.
+    /// Polls until a command succeeds with acceptable output, and returns it.
     pub fn until(&self, line: &str, good: impl Fn(&str) -> bool) -> anyhow::Result<String> {
         let mut last = String::new();
-        let waited = wait_until(&format!("kubectl {line} says what it should"), || {
+        let waited = wait_until(&format!("kubectl {line} prints the expected output"), || {
             let output = self.output(line, "")?;
             last = text(&output.stdout) + &text(&output.stderr);
             Ok(output.status.success() && good(&last))
         });
-        waited.with_context(|| format!("it says:\n{last}"))?;
+        waited.with_context(|| format!("last output:\n{last}"))?;
         Ok(last)
     }
 
-    /// Starts a command that goes on.
+    /// Starts a long-running command.
     pub fn spawn(&self, line: &str) -> anyhow::Result<Running> {
         let mut command = self.command(line);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

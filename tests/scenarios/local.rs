@@ -1,37 +1,37 @@
-//! A local cluster that a scenario uses from the command line, and from inside.
+//! Test fixture: a cluster on this machine that end-to-end tests drive through the CLI and the API.
 
 use crate::idle;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use skiff_cli::commands::cluster::{Cluster, is_ready, items};
+use skiff_cli::commands::cluster::{LocalCluster, is_ready, items};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The program under test: cargo's, or the one that `SKIFF_BINARY` named when the tests were built.
+/// The binary under test: cargo's, or the one named by `SKIFF_BINARY` at build time.
 pub const SKIFF: &str = match option_env!("SKIFF_BINARY") {
     Some(other) => other,
     None => env!("CARGO_BIN_EXE_skiff"),
 };
-/// Long enough for a machine on which everything else runs too.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough for a heavily loaded machine.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// So many lines of each log are told with a failure.
-const LAST_WORDS: usize = 12;
+/// The number of lines per log that are shown on a failure.
+const LOG_TAIL_LINES: usize = 12;
 
-/// The cluster's folder; whatever happens, the cluster goes with it.
+/// The cluster's directory. Dropping it always takes the cluster down.
 pub struct Local {
     pub dir: PathBuf,
 }
 
 impl Local {
-    /// A place for a cluster; nothing runs there yet.
+    /// Picks a directory for a cluster without starting it.
     pub fn new(name: &str) -> Local {
         Local { dir: std::env::temp_dir().join(format!("skiff-test-{name}-{}", std::process::id())) }
     }
 
-    /// A cluster that runs.
+    /// Starts a cluster.
     pub fn up(name: &str, servers: usize, agents: usize) -> anyhow::Result<Local> {
         let local = Local::new(name);
         let (servers, agents) = (servers.to_string(), agents.to_string());
@@ -43,57 +43,57 @@ impl Local {
         self.dir.to_str().expect("a plain path")
     }
 
-    /// A file in the folder.
+    /// Writes a file in the directory and returns its path.
     pub fn file(&self, name: &str, content: impl AsRef<[u8]>) -> anyhow::Result<String> {
         let path = self.dir.join(name);
         std::fs::write(&path, content).with_context(|| format!("writing {}", path.display()))?;
         Ok(path.display().to_string())
     }
 
-    pub fn skiff(&self, words: &[&str]) -> anyhow::Result<Output> {
+    pub fn skiff(&self, args: &[&str]) -> anyhow::Result<Output> {
         let mut command = Command::new(SKIFF);
-        command.args(words).env("KUBECONFIG", self.dir.join("kubeconfig"));
-        command.output().with_context(|| format!("running skiff {words:?}"))
+        command.args(args).env("KUBECONFIG", self.dir.join("kubeconfig"));
+        command.output().with_context(|| format!("running skiff {args:?}"))
     }
 
-    /// Runs a command that must succeed; its output.
-    pub fn run(&self, words: &[&str]) -> anyhow::Result<String> {
-        let output = self.skiff(words)?;
+    /// Runs a command that must succeed, and returns its output.
+    pub fn run(&self, args: &[&str]) -> anyhow::Result<String> {
+        let output = self.skiff(args)?;
         let (out, err) = (text(&output.stdout), text(&output.stderr));
-        ensure!(output.status.success(), "skiff {words:?}: {out}{err}");
+        ensure!(output.status.success(), "skiff {args:?}: {out}{err}");
         Ok(out)
     }
 
-    /// Runs a command that must fail; what it complains.
-    pub fn refused(&self, words: &[&str]) -> anyhow::Result<String> {
-        let output = self.skiff(words)?;
-        ensure!(!output.status.success(), "skiff {words:?} should fail, but said:\n{}", text(&output.stdout));
+    /// Runs a command that must fail, and returns its stderr.
+    pub fn expect_failure(&self, args: &[&str]) -> anyhow::Result<String> {
+        let output = self.skiff(args)?;
+        ensure!(!output.status.success(), "skiff {args:?} should fail, but said:\n{}", text(&output.stdout));
         Ok(text(&output.stderr))
     }
 
-    /// Looks until the output of a command is as it should be; gives it.
-    pub fn until(&self, words: &[&str], good: impl Fn(&str) -> bool) -> anyhow::Result<String> {
-        let begun = Instant::now();
+    /// Polls until a command's output is acceptable, and returns it.
+    pub fn until(&self, args: &[&str], good: impl Fn(&str) -> bool) -> anyhow::Result<String> {
+        let started = Instant::now();
         loop {
-            // While servers are hurt, a command may fail.
-            let output = self.skiff(words)?;
+            // A command may fail while servers are down.
+            let output = self.skiff(args)?;
             let said = text(&output.stdout);
             if output.status.success() && good(&said) {
                 return Ok(said);
             }
             let complaint = text(&output.stderr);
-            ensure!(begun.elapsed() < PATIENCE, "skiff {words:?} still says:\n{said}{complaint}");
-            std::thread::sleep(pause(begun));
+            ensure!(started.elapsed() < TIMEOUT, "skiff {args:?} still says:\n{said}{complaint}");
+            std::thread::sleep(poll_interval(started));
         }
     }
 
-    /// The cluster from inside: its processes and links, and its API.
-    pub fn cluster(&self) -> anyhow::Result<Cluster> {
-        Cluster::open(&self.dir)
+    /// Direct access to the cluster's processes, links and API.
+    pub fn cluster(&self) -> anyhow::Result<LocalCluster> {
+        LocalCluster::open(&self.dir)
     }
 
-    /// Mends links and processes, and waits until every node is Ready and every server answers for itself.
-    pub fn make_whole(&self, servers: usize, agents: usize) -> anyhow::Result<()> {
+    /// Restores links and processes, and waits until every node is Ready and every server responds.
+    pub fn repair(&self, servers: usize, agents: usize) -> anyhow::Result<()> {
         let cluster = self.cluster()?;
         for node in cluster.host.status()?.nodes {
             cluster.host.heal(&node.name)?;
@@ -126,7 +126,7 @@ impl Drop for Local {
     }
 }
 
-/// Copies the processes' logs beside the folder that is about to go.
+/// Copies the process logs next to the directory before it is deleted.
 fn keep_logs(dir: &Path) {
     let to = dir.with_extension("logs");
     let _ = std::fs::create_dir_all(&to);
@@ -137,8 +137,8 @@ fn keep_logs(dir: &Path) {
     }
 }
 
-/// The last lines of each process's log: all that is left of a failure on a machine that nobody sees.
-fn last_words(dir: &Path) -> String {
+/// The last lines of each process's log, the only evidence of a failure in CI.
+fn log_tails(dir: &Path) -> String {
     let mut logs: Vec<_> = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     logs.retain(|path| path.extension().is_some_and(|e| e == "log"));
     logs.sort();
@@ -146,7 +146,7 @@ fn last_words(dir: &Path) -> String {
     for path in logs {
         let name = path.file_stem().unwrap_or_default().display().to_string();
         let log = text(&std::fs::read(&path).unwrap_or_default());
-        let lines: Vec<_> = log.lines().rev().take(LAST_WORDS).collect();
+        let lines: Vec<_> = log.lines().rev().take(LOG_TAIL_LINES).collect();
         for line in lines.iter().rev() {
             said += &format!("  {name}: {}\n", line.chars().take(400).collect::<String>());
         }
@@ -154,12 +154,12 @@ fn last_words(dir: &Path) -> String {
     said
 }
 
-/// A cluster that scenarios use one after the other.
+/// A cluster that scenarios use one at a time.
 pub struct Shared {
     name: &'static str,
     servers: usize,
     agents: usize,
-    local: Mutex<Option<(Local, idle::Fresh)>>,
+    local: Mutex<Option<(Local, idle::Baseline)>>,
 }
 
 impl Shared {
@@ -167,9 +167,9 @@ impl Shared {
         Shared { name, servers, agents, local: Mutex::new(None) }
     }
 
-    /// Runs a scenario on the cluster, which is whole and has the demo's image.
+    /// Runs a scenario on the cluster, which is healthy and has the demo image.
     pub fn with(&self, scenario: fn(&Local) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        // A scenario that panicked left a cluster that can be mended.
+        // The cluster can be repaired after a scenario panicked.
         let mut local = self.local.lock().unwrap_or_else(PoisonError::into_inner);
         if local.is_none() {
             let new = Local::up(self.name, self.servers, self.agents)?;
@@ -179,12 +179,12 @@ impl Shared {
         }
         let (local, fresh) = local.as_ref().context("the cluster is up")?;
         let run = || {
-            local.make_whole(self.servers, self.agents).context("before the scenario")?;
+            local.repair(self.servers, self.agents).context("before the scenario")?;
             scenario(local)?;
-            local.make_whole(self.servers, self.agents).context("after the scenario")?;
+            local.repair(self.servers, self.agents).context("after the scenario")?;
             idle::settles(local, fresh).context("after the scenario")
         };
-        run().map_err(|error| anyhow::anyhow!("{error:#}\nThe processes said last:\n{}", last_words(&local.dir)))
+        run().map_err(|error| anyhow::anyhow!("{error:#}\nLast log lines:\n{}", log_tails(&local.dir)))
     }
 
     /// Takes the cluster down, if it ever was up.
@@ -202,44 +202,48 @@ pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
 }
 
-/// How long to wait for the next look. Most looks start a program: many of them would take the processors from what is waited for.
-fn pause(begun: Instant) -> Duration {
-    (begun.elapsed() / 6).clamp(Duration::from_millis(20), Duration::from_millis(300))
+/// The delay before the next poll. Most polls start a program, so frequent ones would starve the work being waited for.
+fn poll_interval(started: Instant) -> Duration {
+    (started.elapsed() / 6).clamp(Duration::from_millis(20), Duration::from_millis(300))
 }
 
-/// Looks until `done` says so; an error that comes while the API moves to another server is looked over.
+/// Polls until `done` returns true. Errors during an API server failover are ignored.
 pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
     what: &str,
     mut done: impl FnMut() -> F,
 ) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let state = tokio::time::timeout(Duration::from_secs(10), done()).await.context("no answer within 10 s");
+        let state = tokio::time::timeout(Duration::from_secs(10), done()).await.context("no response within 10 s");
         match state.and_then(|s| s) {
             Ok(true) => return Ok(()),
-            Ok(false) => ensure!(begun.elapsed() < PATIENCE, "after {} s still not: {what}", PATIENCE.as_secs()),
-            Err(e) if begun.elapsed() > PATIENCE => return Err(e.context(format!("waiting until {what}"))),
+            Ok(false) => {
+                ensure!(started.elapsed() < TIMEOUT, "timed out after {} s waiting until {what}", TIMEOUT.as_secs())
+            }
+            Err(e) if started.elapsed() > TIMEOUT => return Err(e.context(format!("waiting until {what}"))),
             Err(_) => {}
         }
-        tokio::time::sleep(pause(begun)).await;
+        tokio::time::sleep(poll_interval(started)).await;
     }
 }
 
-/// The same for what blocks.
+/// The blocking version of [`until`].
 pub fn wait_until(what: &str, mut done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match done() {
             Ok(true) => return Ok(()),
-            Ok(false) => ensure!(begun.elapsed() < PATIENCE, "after {} s still not: {what}", PATIENCE.as_secs()),
-            Err(e) if begun.elapsed() > PATIENCE => return Err(e.context(format!("waiting until {what}"))),
+            Ok(false) => {
+                ensure!(started.elapsed() < TIMEOUT, "timed out after {} s waiting until {what}", TIMEOUT.as_secs())
+            }
+            Err(e) if started.elapsed() > TIMEOUT => return Err(e.context(format!("waiting until {what}"))),
             Err(_) => {}
         }
-        std::thread::sleep(pause(begun));
+        std::thread::sleep(poll_interval(started));
     }
 }
 
-/// A text within an object; empty when it is not there.
+/// The string at a JSON pointer, or empty if it is missing.
 pub fn text_of<'v>(object: &'v Value, pointer: &str) -> &'v str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! What pods write to their node's disk: who takes more than was agreed goes, with the words that people know, and the others stay.
+//! Tests ephemeral storage limits. A pod that exceeds its limit is evicted with the kubelet's message, and the others
+//! stay.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -6,7 +7,8 @@ use crate::local::Local;
 use crate::workloads::{IMAGE, end};
 use anyhow::ensure;
 
-/// A pod that writes so many MiB to a volume and to its own files. `limits`: of its container, and of one beside it that does nothing.
+/// A pod that writes the given MiB to a volume and to its root filesystem. `limits` are for its container and an idle
+/// second one.
 fn writer(name: &str, volume: &str, limits: [&str; 2], data: u32, own: u32) -> String {
     let write = |file: &str, mib: u32| format!("dd if=/dev/zero of={file} bs=1M count={mib}");
     let script = format!("{}; {}; sleep 4000", write("/data/file", data), write("/tmp/file", own));
@@ -45,9 +47,9 @@ pub fn limits(local: &Local) -> anyhow::Result<()> {
     ended("volume", "Usage of EmptyDir volume \"data\" exceeds the limit \"2Mi\".")?;
     ended("layer", "Container c exceeded its local ephemeral storage limit \"2Mi\".")?;
     ended("both", "Pod ephemeral local storage usage exceeds the total limit of containers 4Mi.")?;
-    k.will_say("get events", &["Evicted", "exceeds the limit"])?;
-    // The kernel gives a volume in memory no more than its size.
-    k.will_say("logs memory -c c", &["No space left on device"])?;
+    k.wait_for_output("get events", &["Evicted", "exceeds the limit"])?;
+    // The kernel enforces the size of a memory-backed volume.
+    k.wait_for_output("logs memory -c c", &["No space left on device"])?;
     for name in ["modest", "memory"] {
         let said = k.run(&format!("get pod {name}"))?;
         ensure!(said.contains("2/2") && said.contains("Running"), "{said}");
@@ -55,7 +57,7 @@ pub fn limits(local: &Local) -> anyhow::Result<()> {
     end(&k, "full")
 }
 
-/// The files of an image beside a container's own: to read, not to write and not to run.
+/// Image volumes are readable, but not writable or executable.
 pub fn images(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "images")?;
@@ -69,11 +71,11 @@ pub fn images(local: &Local) -> anyhow::Result<()> {
         )
     };
     k.pipe("apply -f -", &pod("reader", IMAGE))?;
-    k.says("wait --for=condition=Ready pod/reader --timeout=60s", &["condition met"])?;
-    k.says("exec reader -- cat /files/etc/group /one/passwd", &["web:x:33:\n", "web:x:33:33:web"])?;
-    k.refused("exec reader -- touch /files/new", &["Read-only file system"])?;
-    k.refused("exec reader -- /files/bin/busybox true", &["permission denied"])?;
+    k.expect_output("wait --for=condition=Ready pod/reader --timeout=60s", &["condition met"])?;
+    k.expect_output("exec reader -- cat /files/etc/group /one/passwd", &["web:x:33:\n", "web:x:33:33:web"])?;
+    k.expect_failure("exec reader -- touch /files/new", &["Read-only file system"])?;
+    k.expect_failure("exec reader -- /files/bin/busybox true", &["permission denied"])?;
     k.pipe("apply -f -", &pod("waits", "scenarios.local/absent:1"))?;
-    k.will_say("describe pod waits", &["ErrImageNeverPull", "scenarios.local/absent:1"])?;
+    k.wait_for_output("describe pod waits", &["ErrImageNeverPull", "scenarios.local/absent:1"])?;
     end(&k, "images")
 }

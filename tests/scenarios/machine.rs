@@ -1,4 +1,4 @@
-//! One machine's own life: two clusters side by side, a restart that ends every process, a process that died.
+//! Tests local clusters on one host: two running side by side, recovery after a reboot, and restart of a dead process.
 
 use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods;
@@ -10,8 +10,8 @@ use skiff_cli::commands::cluster::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-/// Two clusters do not see each other's objects. One loses all its processes, as when the machine restarts; `up` brings it back with what it knew, and the
-/// other has not noticed.
+/// Two clusters are isolated from each other. One loses all its processes, as in a reboot. `up` restores it with its
+/// state, and the other is unaffected.
 pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     let (one, two) = (Local::up("side-1", 1, 1)?, Local::up("side-2", 1, 1)?);
     for (local, name) in [(&one, "first"), (&two, "second")] {
@@ -35,8 +35,8 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     let supervisor = two.cluster()?.host.status()?.pid;
     kill(Pid::from_raw(supervisor), Signal::SIGKILL)?;
     wait_until("every process of the cluster has ended", || Ok(pods::processes("second").is_empty()))?;
-    let complaint = two.refused(&["status", "--dir", two.dir()])?;
-    ensure!(complaint.contains("skiff up"), "status of a dead cluster should say what to do: {complaint}");
+    let complaint = two.expect_failure(&["status", "--dir", two.dir()])?;
+    ensure!(complaint.contains("skiff up"), "status of a dead cluster should give the next step: {complaint}");
     two.run(&["up", "--servers", "1", "--agents", "1", "--dir", two.dir()])?;
 
     ensure!(two.run(&["get", "configmaps"])?.contains("second"), "the object from before is lost");
@@ -58,7 +58,7 @@ pub fn side_by_side_and_restart() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `status` says what died, `status --restart` starts it, and `up` starts whatever does not run.
+/// `status` reports dead processes, `status --restart` restarts them, and `up` starts any that are not running.
 pub fn status_restarts(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let line = |name: &str| -> anyhow::Result<String> {
@@ -78,7 +78,7 @@ pub fn status_restarts(local: &Local) -> anyhow::Result<()> {
     let said = local.run(&["up", "--servers", "1", "--agents", "2", "--dir", local.dir()])?;
     ensure!(said.contains("s1 was not running"), "{said}");
     local.until(&["get", "nodes"], |nodes| nodes.matches(" Ready").count() == 2)?;
-    let complaint = local.refused(&["status", "--dir", local.dir(), "--restart", "a7"])?;
+    let complaint = local.expect_failure(&["status", "--dir", local.dir(), "--restart", "a7"])?;
     ensure!(complaint.contains("a7"), "a name that is not there: {complaint}");
     block_on(async {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}});

@@ -1,4 +1,5 @@
-//! Every file under `manifests/` is applied, and what it describes becomes Ready. Images that only a registry has are stood in for by one of the same name.
+//! Applies every file under `manifests/` and waits until its workloads are Ready. Registry images are replaced by
+//! stand-ins with the same name.
 
 use crate::local::{Local, wait_until};
 use crate::{archives, busybox, images, workloads};
@@ -23,7 +24,7 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     images::import(local, nginx, &["/skiff", "web", "--listen", "0.0.0.0:80"], archives::oci)?;
     let mut manifests = Vec::new();
     files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/manifests")), &mut manifests)?;
-    // These have images to be built, and a scenario of their own.
+    // These need images to be built, and have their own scenario.
     manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/wordpress")));
     manifests.sort();
     ensure!(manifests.len() >= 12, "manifests are missing: {manifests:?}");
@@ -36,7 +37,9 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     }
     for client in ["client-1", "client-2"] {
         local.until(&["get", "pod", client], |pod| pod.contains("1/1"))?;
-        wait_until("the client gets answers", || Ok(local.run(&["logs", client, "--tail", "5"])?.contains("\"ok\":")))?;
+        wait_until("the client gets responses", || {
+            Ok(local.run(&["logs", client, "--tail", "5"])?.contains("\"ok\":"))
+        })?;
     }
     local.until(&["get", "statefulset", "members"], |set| set.contains("3/3"))?;
     local.until(&["get", "statefulset", "ledger"], |set| set.contains("2/2"))?;
@@ -48,7 +51,7 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     local.until(&["describe", "quota", "all", "-n", "shop"], |quota| quota.contains("24Mi"))?;
     local.until(&["get", "daemonset", "node-watch"], |set| set.matches(" 2 ").count() == 5)?;
     local.until(&["get", "cronjob", "tidy"], |cron| cron.contains("Europe/Berlin"))?;
-    // The demo's keeper wants a node that this cluster has not: it says so, and waits.
+    // The demo's `keeper` pod needs a node that this cluster lacks, so it stays pending with an event.
     let told = local.until(&["describe", "pod", "keeper"], |told| told.contains("FailedScheduling"))?;
     ensure!(told.contains("0/2 nodes are available"), "{told}");
     for path in manifests.iter().rev() {

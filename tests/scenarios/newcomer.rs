@@ -1,4 +1,5 @@
-//! What a newcomer does, from the command line: up, an image, a Deployment and its Service, down, and nothing left behind.
+//! Tests a new user's first CLI session: `skiff up`, an image, a Deployment with a Service, and `skiff down`, with
+//! nothing left behind.
 
 use crate::local::Local;
 use anyhow::ensure;
@@ -25,7 +26,7 @@ pub fn brings_up_deploys_takes_down() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What on this machine carries an instance's name: control groups, devices, mounts, records.
+/// Host resources with an instance's name: cgroups, devices, mounts and records.
 fn traces(instance: &str) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     let mut look = |path: String| {
@@ -35,7 +36,7 @@ fn traces(instance: &str) -> anyhow::Result<Vec<String>> {
     };
     look(format!("/sys/class/net/skl-{instance}"));
     look(format!("/run/skiff/local/{instance}.json"));
-    for group in skiff_local::groups::bases()? {
+    for group in skiff_local::cgroups::bases()? {
         look(group.join("skiff").join(instance).display().to_string());
     }
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;

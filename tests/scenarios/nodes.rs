@@ -1,4 +1,5 @@
-//! Nodes that die, fall silent and return: what runs on them goes on, what must be replaced is, and no more than that.
+//! Tests nodes that crash, lose connectivity and return. Their pods keep running, and only what must be replaced is
+//! replaced.
 
 use crate::local::{Local, block_on, text_of, until, wait_until};
 use crate::pods::{self, PODS};
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
-/// Longer than it takes a spare to start (0.5 s after about 1 s of silence), with room for a busy machine: what has not happened by then will not.
+/// Longer than a replacement pod takes to start (0.5 s after about 1 s without heartbeats), with margin for a busy
+/// machine.
 const WOULD_HAVE_ACTED: Duration = Duration::from_secs(5);
 
 async fn node_is_ready(api: &Api, node: &str) -> anyhow::Result<bool> {
@@ -24,8 +26,8 @@ async fn restart_count(api: &Api, pod: &str) -> anyhow::Result<u64> {
     pod["status"]["containerStatuses"][0]["restartCount"].as_u64().context("a pod without a restart count")
 }
 
-/// The nodes whose pods a Service offers.
-async fn offered(api: &Api, service: &str) -> anyhow::Result<Vec<String>> {
+/// The nodes of a Service's endpoints.
+async fn endpoint_nodes(api: &Api, service: &str) -> anyhow::Result<Vec<String>> {
     let path =
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D";
     let slices = api.get(&format!("{path}{service}")).await?;
@@ -34,7 +36,7 @@ async fn offered(api: &Api, service: &str) -> anyhow::Result<Vec<String>> {
     Ok(ready.map(|e| text_of(e, "/nodeName").to_owned()).collect())
 }
 
-/// kill -9 of an agent, and its start again: the same processes, the same containers, and the node serves exec and logs as before.
+/// After kill -9 and a restart of an agent, the same containers are running, and exec and logs work.
 pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     block_on(async {
@@ -46,7 +48,7 @@ pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
         ensure!(before.iter().all(|p| p.len() == 1), "a process for each pod: {before:?}");
         cluster.host.kill("a1", Signal::SIGKILL)?;
         cluster.host.restart("a1")?;
-        // It takes exec requests again: so it has found the pod.
+        // Exec works again, so the agent has rediscovered the pod.
         until("exec works again", || async {
             Ok(local.skiff(&["exec", "kept-1", "--", "/skiff", "--version"])?.status.success())
         })
@@ -63,7 +65,8 @@ pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A node whose agent is killed and whose link is cut: its replicas get spares elsewhere, and all its pods are the same processes when it is back.
+/// A node's agent is killed and its link is cut. Its replicas get replacements, and all its original processes are
+/// still running when it returns.
 pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
@@ -77,13 +80,13 @@ pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
             Ok(pods.len() == 3 && pods.iter().all(is_ready) && on_node(&pods, "a3") == 1)
         };
         until("3 pods are spread over the nodes", spread).await?;
-        until("all are offered", || async { Ok(offered(api, "moved").await?.len() == 3) }).await?;
+        until("all are offered", || async { Ok(endpoint_nodes(api, "moved").await?.len() == 3) }).await?;
         let (keeper, replicas) = (pods::processes("keeper"), pods::processes("moved"));
         cluster.host.kill("a3", Signal::SIGKILL)?;
         cluster.host.cut("a3", Direction::Both)?;
-        let withdrawn = || async { Ok(!offered(api, "moved").await?.iter().any(|n| n == "a3")) };
+        let withdrawn = || async { Ok(!endpoint_nodes(api, "moved").await?.iter().any(|n| n == "a3")) };
         until("its endpoints are withdrawn", withdrawn).await?;
-        let replaced = || async { Ok(offered(api, "moved").await?.len() == 3) };
+        let replaced = || async { Ok(endpoint_nodes(api, "moved").await?.len() == 3) };
         until("replacements are offered", replaced).await?;
         ensure!(pods::processes("keeper") == keeper, "the lost node's pods run on");
         cluster.host.heal("a3")?;
@@ -102,7 +105,7 @@ pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Two of three nodes fall silent: the fault is taken to be elsewhere, and every pod stays where it is.
+/// Two of three nodes stop sending heartbeats. The fault is assumed to be elsewhere, and no pod is moved.
 pub fn most_are_silent(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
@@ -121,7 +124,7 @@ pub fn most_are_silent(local: &Local) -> anyhow::Result<()> {
         for node in ["a2", "a3"] {
             cluster.host.cut(node, Direction::Both)?;
         }
-        // That something does not happen can only be seen by waiting.
+        // The absence of an action can only be checked by waiting.
         tokio::time::sleep(WOULD_HAVE_ACTED).await;
         let after = uids(&pods::labelled(api, "stays").await?);
         for node in ["a2", "a3"] {
@@ -136,18 +139,19 @@ pub fn most_are_silent(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// All endpoints of a Service are on one node, which falls silent: it may well be the network's fault, and an address that may work is better than none.
+/// The node with all of a Service's endpoints stops sending heartbeats. They stay, because the network may be at fault
+/// and an address that may work is better than none.
 pub fn last_endpoints(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
     block_on(async {
         pods::start(api, &pods::web("last", "a3")).await?;
         api.post(SERVICES, &pods::service("last")).await?;
-        until("the endpoint is offered", || async { Ok(offered(api, "last").await?.len() == 1) }).await?;
+        until("the endpoint is offered", || async { Ok(endpoint_nodes(api, "last").await?.len() == 1) }).await?;
         cluster.host.cut("a3", Direction::Both)?;
         until("the node is lost", || async { Ok(!node_is_ready(api, "a3").await?) }).await?;
         tokio::time::sleep(WOULD_HAVE_ACTED).await;
-        let there = offered(api, "last").await?;
+        let there = endpoint_nodes(api, "last").await?;
         cluster.host.heal("a3")?;
         ensure!(there == ["a3"], "the last endpoint was withdrawn: {there:?}");
         until("the node is Ready", || node_is_ready(api, "a3")).await?;
@@ -156,8 +160,8 @@ pub fn last_endpoints(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A pod that has ended and that a finalizer holds is nobody's work: its agent waits like everybody else (the idle check after each scenario looks), and it
-/// goes when the finalizer does.
+/// A terminated pod held by a finalizer must cause no busy loop (the idle check verifies that), and is deleted with its
+/// finalizer.
 pub fn held_by_a_finalizer(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let mut pod = pods::web("held", "a1");
@@ -167,7 +171,7 @@ pub fn held_by_a_finalizer(local: &Local) -> anyhow::Result<()> {
         pods::start(&cluster.api, &pod).await?;
         cluster.api.delete(&path, &json!({})).await?;
         wait_until("its process has ended", || Ok(pods::processes("held").is_empty()))?;
-        until("it says so", || async {
+        until("the status reports it", || async {
             let held = cluster.api.get(&path).await?;
             Ok(held.pointer("/status/containerStatuses/0/state/terminated").is_some())
         })
@@ -181,7 +185,7 @@ pub fn held_by_a_finalizer(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// What the loss of a node costs is said before it is tried, and then measured; the node comes back by itself.
+/// A drill predicts the impact of losing a node, measures it, and restores the node.
 pub fn a_drill(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
@@ -201,7 +205,7 @@ pub fn a_drill(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Pods that had only one node move when there are others again; as many serve afterwards.
+/// Pods concentrated on one node are rebalanced when other nodes return, with no loss of replicas.
 pub fn rebalanced(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;

@@ -1,4 +1,4 @@
-//! An operator as people write them with kube-rs: a kind derived from a structure, a controller that makes what it asks for, a status, and a finalizer.
+//! Tests a typical kube-rs operator: a derived CRD, a controller, a status and a finalizer.
 
 use crate::local::{Local, block_on};
 use anyhow::{Context as _, ensure};
@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 const FINALIZER: &str = "operator.example.com/told";
 const MANAGER: &str = "greeter";
 
-/// What users write: whom to greet.
+/// The user-written spec.
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "operator.example.com", version = "v1", kind = "Greeting", namespaced, status = "GreetingStatus")]
 struct GreetingSpec {
@@ -44,10 +44,10 @@ struct GreetingStatus {
     observed_generation: i64,
 }
 
-/// What the controller works with.
+/// The controller's context.
 struct Work {
     client: Client,
-    /// Whose end it has heard of.
+    /// The objects whose cleanup it has run.
     ended: Mutex<Vec<String>>,
 }
 
@@ -67,7 +67,7 @@ async fn reconcile(greeting: Arc<Greeting>, work: Arc<Work>) -> Result<Action, F
     .await
 }
 
-/// A ConfigMap that belongs to the greeting, and the greeting's status.
+/// Writes the greeting's owned ConfigMap and its status.
 async fn make(client: &Client, greeting: &Greeting) -> Result<(), kube::Error> {
     let (name, namespace) = (greeting.name_any(), greeting.namespace().unwrap_or_default());
     let text =
@@ -112,7 +112,7 @@ async fn use_it(client: &Client, work: &Work) -> anyhow::Result<()> {
     let greetings: Api<Greeting> = Api::default_namespaced(client.clone());
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let made = |name: &str, loudness: i32| Greeting::new("g", GreetingSpec { name: name.into(), loudness });
-    // The schema that was derived holds.
+    // The derived schema is enforced.
     let refused = greetings.create(&PostParams::default(), &made("ann", 9)).await;
     ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 422), "{refused:?}");
     greetings.create(&PostParams::default(), &made("ann", 1)).await?;
@@ -131,12 +131,12 @@ async fn use_it(client: &Client, work: &Work) -> anyhow::Result<()> {
         status.is_some_and(|status| status.text == "hello bob!!" && status.observed_generation == 2)
     };
     await_condition(greetings.clone(), "g", is_told).await?;
-    // What belongs to it comes back when somebody takes it away.
+    // A deleted owned object is recreated.
     let old = maps.get("g").await?.uid().unwrap_or_default();
     maps.delete("g", &DeleteParams::default()).await?;
     let is_new = |map: Option<&ConfigMap>| map.is_some_and(|map| map.uid().as_deref() != Some(&old));
     await_condition(maps.clone(), "g", is_new).await?;
-    // The controller hears of the end before it comes, and what belongs to the greeting goes with it.
+    // The finalizer runs before the deletion, and the owned object is garbage collected.
     let (greeting, map) = (greetings.get("g").await?, maps.get("g").await?);
     greetings.delete("g", &DeleteParams::default()).await?;
     await_condition(greetings, "g", conditions::is_deleted(&greeting.uid().unwrap_or_default())).await?;

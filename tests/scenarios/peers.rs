@@ -1,4 +1,4 @@
-//! Layers from node to node, and what else somebody gets who asks a node for them.
+//! Tests peer-to-peer sharing of image layers between nodes, and its access control.
 
 use crate::busybox;
 use crate::local::{Local, wait_until};
@@ -6,16 +6,16 @@ use anyhow::{Context as _, ensure};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use skiff_client::grpc::read_pair;
-use skiff_identity::{Ca, Own, Pair, Subject};
+use skiff_identity::{Ca, CertPair, ReloadableCert, Subject};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
 
-/// `private`: a layer that `a1` has by a password. The cluster has no `a2` afterwards.
+/// `private` is a layer that `a1` pulled with a password. This removes `a2` from the cluster.
 pub fn give_layers(local: &Local, private: &str) -> anyhow::Result<()> {
     let mut round = 0;
-    // A node that is out of breath is passed over, and rightly.
-    wait_until("a layer comes from the other node", || {
+    // An overloaded node is correctly skipped.
+    wait_until("a layer is fetched from the other node", || {
         round += 1;
         let image = format!("skiff.local/round-{round}/spread:1");
         busybox::with(local, &image, |made| made.file("/name", image.as_str(), 0o644))?;
@@ -40,7 +40,7 @@ pub fn give_layers(local: &Local, private: &str) -> anyhow::Result<()> {
     wait_until("a removed node is offered nothing", || Ok(!is_offered(local, Some(node), open, node)?))
 }
 
-/// What is told of a pod that has run.
+/// Runs a pod and returns its description.
 fn pulled(local: &Local, name: &str, node: &str, image: &str) -> anyhow::Result<String> {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"restartPolicy": "Never",
         "nodeName": node, "containers": [{"name": "c", "image": image, "command": ["grep", image, "/name"]}]}});
@@ -48,10 +48,10 @@ fn pulled(local: &Local, name: &str, node: &str, image: &str) -> anyhow::Result<
     local.until(&["describe", "pod", name], |told| told.contains("Succeeded") && told.contains("Successfully pulled"))
 }
 
-/// Asks `a1`, with a ticket that was made for `holder`.
-fn is_offered(local: &Local, shown: Option<&Pair>, layer: &str, holder: &Pair) -> anyhow::Result<bool> {
+/// Requests a layer from `a1` with a ticket issued for `holder`.
+fn is_offered(local: &Local, client_cert: Option<&CertPair>, layer: &str, holder: &CertPair) -> anyhow::Result<bool> {
     let key = skiff_identity::request_key_hash(&skiff_identity::request(Some(&holder.key))?.1)?;
-    let tls = skiff_identity::client_of_anyone(shown.cloned().map(Own::new).transpose()?.as_ref())?;
+    let tls = skiff_identity::insecure_client(client_cert.cloned().map(ReloadableCert::new).transpose()?.as_ref())?;
     let tls = rustls::ClientConnection::new(Arc::new(tls), skiff_identity::server_name())?;
     let host = local.cluster()?.host;
     let address = host.address("a1")?;

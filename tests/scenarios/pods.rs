@@ -1,4 +1,4 @@
-//! Pods for scenarios, and finding their processes.
+//! Test utilities that build pods, Deployments and Services, and find their processes.
 
 use crate::local::{text_of, until};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ fn web_container(name: &str) -> Value {
     })
 }
 
-/// A Deployment of such pods, anywhere.
+/// A Deployment of such pods, on any node.
 pub fn deployment(name: &str, replicas: usize) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
@@ -71,7 +71,7 @@ pub async fn remove(api: &Api, name: &str, paths: &[&str]) -> anyhow::Result<()>
     until(&format!("the pods of {name} are gone"), || async { Ok(labelled(api, name).await?.is_empty()) }).await
 }
 
-/// The processes of the web servers of a pod or Deployment, as this machine's root sees them.
+/// The host PIDs of the web servers of a pod or Deployment.
 pub fn processes(name: &str) -> Vec<i32> {
     let needle = format!("TEST_POD={name}\0");
     let ids = std::fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -1,4 +1,4 @@
-//! Nodes that run short of something: what nobody uses goes first, then who took most of it, and nobody else.
+//! Tests node pressure. Unused images are removed first, then the heaviest consumer is evicted, and no other pod is.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -7,16 +7,16 @@ use crate::workloads::IMAGE;
 use anyhow::ensure;
 use skiff_local::NodeSpec;
 
-/// An image that a pod has used once, and that has its weight.
+/// A large image that a pod has used once.
 const ONCE: &str = "scenarios.local/once:1";
 const ONCE_BYTES: usize = 14 << 20;
-/// Long enough to look at a node while it says that it is under pressure.
+/// Long enough to observe a node's pressure condition.
 const TRANSITION: &str = "--eviction-pressure-transition-period=15s";
 
-/// A kubelet's.
+/// The kubelet's defaults.
 const THRESHOLDS: &str = "--eviction-hard=nodefs.available<10%,imagefs.available<15%";
 
-/// Adds a node whose data lie in 96 MiB of memory, in a mount namespace of its own: both end with the node.
+/// Adds a node whose data is on a 96 MiB tmpfs in its own mount namespace. Both disappear with the node.
 fn join(local: &Local, name: &str, options: &[&str]) -> anyhow::Result<()> {
     let (cluster, data) = (local.cluster()?, local.dir.join(name));
     std::fs::create_dir_all(&data)?;
@@ -36,7 +36,7 @@ fn join(local: &Local, name: &str, options: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pod that a node is given without being asked. `more`: further fields of its one container, `data` an empty volume.
+/// A pod bound directly to a node. `more` has extra container fields, and `data` is an emptyDir volume.
 fn pod(name: &str, node: &str, image: &str, script: &str, more: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  nodeName: {node}\n  restartPolicy: Never\n  \
@@ -58,7 +58,7 @@ pub fn nodes() -> anyhow::Result<()> {
     let k = Kubectl::newest(&local, "default")?;
     join(&local, "a2", &[TRANSITION, THRESHOLDS])?;
     disk(&k)?;
-    room(&k)?;
+    image_swap(&k)?;
     join(&local, "a3", &["--eviction-hard=memory.available<100Ti"])?;
     memory(&k)?;
     join(&local, "a4", &[THRESHOLDS, "--image-gc-high-threshold=60", "--image-gc-low-threshold=55"])?;
@@ -69,10 +69,10 @@ pub fn nodes() -> anyhow::Result<()> {
 fn disk(k: &Kubectl<'_>) -> anyhow::Result<()> {
     let idle = |name: &str| pod(name, "a2", IMAGE, "echo 1 > /data/mine; sleep 4000", "");
     k.pipe("apply -f -", &[idle("calm"), idle("greedy"), pod("once", "a2", ONCE, "true", "")].join("---\n"))?;
-    k.says("wait --for=condition=Ready pod/calm pod/greedy --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/calm pod/greedy --timeout=60s", &["condition met"])?;
     k.until(&format!("get pod once {ENDED}"), |said| said.starts_with("Succeeded"))?;
 
-    // 87 percent: an image that nobody uses makes room enough.
+    // At 87%, removing an unused image frees enough space.
     let some = "set -- $(df -k /data | tail -n 1); dd if=/dev/zero of=/data/some bs=1k count=$(($4 - $2 * 13 / 100))";
     k.run(&format!("exec greedy -- sh -c '{some}'"))?;
     k.until(DISK, |said| said.contains("KubeletHasDiskPressure") && said.contains(TAINT))?;
@@ -81,11 +81,11 @@ fn disk(k: &Kubectl<'_>) -> anyhow::Result<()> {
     k.until(&format!("get pod late {ENDED}"), |said| said == refused)?;
     k.until(DISK, |said| said.trim() == "KubeletHasNoDiskPressure")?;
     k.pipe("apply -f -", &pod("again", "a2", ONCE, "true", ""))?;
-    k.will_say("describe pod again", &["ErrImageNeverPull"])?;
+    k.wait_for_output("describe pod again", &["ErrImageNeverPull"])?;
     let both = "get pods calm greedy -o 'jsonpath={.items[*].status.phase}'";
-    ensure!(k.run(both)?.trim() == "Running Running", "a pod went though an image could: {}", k.run(both)?);
+    ensure!(k.run(both)?.trim() == "Running Running", "a pod was evicted instead of an image: {}", k.run(both)?);
 
-    // To the last byte: who filled it goes, and takes its files along.
+    // When the disk is full, the pod that filled it is evicted and its files are removed.
     k.output("exec greedy -- dd if=/dev/zero of=/data/rest bs=1M", "")?;
     let low =
         "Failed Evicted: The node was low on resource: ephemeral-storage. Threshold quantity: 10066329, available: ";
@@ -94,28 +94,31 @@ fn disk(k: &Kubectl<'_>) -> anyhow::Result<()> {
     ensure!(k.run(disrupted)? == "TerminationByKubelet", "{}", k.run(disrupted)?);
     k.until(DISK, |said| said.contains(TAINT))?;
     k.until(DISK, |said| said.trim() == "KubeletHasNoDiskPressure")?;
-    k.says("get pod calm", &["1/1", "Running"])?;
-    k.says("exec calm -- cat /data/mine", &["1"])?;
-    k.will_say("get events", &["Evicted", "EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure"])
-        .map(drop)
+    k.expect_output("get pod calm", &["1/1", "Running"])?;
+    k.expect_output("exec calm -- cat /data/mine", &["1"])?;
+    k.wait_for_output(
+        "get events",
+        &["Evicted", "EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure"],
+    )
+    .map(drop)
 }
 
-/// Two images of which only one fits, on a disk that is not short with either.
-fn room(k: &Kubectl<'_>) -> anyhow::Result<()> {
+/// Two images of which only one fits, on a disk that is not under pressure with either.
+fn image_swap(k: &Kubectl<'_>) -> anyhow::Result<()> {
     for (name, byte) in [("former", 1), ("latter", 2)] {
         let image = format!("skiff.local/{name}:1");
         busybox::with(k.local, &image, |image| image.file("/ballast", vec![byte; 45 << 20], 0o644))?;
         k.pipe("apply -f -", &pod(name, "a2", &image, "true", ""))?;
         k.until(&format!("get pod {name} {ENDED}"), |said| said.starts_with("Succeeded"))?;
     }
-    k.says("exec calm -- cat /data/mine", &["1"]).map(drop)
+    k.expect_output("exec calm -- cat /data/mine", &["1"]).map(drop)
 }
 
-/// Long before a disk is short, the image goes that nobody uses, and no other.
+/// Image garbage collection removes only the unused image, well before disk pressure.
 fn collected(k: &Kubectl<'_>) -> anyhow::Result<()> {
     let both = [pod("filler", "a4", IMAGE, "sleep 4000", ""), pod("brief", "a4", ONCE, "true", "")];
     k.pipe("apply -f -", &both.join("---\n"))?;
-    k.says("wait --for=condition=Ready pod/filler --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/filler --timeout=60s", &["condition met"])?;
     k.until(&format!("get pod brief {ENDED}"), |said| said.starts_with("Succeeded"))?;
     k.run("delete pod brief")?;
     let df = "set -- $(df -k /data | tail -n 1)";
@@ -123,7 +126,7 @@ fn collected(k: &Kubectl<'_>) -> anyhow::Result<()> {
     let used_percent = format!("exec filler -- sh -c '{df}; echo $(($3 * 100 / $2))'");
     k.until(&used_percent, |said| said.trim().parse().is_ok_and(|percent: u8| percent < 55))?;
     k.pipe("apply -f -", &pod("again-later", "a4", ONCE, "true", ""))?;
-    k.will_say("describe pod again-later", &["ErrImageNeverPull"])?;
+    k.wait_for_output("describe pod again-later", &["ErrImageNeverPull"])?;
     k.pipe("apply -f -", &pod("again-in-use", "a4", IMAGE, "true", ""))?;
     k.until(&format!("get pod again-in-use {ENDED}"), |said| said.starts_with("Succeeded"))?;
     let events = k.run("get events --field-selector involvedObject.name=a4")?;
@@ -131,7 +134,7 @@ fn collected(k: &Kubectl<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node that never has memory enough: who asked for some is taken in, and has to go for taking more.
+/// On a node with permanent memory pressure, a pod with a request is admitted, and is evicted for exceeding it.
 fn memory(k: &Kubectl<'_>) -> anyhow::Result<()> {
     let reason = "get node a3 -o 'jsonpath={.status.conditions[?(@.type==\"MemoryPressure\")].reason}'";
     k.until(reason, |said| said == "KubeletHasInsufficientMemory")?;

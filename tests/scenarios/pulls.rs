@@ -1,5 +1,5 @@
-//! Somebody else's registry, from the flags of `skiff up` to a pod that runs: it has no TLS, and wants a password that only a plugin knows. It listens on
-//! the loopback of each of the cluster's machines.
+//! Tests pulling from a private registry, from `skiff up` flags to a running pod. The registry has no TLS and needs a
+//! password from a credential plugin. It listens on each cluster machine's loopback.
 
 use crate::busybox;
 use crate::local::{Local, text};
@@ -12,9 +12,9 @@ use std::io::Read as _;
 use tokio_util::sync::CancellationToken;
 
 const HOST: &str = "127.0.0.1:5000";
-/// The same registry, but not named as insecure.
+/// The same registry, not configured as insecure.
 const STRICT: &str = "127.0.0.1:5001";
-/// The same again, but the plugin does not know it.
+/// The same registry, unknown to the plugin.
 const UNKNOWN: &str = "127.0.0.1:5002";
 
 pub fn from_a_private_registry() -> anyhow::Result<()> {
@@ -24,7 +24,7 @@ pub fn from_a_private_registry() -> anyhow::Result<()> {
     let image = store.import(std::fs::File::open(&archive)?)?.pop().context("an image")?;
     let released = CancellationToken::new();
     let _registry = serve(&local, store, &image, released.clone())?;
-    // Whether a store has the image's layer packed, and unpacked.
+    // Whether a store has the image's layer in packed and in unpacked form.
     let kept = |store: &str| {
         let (dir, layer) = (local.dir.join(store), &image.layers[0]);
         (dir.join("blobs/sha256").join(layer.blob.hex()).exists(), dir.join("layers").join(layer.dir_name()).exists())
@@ -33,7 +33,7 @@ pub fn from_a_private_registry() -> anyhow::Result<()> {
     local.until(&["describe", "pod", "direct"], |told| told.contains("direct:1\": 0% of "))?;
     released.cancel();
     runs(&local, "direct")?;
-    let complaint = local.refused(&["image", "pull", &format!("{STRICT}/kept:1")])?;
+    let complaint = local.expect_failure(&["image", "pull", &format!("{STRICT}/kept:1")])?;
     ensure!(complaint.contains(&format!("--insecure-registry {STRICT}")), "{complaint}");
     let pulled = local.skiff(&["image", "pull", &format!("{HOST}/kept:1")])?;
     ensure!(text(&pulled.stdout).starts_with("pulled ") && text(&pulled.stderr).contains("100%"), "{pulled:?}");
@@ -44,7 +44,7 @@ pub fn from_a_private_registry() -> anyhow::Result<()> {
     crate::peers::give_layers(&local, &image.layers[0].dir_name())
 }
 
-/// An image is for the pods that have its password, also when it is on the node already.
+/// Only pods with the pull secret can use an image, even if it is already on the node.
 fn by_a_secret(local: &Local) -> anyhow::Result<()> {
     let config = json!({"auths": {UNKNOWN: {"username": "user", "password": "right"}}}).to_string();
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"},
@@ -61,7 +61,7 @@ fn by_a_secret(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The cluster, and the folder of the files that its flags name.
+/// The cluster, and the directory with the files that its flags reference.
 fn up() -> anyhow::Result<(Local, Local)> {
     let (local, version) = (Local::new("pulls"), "credentialprovider.kubelet.k8s.io/v1");
     // `up` needs an empty folder.
@@ -72,7 +72,7 @@ fn up() -> anyhow::Result<(Local, Local)> {
     let config = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [
         {"name": "echo", "apiVersion": version, "matchImages": [HOST], "defaultCacheDuration": "1h", "args": [answer.to_string()]}]});
     let config = inputs.file("providers.json", config.to_string())?;
-    // With an authority, a registry on the loopback is spoken to as any other.
+    // With a CA configured, a loopback registry is treated like any other.
     let ca = inputs.file("theirs.crt", rcgen::generate_simple_self_signed(["theirs".to_owned()])?.cert.pem())?;
     let words = format!(
         "up --agents 2 --dir {} --registry-ca {HOST}={ca} --registry-ca {STRICT}={ca} --insecure-registry {HOST} \
@@ -83,7 +83,7 @@ fn up() -> anyhow::Result<(Local, Local)> {
     Ok((local, inputs))
 }
 
-/// Gives one image by any name, until what is returned goes; its layer not before that is `released`.
+/// Serves one image under any name until the result is dropped. Its layer is withheld until `released`.
 fn serve(
     local: &Local,
     store: ImageStore,

@@ -1,4 +1,5 @@
-//! The Python client, which speaks to streams in its own way: the script beside this file, run by the interpreter that `SKIFF_PYTHON` names.
+//! Tests the Kubernetes Python client, which has its own streaming implementation. Runs the script next to this file
+//! with the interpreter in `SKIFF_PYTHON`.
 
 use crate::busybox;
 use crate::local::{Local, text};
@@ -11,8 +12,8 @@ fn interpreter() -> String {
     std::env::var("SKIFF_PYTHON").unwrap_or_else(|_| "python3".into())
 }
 
-/// Whether there is an interpreter with the client. A run that must be complete fails without it.
-pub fn is_here() -> bool {
+/// Whether an interpreter with the client is installed. A run that must be complete fails without it.
+pub fn is_available() -> bool {
     let here = Command::new(interpreter()).args(["-c", "import kubernetes"]).output().is_ok_and(|o| o.status.success());
     if !here {
         assert!(

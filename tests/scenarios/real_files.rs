@@ -1,7 +1,8 @@
-//! The workloads of real files, hundreds of them: each is applied with a small image in place of its own, and becomes ready.
+//! Applies hundreds of real-world workload manifests with a small substitute image, and waits until they are ready.
 //!
-//! What stays is what people wrote of pods: security contexts, volumes, variables, probes' absence, init containers, names and numbers of all kinds. What goes is what
-//! only its own cluster has: other objects that a pod needs, labels of nodes, ports of machines. The files are not part of the repository (`SKIFF_MANIFESTS`).
+//! The pod settings are retained: security contexts, volumes, variables, init containers, names and numbers.
+//! Cluster-specific dependencies are removed: other objects, node labels and host ports. The files are not in the
+//! repository (`SKIFF_MANIFESTS`).
 
 use crate::busybox;
 use crate::local::{Local, block_on};
@@ -15,21 +16,21 @@ use std::time::{Duration, Instant};
 #[path = "../../controller/apiserver/tests/manifests/files.rs"]
 mod files;
 
-/// After so many the rest says nothing new.
+/// Stop after this many failures.
 const FAULTS_MAX: usize = 20;
-/// One of so many is taken, unless `SKIFF_REAL_FILES` is `all`.
-const ONE_OF: usize = 6;
-/// So many are applied together.
-const TOGETHER: usize = 60;
+/// One in this many is sampled, unless `SKIFF_REAL_FILES` is `all`.
+const SAMPLE_RATE: usize = 6;
+/// The batch size.
+const BATCH_SIZE: usize = 60;
 const WITHIN: Duration = Duration::from_secs(40);
 
 /// A kind that runs pods.
 struct Kind {
     name: &'static str,
-    /// Where it is created: the root of its group's paths, and its plural.
+    /// The path prefix of its API group.
     root: &'static str,
     plural: &'static str,
-    /// What its status says when it is ready.
+    /// The status field that shows readiness.
     ready: &'static str,
 }
 
@@ -47,7 +48,7 @@ const KINDS: [Kind; 7] = [
     kind("Pod", "/api/v1", "pods", "phase"),
 ];
 
-/// One that can run here, and where it is from.
+/// A runnable workload and its source location.
 struct Workload {
     kind: &'static Kind,
     object: Value,
@@ -65,8 +66,8 @@ pub fn folder() -> Option<PathBuf> {
     folder
 }
 
-/// A container that does nothing for as long as its kind of work lasts.
-fn still(container: &mut Value, ends: bool) {
+/// Turns a container into an idle one that runs as long as its workload kind expects.
+fn make_idle(container: &mut Value, ends: bool) {
     let Some(fields) = container.as_object_mut() else { return };
     for key in
         ["args", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle", "resources", "envFrom", "workingDir"]
@@ -80,7 +81,7 @@ fn still(container: &mut Value, ends: bool) {
     for port in fields.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
         port.as_object_mut().map(|port| port.shift_remove("hostPort"));
     }
-    // What is mounted in such a volume would be this machine's, and its mounts need not be shared.
+    // Such mounts would come from the host, and need no propagation.
     for mount in fields.get_mut("volumeMounts").and_then(Value::as_array_mut).into_iter().flatten() {
         mount.as_object_mut().map(|mount| mount.shift_remove("mountPropagation"));
     }
@@ -94,7 +95,7 @@ fn still(container: &mut Value, ends: bool) {
     }
 }
 
-/// The small image is root's, and profiles are files of a machine.
+/// The substitute image runs as root, and profiles are host files.
 fn security(fields: &mut Map<String, Value>) {
     let Some(context) = fields.get_mut("securityContext").filter(|context| context.is_object()) else { return };
     if context["runAsNonRoot"] == true {
@@ -105,7 +106,7 @@ fn security(fields: &mut Map<String, Value>) {
     }
 }
 
-/// A volume that needs nothing of its cluster.
+/// Rewrites a volume so that it has no cluster dependencies.
 fn plain(volume: &mut Value) {
     let name = volume["name"].clone();
     for key in ["secret", "configMap"] {
@@ -153,19 +154,19 @@ fn pod(spec: &mut Value, ends: bool) {
     let mut each = |key: &str, change: &dyn Fn(&mut Value)| {
         fields.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten().for_each(change);
     };
-    each("containers", &|container| still(container, ends));
-    each("initContainers", &|container| still(container, container["restartPolicy"] != "Always"));
+    each("containers", &|container| make_idle(container, ends));
+    each("initContainers", &|container| make_idle(container, container["restartPolicy"] != "Always"));
     each("volumes", &plain);
 }
 
-/// The object as it can run here, and where it is created.
+/// Adapts an object to run here.
 fn workload(object: &Value, place: (String, usize)) -> Option<Workload> {
     let kind = KINDS.iter().find(|kind| {
         let version = kind.root.trim_start_matches("/apis/").trim_start_matches("/api/");
         object["kind"] == kind.name && object["apiVersion"] == version
     })?;
     let mut object = object.clone();
-    // Without labels: a controller beside it would take a pod for one of its own.
+    // Drop the labels, or another controller could adopt the pod.
     object["metadata"] = json!({});
     object.as_object_mut()?.shift_remove("status");
     let ends = kind.name == "Job";
@@ -174,7 +175,7 @@ fn workload(object: &Value, place: (String, usize)) -> Option<Workload> {
         _ => {
             pod(&mut object["spec"]["template"]["spec"], ends);
             let spec = object["spec"].as_object_mut()?;
-            // It begins at once, and is looked at when it is done.
+            // It must start at once and remain after it finishes.
             ["paused", "suspend", "ttlSecondsAfterFinished"].iter().for_each(|key| drop(spec.shift_remove(*key)));
             if !ends && kind.name != "DaemonSet" {
                 spec.insert("replicas".into(), 1.into());
@@ -198,12 +199,12 @@ pub fn become_ready(local: &Local) -> anyhow::Result<()> {
     }
     ensure!(all.len() > 100, "only {} workloads were found", all.len());
     if std::env::var("SKIFF_REAL_FILES").as_deref() != Ok("all") {
-        all = all.into_iter().step_by(ONE_OF).collect();
+        all = all.into_iter().step_by(SAMPLE_RATE).collect();
     }
     let cluster = local.cluster()?;
     block_on(async {
         let (begun, mut faults) = (Instant::now(), Vec::new());
-        for (n, together) in all.chunks(TOGETHER).enumerate() {
+        for (n, together) in all.chunks(BATCH_SIZE).enumerate() {
             faults.extend(ready(&cluster.api, &format!("real-{n}"), together).await?);
             if faults.len() > FAULTS_MAX {
                 break;
@@ -215,7 +216,7 @@ pub fn become_ready(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Applies them in a namespace of their own, and tells which do not become ready, and why.
+/// Applies the workloads in their own namespace, and returns those that do not become ready, with reasons.
 async fn ready(api: &Api, namespace: &str, all: &[Workload]) -> anyhow::Result<Vec<String>> {
     api.post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await?;
     let account = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default");
@@ -232,11 +233,11 @@ async fn ready(api: &Api, namespace: &str, all: &[Workload]) -> anyhow::Result<V
         let path = format!("{}/namespaces/{namespace}/{}", kind.root, kind.plural);
         match api.post(&path, &object).await {
             Ok(_) => waiting.push((format!("{path}/w{n}"), kind, place)),
-            // Whether that is right is for `controller/apiserver/tests/manifests.rs`.
-            Err(why) => println!("{place}: {} is refused: {why:#}", kind.name),
+            // `controller/apiserver/tests/manifests.rs` checks whether rejections are correct.
+            Err(why) => println!("{place}: {} is rejected: {why:#}", kind.name),
         }
     }
-    // Some are wrong on purpose.
+    // Some files are intentionally invalid.
     ensure!(waiting.len() * 10 >= all.len() * 9, "only {} of {} were taken", waiting.len(), all.len());
     let begun = Instant::now();
     while !waiting.is_empty() && begun.elapsed() < WITHIN {
@@ -258,7 +259,7 @@ async fn ready(api: &Api, namespace: &str, all: &[Workload]) -> anyhow::Result<V
                 let own = pod["metadata"]["name"].as_str().unwrap_or_default();
                 own == name || own.starts_with(&format!("{name}-"))
             });
-            let why = its.map_or_else(|| "it has no pods".to_owned(), told);
+            let why = its.map_or_else(|| "it has no pods".to_owned(), failure_reason);
             faults.push(format!("{place}: {} is not ready: {why}", kind.name));
         }
     }
@@ -266,8 +267,8 @@ async fn ready(api: &Api, namespace: &str, all: &[Workload]) -> anyhow::Result<V
     Ok(faults)
 }
 
-/// Why a pod does not run, as its status has it.
-fn told(pod: &Value) -> String {
+/// The reason that a pod is not running, from its status.
+fn failure_reason(pod: &Value) -> String {
     let status = pod["status"].as_object().cloned().unwrap_or_default();
     let containers = ["initContainerStatuses", "containerStatuses"];
     let states = containers.iter().flat_map(|key| status.get(*key).and_then(Value::as_array)).flatten();

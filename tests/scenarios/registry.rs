@@ -1,5 +1,6 @@
-//! The cluster's own registry, used by programs that we did not write: skopeo, crane and Docker copy images in and out, buildah builds on one and pushes another, and pods run them by
-//! either name. Who may do what is a matter of roles; a push that breaks off goes on.
+//! Tests the cluster's built-in registry with third-party clients. skopeo, crane and Docker copy images in and out,
+//! buildah builds and pushes one, and pods run them by either name. It also covers RBAC and resuming an interrupted
+//! push.
 
 use crate::busybox;
 use crate::local::{Local, block_on, text, wait_until};
@@ -10,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-/// Where `tests/tools/containers` put the programs, if it did. A run that must be complete fails without them.
+/// Where `tests/tools/containers` installed the programs, if it did. A run that must be complete fails without them.
 fn programs() -> Option<PathBuf> {
     std::env::var_os("SKIFF_CONTAINERS").map(PathBuf::from)
 }
 
-pub fn is_here() -> bool {
+pub fn is_available() -> bool {
     let here = programs().is_some();
     if !here {
         let missing = "the registry's scenario needs skopeo, buildah, crane and Docker: tests/tools/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
@@ -25,13 +26,13 @@ pub fn is_here() -> bool {
     here
 }
 
-/// A client of the registry: programs with a folder of their own, which goes when the scenario ends.
+/// A registry client with its own directory, which is removed when the scenario ends.
 struct Client<'l> {
     local: &'l Local,
     folder: PathBuf,
     /// `127.0.0.1:PORT`
     host: String,
-    /// A token of the account `builder` of the namespace `shop`.
+    /// A token of the ServiceAccount `builder` in the namespace `shop`.
     token: String,
 }
 
@@ -49,7 +50,7 @@ impl<'l> Client<'l> {
         std::fs::write(folder.join("certs/ca.crt"), &api.ca)?;
         std::fs::write(folder.join("policy.json"), r#"{"default": [{"type": "insecureAcceptAnything"}]}"#)?;
         std::fs::write(folder.join("registries.conf"), "")?;
-        // Some versions want it to be there.
+        // Some versions require the file to exist.
         std::fs::write(folder.join("auth.json"), "{}")?;
         let token = block_on(async {
             let of = |kind: &str, more: Value| {
@@ -80,7 +81,8 @@ impl<'l> Client<'l> {
         Ok(Client { local, folder, host: api.host().to_owned(), token })
     }
 
-    /// Runs a program with words apart by spaces; `HOST` is the registry, `DIR` this client's folder, `CREDS` a name and the token.
+    /// Runs a program with space-separated arguments. `HOST` expands to the registry, `DIR` to this client's directory,
+    /// and `CREDS` to a name and the token.
     fn output(&self, program: &str, line: &str) -> anyhow::Result<(bool, String, String)> {
         let folder = self.folder.display().to_string();
         let word = |word: &str| {
@@ -101,12 +103,12 @@ impl<'l> Client<'l> {
         Ok(said.trim().to_owned())
     }
 
-    fn refused(&self, program: &str, line: &str, words: &[&str]) -> anyhow::Result<()> {
+    fn expect_failure(&self, program: &str, line: &str, words: &[&str]) -> anyhow::Result<()> {
         let (done, said, complaint) = self.output(program, line)?;
-        ensure!(!done, "{program} {line} should fail, but said: {said}");
+        ensure!(!done, "{program} {line} should fail, but printed: {said}");
         ensure!(
             words.iter().any(|words| complaint.contains(words)),
-            "{program} {line}: {words:?} is not in {complaint}"
+            "{program} {line}: {words:?} not found in {complaint}"
         );
         Ok(())
     }
@@ -120,16 +122,16 @@ pub fn pushed_run_and_pulled(local: &Local) -> anyhow::Result<()> {
     let done = copied(&client)
         .and_then(|()| rights(&client))
         .and_then(|()| built_on(&client))
-        .and_then(|()| sent_by_ourselves(&client))
+        .and_then(|()| pushed_by_skiff(&client))
         .and_then(|()| by_crane(&client))
         .and_then(|()| by_docker(&client))
-        .and_then(|()| goes_on(&client))
+        .and_then(|()| resumed_upload(&client))
         .and_then(|()| deleted(&client));
     local.run(&["delete", "namespace", "shop"])?;
     done
 }
 
-/// In, run, and out again: the same bytes.
+/// Pushes, runs and pulls an image, and checks that the bytes are identical.
 fn copied(client: &Client) -> anyhow::Result<()> {
     busybox::archive(client.local, "example.local/any:1", &client.folder.join("busybox.tar"), |image| image)?;
     let to = "--dest-creds CREDS --dest-cert-dir DIR/certs docker://HOST/shop/web:1";
@@ -166,22 +168,26 @@ fn runs(local: &Local, pod: &str, image: &str, script: &str, expect: &str) -> an
 fn rights(client: &Client) -> anyhow::Result<()> {
     let inspect =
         |more: &str, image: &str| format!("{SKOPEO} inspect --cert-dir DIR/certs {more} docker://HOST/{image}");
-    client.refused("skopeo", &inspect("--no-creds", "shop/web:1"), &["unauthorized", "authentication required"])?;
-    client.refused(
+    client.expect_failure(
+        "skopeo",
+        &inspect("--no-creds", "shop/web:1"),
+        &["unauthorized", "authentication required"],
+    )?;
+    client.expect_failure(
         "skopeo",
         &inspect("--creds any:wrong", "shop/web:1"),
         &["unauthorized", "authentication required", "invalid username/password"],
     )?;
-    client.refused("skopeo", &inspect("--creds CREDS", "shop/none:1"), &["manifest unknown", "has no tag"])?;
+    client.expect_failure("skopeo", &inspect("--creds CREDS", "shop/none:1"), &["manifest unknown", "has no tag"])?;
     for image in ["other/web:1", "web:1", "docker.io/library/nginx:latest"] {
         let to = format!("--dest-creds CREDS --dest-cert-dir DIR/certs docker://HOST/{image}");
         let line = format!("{SKOPEO} copy oci-archive:DIR/busybox.tar {to}");
-        client.refused("skopeo", &line, &["denied", "cannot create resource", "Forbidden"])?;
+        client.expect_failure("skopeo", &line, &["denied", "cannot create resource", "Forbidden"])?;
     }
     Ok(())
 }
 
-/// An image that buildah makes on one from the cluster.
+/// An image that buildah builds from one in the cluster.
 fn built_on(client: &Client) -> anyhow::Result<()> {
     std::fs::write(client.folder.join("made.txt"), "made by buildah\n")?;
     let access = "--creds CREDS --cert-dir DIR/certs";
@@ -202,8 +208,9 @@ fn built_on(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What `skiff build` made, and what the cluster keeps, sent as to any other registry: with a password of Docker's configuration, and an authority of its own.
-fn sent_by_ourselves(client: &Client) -> anyhow::Result<()> {
+/// Pushes a `skiff build` result and a cluster image as to any other registry, with a password from Docker's config and
+/// a custom CA.
+fn pushed_by_skiff(client: &Client) -> anyhow::Result<()> {
     let (store, context) = (client.folder.join("builds"), client.folder.join("context"));
     let trust = store.join("registries").join(&client.host);
     std::fs::create_dir_all(&trust)?;
@@ -228,7 +235,7 @@ fn sent_by_ourselves(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From one repository to another, a layer more on that, and the files out again.
+/// Copies between repositories, appends a layer, and exports the files.
 fn by_crane(client: &Client) -> anyhow::Result<()> {
     client.run("crane", &format!("auth login HOST --username any --password {}", client.token))?;
     client.run("crane", "copy HOST/shop/web:1 HOST/shop/lifted:1")?;
@@ -239,7 +246,7 @@ fn by_crane(client: &Client) -> anyhow::Result<()> {
     ["1", "2"].iter().try_for_each(|tag| client.run("crane", &format!("delete HOST/shop/lifted:{tag}")).map(drop))
 }
 
-/// With an engine of the scenario's own, on the server's machine.
+/// Uses a private Docker engine on the server's machine.
 fn by_docker(client: &Client) -> anyhow::Result<()> {
     let mut command = Command::new("unshare");
     command.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", include_str!("docker.sh"), "docker.sh"]);
@@ -252,14 +259,14 @@ fn by_docker(client: &Client) -> anyhow::Result<()> {
     client.local.run(&["image", "rm", "skiff.local/shop/docked:1"]).map(drop)
 }
 
-/// A connection that ends in the midst of a layer: what has come is there, and the rest is sent by another.
-fn goes_on(client: &Client) -> anyhow::Result<()> {
+/// An upload that is cut mid-layer retains what arrived, and resumes on another connection.
+fn resumed_upload(client: &Client) -> anyhow::Result<()> {
     let blob: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
     let begun = client.raw("POST", "/v2/shop/web/blobs/uploads/", "", &[], 0)?;
     let place = header(&begun, "location").context("a place for the upload")?;
-    // It says that all of it comes.
+    // The request announces the full length.
     client.raw("PATCH", &place, "", &blob[..2_000_000], blob.len())?;
-    // How much of it came through is not said, and what is on its way may still be taken in.
+    // How much arrived is unknown, and in-flight data may still be accepted.
     wait_until("the rest is taken", || {
         let range = header(&client.raw("GET", &place, "", &[], 0)?, "range").context("a range")?;
         let here = range.trim_start_matches("0-").parse::<usize>()? + 1;
@@ -278,13 +285,14 @@ fn goes_on(client: &Client) -> anyhow::Result<()> {
     client.raw("DELETE", &format!("/v2/shop/web/blobs/{digest}"), "", &[], 0).map(drop)
 }
 
-fn header(answer: &str, name: &str) -> Option<String> {
-    let mut lines = answer.lines().filter_map(|line| line.split_once(": "));
+fn header(response: &str, name: &str) -> Option<String> {
+    let mut lines = response.lines().filter_map(|line| line.split_once(": "));
     lines.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
 }
 
 impl Client<'_> {
-    /// One request over a connection of its own, which ends after `body`, whatever length was announced; the answer, if there is one.
+    /// Sends one request on a new connection and closes it after `body`, regardless of the announced length. Returns
+    /// the response, if any.
     fn raw(&self, method: &str, path: &str, headers: &str, body: &[u8], length: usize) -> anyhow::Result<String> {
         let ca = std::fs::read_to_string(self.folder.join("certs/ca.crt"))?;
         let name = rustls::pki_types::ServerName::try_from("127.0.0.1")?;
@@ -297,29 +305,29 @@ impl Client<'_> {
         stream.write_all(head.as_bytes())?;
         stream.write_all(body)?;
         stream.flush()?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         if body.len() == length {
-            // Some ends come without the last word of TLS.
-            let _ = stream.read_to_end(&mut answer);
+            // The connection may close without a TLS close_notify.
+            let _ = stream.read_to_end(&mut response);
         }
-        Ok(text(&answer))
+        Ok(text(&response))
     }
 }
 
-/// A tag goes, and with the last name the blobs go as well.
+/// Deleting an image's last tag also deletes its blobs.
 fn deleted(client: &Client) -> anyhow::Result<()> {
     let blobs = |local: &Local| -> anyhow::Result<usize> {
         Ok(std::fs::read_dir(Path::new(local.dir()).join("s1/server/images/blobs/sha256"))?.count())
     };
     let before = blobs(client.local)?;
-    // The last two are one manifest, which clients delete by its digest.
+    // The last two share one manifest, which clients delete by digest.
     for tag in ["1", "2", "3"] {
         let line = format!("{SKOPEO} delete --creds CREDS --cert-dir DIR/certs docker://HOST/shop/web:{tag}");
         client.run("skopeo", &line)?;
     }
     let listed = client.local.run(&["image", "ls"])?;
     ensure!(!listed.contains("shop/web") && before > 0, "still there:\n{listed}");
-    client.refused(
+    client.expect_failure(
         "skopeo",
         &format!("{SKOPEO} list-tags --creds CREDS --cert-dir DIR/certs docker://HOST/shop/web"),
         &["no repository", "repository name not known", "404", "NotFound"],

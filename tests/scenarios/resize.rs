@@ -1,4 +1,5 @@
-//! Resize in place: running containers get other limits from the kernel, and what their node does not have is said, and waited for.
+//! Tests in-place resize: running containers get new cgroup limits, and a resize that does not fit is reported and
+//! stays pending.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -6,13 +7,13 @@ use crate::local::Local;
 use crate::workloads::{IMAGE, end};
 use anyhow::ensure;
 
-/// What the kernel holds a container to, on either version of control groups.
+/// Reads a container's limits on cgroup v1 or v2.
 const LIMITS: &str =
     "cd /sys/fs/cgroup; cat cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes 2>/dev/null || cat cpu.max memory.max";
 const SHOWN: &str = "get pod work -o 'jsonpath={range .status.containerStatuses[*]}{.name}:{.restartCount}:{.resources.limits.memory}:{.allocatedResources.cpu} {end}'";
 const PENDING: &str = "get pod work -o 'jsonpath={.status.conditions[?(@.type==\"PodResizePending\")]}'";
 
-/// A pod `name`, on a node of its own choice where one is named, whose containers ask for this much CPU.
+/// A pod with these containers and CPU requests, on `node` if one is given.
 fn pod(name: &str, node: &str, containers: &[(&str, &str, &str)]) -> String {
     let container = |(name, policy, cpu): &(&str, &str, &str)| {
         format!(
@@ -32,7 +33,7 @@ pub fn in_place(local: &Local) -> anyhow::Result<()> {
     let k = Kubectl::newest(local, "resize")?;
     k.run("create namespace resize")?;
     k.pipe("apply -f -", &pod("work", "", &[("calm", "NotRequired", "100m"), ("fresh", "RestartContainer", "100m")]))?;
-    k.says("wait --for=condition=Ready pod/work --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/work --timeout=60s", &["condition met"])?;
     let patch = |containers: &[(&str, &str)]| {
         let one = |(name, resources): &(&str, &str)| format!(r#"{{"name":"{name}","resources":{resources}}}"#);
         let all = containers.iter().map(one).collect::<Vec<_>>().join(",");
@@ -50,29 +51,32 @@ pub fn in_place(local: &Local) -> anyhow::Result<()> {
     k.run(&resize("fresh", r#"{"limits":{"memory":"96Mi"}}"#))?;
     k.until(SHOWN, |said| said.contains("calm:0:96Mi:150m") && said.contains("fresh:1:96Mi:100m"))?;
     limits("fresh", "6400000", "100663296")?;
-    k.will_say("describe pod work", &["fresh resize requires restart", "ResizeCompleted"])?;
+    k.wait_for_output("describe pod work", &["fresh resize requires restart", "ResizeCompleted"])?;
 
-    // More than there is, and more than there is now.
+    // More than the node's capacity, and then more than is currently free.
     k.run(&resize("calm", r#"{"requests":{"cpu":"900"},"limits":{"cpu":"900"}}"#))?;
-    k.will_say(PENDING, &["Infeasible", "Node didn't have enough capacity: cpu, requested: 900100"])?;
+    k.wait_for_output(PENDING, &["Infeasible", "Node didn't have enough capacity: cpu, requested: 900100"])?;
     ensure!(k.run(SHOWN)?.contains("calm:0:96Mi:150m"), "{}", k.run(SHOWN)?);
     k.run(&resize("calm", r#"{"requests":{"cpu":"150m"},"limits":{"cpu":"64"}}"#))?;
     k.until(PENDING, |said| said.trim().is_empty())?;
     let node = k.run("get pod work -o 'jsonpath={.spec.nodeName}'")?;
     let cores: u32 = k.run(&format!("get node {node} -o 'jsonpath={{.status.allocatable.cpu}}'"))?.trim().parse()?;
     k.pipe("apply -f -", &pod("neighbour", &node, &[("c", "NotRequired", &format!("{}m", cores * 1000 - 500))]))?;
-    k.says("wait --for=condition=Ready pod/neighbour --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/neighbour --timeout=60s", &["condition met"])?;
     k.run(&resize("calm", r#"{"requests":{"cpu":"600m"}}"#))?;
-    k.will_say(PENDING, &["Deferred", "Node didn't have enough resource: cpu, requested: 700"])?;
+    k.wait_for_output(PENDING, &["Deferred", "Node didn't have enough resource: cpu, requested: 700"])?;
     k.run("delete pod neighbour")?;
     k.until(SHOWN, |said| said.contains("calm:0:96Mi:600m"))?;
     k.until(PENDING, |said| said.trim().is_empty())?;
 
-    k.refused(
+    k.expect_failure(
         &resize("calm", r#"{"requests":{"ephemeral-storage":"1Mi"}}"#),
         &["only cpu and memory resources are mutable"],
     )?;
     let all = r#"{"requests":{"cpu":"64","memory":"96Mi"}}"#;
-    k.refused(&patch(&[("calm", all), ("fresh", all)]), &["Pod QOS Class may not change as a result of resizing"])?;
+    k.expect_failure(
+        &patch(&[("calm", all), ("fresh", all)]),
+        &["Pod QOS Class may not change as a result of resizing"],
+    )?;
     end(&k, "resize")
 }

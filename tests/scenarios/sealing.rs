@@ -1,4 +1,4 @@
-//! Secrets lie encrypted in the store, on every server, and the keys can be exchanged while everything runs.
+//! Tests encryption of Secrets at rest on every server, and online key rotation.
 
 use crate::local::{Local, SKIFF, block_on, text, until, wait_until};
 use crate::pods;
@@ -12,8 +12,8 @@ use std::process::Command;
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const SEALING: &str = "/skiff/sealing";
 
-/// Whether a file below a folder holds the bytes.
-fn holds(folder: &Path, bytes: &str) -> anyhow::Result<bool> {
+/// Whether any file under a directory contains the bytes.
+fn contains_bytes(folder: &Path, bytes: &str) -> anyhow::Result<bool> {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder)? {
@@ -32,7 +32,8 @@ fn store_of(local: &Local, server: &str) -> std::path::PathBuf {
     local.dir.join(server).join("server/store")
 }
 
-/// A Secret and a ConfigMap with the same text in them: the one must not be found in a store, and the other shows that it would be.
+/// Creates a Secret and a ConfigMap with similar text. The Secret must not be found in the store, and the ConfigMap is
+/// the control.
 async fn plant(api: &skiff_client::Api, name: &str, text: &str) -> anyhow::Result<()> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"key": format!("secret-{text}")}});
     api.post(SECRETS, &secret).await?;
@@ -49,43 +50,44 @@ fn report(local: &Local) -> anyhow::Result<Value> {
     block_on(async { api.get(SEALING).await })
 }
 
-/// Three servers: nothing in the clear on any; the key is exchanged while one server is away, and while another has lost its file.
+/// With three servers, none stores plaintext. The key is rotated while one server is down, and after another has lost
+/// its key file.
 pub fn rotation(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     wait_until("the cluster has a key everywhere", || Ok(report(local)?["complete"] == true))?;
     block_on(async { plant(&cluster.api, "sealed", "4rT9wLm2").await })?;
     for server in ["s1", "s2", "s3"] {
         let store = store_of(local, server);
-        wait_until(&format!("{server} has written it down"), || holds(&store, "config-4rT9wLm2"))?;
-        ensure!(!holds(&store, &encoded("secret-4rT9wLm2"))?, "the Secret lies in the clear on {server}");
+        wait_until(&format!("{server} has written it down"), || contains_bytes(&store, "config-4rT9wLm2"))?;
+        ensure!(!contains_bytes(&store, &encoded("secret-4rT9wLm2"))?, "the Secret is stored in plaintext on {server}");
     }
     let first = report(local)?;
     ensure!(first["clear"] == 0 && first["servers"].as_array().is_some_and(|s| s.len() == 3), "{first}");
     let old = first["key"].as_str().context("a key")?.to_owned();
 
-    // A server that is away holds the exchange up, and nothing else.
+    // A server that is down blocks only the rotation.
     let away = block_on(async {
         let leader = cluster.leader().await?;
         ["s1", "s2", "s3"].into_iter().find(|s| *s != leader).context("a follower")
     })?;
     cluster.host.kill(away, Signal::SIGKILL)?;
     local.run(&["secrets-encrypt", "rotate", "--no-wait"])?;
-    let complaint = local.refused(&["secrets-encrypt", "rotate", "--no-wait"])?;
-    ensure!(complaint.contains("under way"), "{complaint}");
+    let complaint = local.expect_failure(&["secrets-encrypt", "rotate", "--no-wait"])?;
+    ensure!(complaint.contains("in progress"), "{complaint}");
     let waiting = report(local)?;
     let new = waiting["key"].as_str().context("a key")?.to_owned();
     ensure!(new != old && waiting["complete"] == false, "{waiting}");
     let read = local.run(&["get", "secret", "sealed", "-o", "jsonpath={.data.key}"])?;
     ensure!(read == encoded("secret-4rT9wLm2"), "{read}");
     let sealed = report(local)?["sealed"].clone();
-    ensure!(sealed[&new].is_null(), "sealed with a key that {away} lacks: {sealed}");
+    ensure!(sealed[&new].is_null(), "encrypted with a key that {away} lacks: {sealed}");
     cluster.host.restart(away)?;
-    wait_until("everything is sealed with the new key", || {
+    wait_until("everything is encrypted with the new key", || {
         let report = report(local)?;
         Ok(report["complete"] == true && report["sealed"].as_object().is_some_and(|s| s.keys().eq([&new])))
     })?;
 
-    // Pods get what they need, and every server can answer: also from what it has itself.
+    // Pods get their Secrets, and every server can serve them, also from its local state.
     block_on(async {
         let mut pod = pods::web("with-secret", "a1");
         let env = pod["spec"]["containers"][0]["env"].as_array_mut().context("its environment")?;
@@ -99,7 +101,7 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
         })?;
     }
 
-    // A server whose file is lost is given the keys by the others.
+    // A server that lost its key file gets the keys from the others.
     let file = local.dir.join(away).join("server/sealing.keys");
     cluster.host.kill(away, Signal::SIGKILL)?;
     wait_until("it has ended", || Ok(cluster.host.status()?.nodes.iter().any(|n| n.name == away && n.pid.is_none())))?;
@@ -109,7 +111,7 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
     wait_until("it reads the Secret", || cluster.has(away, &format!("{SECRETS}/sealed?resourceVersion=0")))?;
 
     wait_until("all seal with it again", || Ok(report(local)?["complete"] == true))?;
-    let refused = local.refused(&["secrets-encrypt", "forget", &new])?;
+    let refused = local.expect_failure(&["secrets-encrypt", "forget", &new])?;
     ensure!(refused.contains("in use"), "{refused}");
     local.run(&["secrets-encrypt", "forget", &old])?;
     for server in ["s1", "s2", "s3"] {
@@ -124,8 +126,9 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A cluster that sealed nothing, as one of an older version, is sealed when its servers start with a newer one: what it has, too.
-pub fn sealed_later() -> anyhow::Result<()> {
+/// An unencrypted cluster, as from an older version, is encrypted when its servers are upgraded, including its existing
+/// data.
+pub fn encrypted_on_upgrade() -> anyhow::Result<()> {
     let local = Local::new("sealing");
     let up = |seal: Option<&str>| {
         let mut up = Command::new(SKIFF);
@@ -142,14 +145,14 @@ pub fn sealed_later() -> anyhow::Result<()> {
     };
     up(Some(""))?;
     block_on(async { plant(&local.cluster()?.api, "before", "8pQ3xNz7").await })?;
-    ensure!(holds(&store_of(&local, "s1"), &encoded("secret-8pQ3xNz7"))?, "the test finds what lies in the clear");
+    ensure!(contains_bytes(&store_of(&local, "s1"), &encoded("secret-8pQ3xNz7"))?, "the test should detect plaintext");
     stop()?;
     // An older version has no such file.
     std::fs::remove_file(local.dir.join("s1/server/sealing.keys"))?;
     up(Some("secrets,configmaps"))?;
     block_on(async {
         let api = local.cluster()?.api;
-        until("everything is sealed", || async {
+        until("everything is encrypted", || async {
             let report = api.get(SEALING).await?;
             Ok(report["complete"] == true && report["clear"] == 0)
         })
@@ -159,37 +162,40 @@ pub fn sealed_later() -> anyhow::Result<()> {
             let secret = api.get(&format!("{SECRETS}/{name}")).await?;
             ensure!(secret["data"]["key"] == encoded(&format!("secret-{value}")), "{secret}");
         }
-        // Kinds that a flag names, and how lists and selectors read them.
+        // Kinds named by a flag are also encrypted, and lists and selectors still work.
         let maps = api.get("/api/v1/namespaces/default/configmaps?fieldSelector=metadata.name%3Dafter&limit=1").await?;
         ensure!(maps["items"][0]["data"]["key"] == "config-1vB6kHs5", "{maps}");
         anyhow::Ok(())
     })?;
     let store = store_of(&local, "s1");
-    ensure!(!holds(&store, "config-1vB6kHs5")? && !holds(&store, &encoded("secret-1vB6kHs5"))?, "in the clear");
+    ensure!(
+        !contains_bytes(&store, "config-1vB6kHs5")? && !contains_bytes(&store, &encoded("secret-1vB6kHs5"))?,
+        "in the clear"
+    );
 
-    // Without the key, what is sealed is refused with what to do, and nothing is taken for absent.
+    // Without the key, reading encrypted objects fails with instructions, and none is treated as absent.
     stop()?;
     let file = local.dir.join("s1/server/sealing.keys");
     let keys = std::fs::read(&file)?;
     std::fs::remove_file(&file)?;
     up(Some("secrets,configmaps"))?;
-    let refused = local.refused(&["get", "secret", "before"])?;
+    let refused = local.expect_failure(&["get", "secret", "before"])?;
     ensure!(refused.contains("core/secrets/default/before") && refused.contains("sealing.keys"), "{refused}");
     let yaml = "apiVersion: v1\nkind: Secret\nmetadata: {name: keyless}\nstringData: {key: keyless-2Lw8}\n";
-    let refused = local.refused(&["apply", "-f", &local.file("keyless.yaml", yaml)?])?;
-    ensure!(refused.contains("cannot be written"), "without its key a server writes in the clear: {refused}");
+    let refused = local.expect_failure(&["apply", "-f", &local.file("keyless.yaml", yaml)?])?;
+    ensure!(refused.contains("cannot be written"), "a server without its key wrote plaintext: {refused}");
     let log = std::fs::read_to_string(local.dir.join("s1.log"))?;
-    ensure!(log.contains("sealing.keys from another server or a backup"), "the log does not say what to do");
+    ensure!(log.contains("sealing.keys from another server or a backup"), "the log does not give the next step");
     stop()?;
     std::fs::write(&file, keys)?;
     up(Some("secrets,configmaps"))?;
     let read = local.run(&["get", "secret", "before", "-o", "jsonpath={.data.key}"])?;
     ensure!(read == encoded("secret-8pQ3xNz7"), "{read}");
 
-    // A key that is lost for good: what is sealed with it is given up, and everything else goes on.
+    // If a key is permanently lost, its data is abandoned and everything else keeps working.
     let key = report(&local)?["key"].as_str().context("a key")?.to_owned();
-    let refused = local.refused(&["secrets-encrypt", "drop", &key])?;
-    ensure!(refused.contains("nothing is sealed"), "{refused}");
+    let refused = local.expect_failure(&["secrets-encrypt", "drop", &key])?;
+    ensure!(refused.contains("no undecryptable value"), "{refused}");
     stop()?;
     std::fs::remove_file(&file)?;
     up(Some("secrets,configmaps"))?;
@@ -198,7 +204,7 @@ pub fn sealed_later() -> anyhow::Result<()> {
         let report = report(&local)?;
         Ok(report["complete"] == true && report["key"] != key.as_str())
     })?;
-    local.refused(&["get", "secret", "before"])?;
+    local.expect_failure(&["get", "secret", "before"])?;
     local.run(&["apply", "-f", &local.file("keyless.yaml", yaml)?])?;
     let read = local.run(&["get", "secret", "keyless", "-o", "jsonpath={.data.key}"])?;
     ensure!(read == encoded("keyless-2Lw8"), "{read}");

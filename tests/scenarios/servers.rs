@@ -1,15 +1,15 @@
-//! Three servers, of which one is hurt: writes go on, and none that was acknowledged is lost.
+//! Tests the failure of one of three control plane servers. Writes continue, and no acknowledged write is lost.
 
 use crate::local::{Local, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff_cli::commands::cluster::{Cluster, items};
+use skiff_cli::commands::cluster::{LocalCluster, items};
 use skiff_cli::commands::demo::writer::Writer;
 use skiff_local::Direction;
 use std::time::{Duration, Instant};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Far more than it takes (the benchmark tells that): on a machine whose cores are all taken, everything is late.
+/// Far longer than the benchmark measures, to allow for a fully loaded machine.
 const WRITES_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 pub fn leader_killed(local: &Local) -> anyhow::Result<()> {
@@ -46,13 +46,14 @@ enum Victim {
     Follower,
 }
 
-/// Hurts a server while a writer writes; heals it, and sees that it has caught up and that every acknowledged write is there.
+/// Injects a fault into a server during writes, heals it, and checks that it catches up and has every acknowledged
+/// write.
 fn hurt(
     local: &Local,
     prefix: &str,
     victim: Victim,
-    hurt: fn(&Cluster, &str) -> anyhow::Result<()>,
-    heal: fn(&Cluster, &str) -> anyhow::Result<()>,
+    hurt: fn(&LocalCluster, &str) -> anyhow::Result<()>,
+    heal: fn(&LocalCluster, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let (acknowledged, name) = block_on(async {
@@ -69,7 +70,7 @@ fn hurt(
         if victim == Victim::Leader {
             until("another server leads", || async { Ok(cluster.leader().await? != name) }).await?;
         }
-        // Many writes more, so that there is something to catch up with.
+        // Write more, so that it has something to catch up on.
         let before = writer.acknowledged().len();
         until("writes go on", || async { Ok(writer.acknowledged().len() >= before + 50) }).await?;
         Ok((writer.finish().await?, name))

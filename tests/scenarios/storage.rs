@@ -1,4 +1,5 @@
-//! Volumes that outlive their pods: what was written is there again, pods go where their volumes are, and nothing is left when the claims are gone.
+//! Tests persistent volumes: data survives pods, pods follow their volumes, and nothing remains after the claims are
+//! deleted.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -7,14 +8,14 @@ use crate::workloads::{IMAGE, begin, end};
 use anyhow::ensure;
 use serde_json::json;
 
-/// Each member of a StatefulSet finds its own data again.
+/// Each StatefulSet member gets its own data back.
 pub fn stateful(local: &Local) -> anyhow::Result<()> {
     let k = begin(local, "ledger")?;
-    k.says("rollout status statefulset/ledger --timeout=60s", &["complete"])?;
+    k.expect_output("rollout status statefulset/ledger --timeout=60s", &["complete"])?;
     let lines = |pod: &str| k.run(&format!("exec {pod} -- cat /data/ledger"));
     ensure!(lines("ledger-0")? == "ledger-0 began\n", "{}", lines("ledger-0")?);
-    k.will_say("get pvc", &["data-ledger-0", "data-ledger-1", "Bound", "1Gi", "RWO", "local-path"])?;
-    k.will_say("describe pvc data-ledger-1", &["Used By:", "ledger-1", "ProvisioningSucceeded"])?;
+    k.wait_for_output("get pvc", &["data-ledger-0", "data-ledger-1", "Bound", "1Gi", "RWO", "local-path"])?;
+    k.wait_for_output("describe pvc data-ledger-1", &["Used By:", "ledger-1", "ProvisioningSucceeded"])?;
 
     k.run(r#"patch pvc data-ledger-1 -p '{"spec":{"resources":{"requests":{"storage":"2Gi"}}}}'"#)?;
     k.until("get pvc data-ledger-1", |claim| claim.contains("2Gi"))?;
@@ -40,14 +41,14 @@ pub fn stateful(local: &Local) -> anyhow::Result<()> {
     end(&k, "ledger")
 }
 
-/// Pods that share a claim are together on the node where its volume is; what cannot be had is said at the claim, and at the pod.
+/// Pods that share a claim run on its volume's node. An unsatisfiable claim is reported on the claim and the pod.
 pub fn shared(local: &Local) -> anyhow::Result<()> {
     let k = Kubectl::newest(local, "shared")?;
     k.run("create namespace shared")?;
     k.pipe("apply -f -", &claim("files", "ReadWriteOnce", ""))?;
     k.until("describe pvc files", |said| said.contains("waiting for first consumer to be created before binding"))?;
     k.pipe("apply -f -", &readers("files"))?;
-    k.says("rollout status deployment/readers --timeout=60s", &["successfully rolled out"])?;
+    k.expect_output("rollout status deployment/readers --timeout=60s", &["successfully rolled out"])?;
     let nodes = k.run("get pods -o 'jsonpath={range .items[*]}{.spec.nodeName} {end}'")?;
     let mut nodes: Vec<_> = nodes.split_whitespace().collect();
     nodes.dedup();
@@ -57,21 +58,21 @@ pub fn shared(local: &Local) -> anyhow::Result<()> {
     for pod in pods.lines() {
         ensure!(k.run(&format!("exec {pod} -- cat /data/file"))? == "here\n", "{pod} does not see it");
     }
-    // A claim in use stays until nobody has it.
+    // A claim is protected while it is in use.
     k.run("delete pvc files --wait=false")?;
-    k.says("get pvc files", &["Terminating"])?;
+    k.expect_output("get pvc files", &["Terminating"])?;
     k.run("delete deployment readers")?;
     k.until("get pvc -o name", |claims| claims.trim().is_empty())?;
 
     k.pipe("apply -f -", &claim("everywhere", "ReadWriteMany", ""))?;
     k.pipe("apply -f -", &readers("everywhere"))?;
-    k.until("describe pvc everywhere", |said| said.contains("only ReadWriteOnce and ReadWriteOncePod can be had"))?;
+    k.until("describe pvc everywhere", |said| said.contains("only ReadWriteOnce and ReadWriteOncePod are supported"))?;
     k.pipe("apply -f -", &claim("nowhere", "ReadWriteOnce", "storageClassName: none"))?;
     k.until("describe pvc nowhere", |said| said.contains("storageclass.storage.k8s.io \"none\" not found"))?;
     end(&k, "shared")
 }
 
-/// Volumes that people make, those of a provisioner of one's own, and those of one pod alone.
+/// Manually created volumes, an external provisioner, and ephemeral volumes.
 pub fn other_sources(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "sources")?;
@@ -92,7 +93,9 @@ pub fn other_sources(local: &Local) -> anyhow::Result<()> {
             path.display()
         )
     };
-    let runs = |name: &str| k.says(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"), &["condition met"]);
+    let runs = |name: &str| {
+        k.expect_output(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"), &["condition met"])
+    };
     let wrote = |name: &str| {
         wait_until(&format!("{name} wrote to the host"), || {
             Ok(std::fs::read_to_string(local.dir.join(name).join("file")).is_ok_and(|said| said.trim() == name))
@@ -101,18 +104,18 @@ pub fn other_sources(local: &Local) -> anyhow::Result<()> {
 
     k.pipe("apply -f -", &claim("hand", "ReadWriteOnce", "storageClassName: ''"))?;
     k.pipe("apply -f -", &claimed("hand"))?;
-    k.will_say("describe pod hand", &["pod has unbound immediate PersistentVolumeClaims"])?;
+    k.wait_for_output("describe pod hand", &["pod has unbound immediate PersistentVolumeClaims"])?;
     k.pipe("apply -f -", &volume("hand", ""))?;
     runs("hand")?;
     wrote("hand")?;
 
-    // The part of the provisioner is ours: it hears where the pod is, and makes the volume.
+    // The test acts as the provisioner: it reads the selected node and creates the volume.
     let class = "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: outside}\nprovisioner: example.com/outside\n\
                  volumeBindingMode: WaitForFirstConsumer\n";
     k.pipe("apply -f -", class)?;
     k.pipe("apply -f -", &claim("outside", "ReadWriteOnce", "storageClassName: outside"))?;
     k.pipe("apply -f -", &claimed("outside"))?;
-    k.will_say("get pvc outside -o yaml", &["storage-provisioner: example.com/outside", "selected-node: a"])?;
+    k.wait_for_output("get pvc outside -o yaml", &["storage-provisioner: example.com/outside", "selected-node: a"])?;
     k.pipe("apply -f -", &volume("outside", "outside"))?;
     runs("outside")?;
     wrote("outside")?;
@@ -120,7 +123,7 @@ pub fn other_sources(local: &Local) -> anyhow::Result<()> {
     let template = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}}";
     k.pipe("apply -f -", &writer("own", template))?;
     runs("own")?;
-    k.will_say("get pvc own-data", &["Bound", "local-path"])?;
+    k.wait_for_output("get pvc own-data", &["Bound", "local-path"])?;
     k.run("delete pod own")?;
     k.until("get pvc -o name", |claims| !claims.contains("own-data"))?;
 
@@ -133,7 +136,7 @@ pub fn other_sources(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A claim chooses its volume by labels, one pod at a time has it, and what was written outlives the claim.
+/// A claim selects its volume by labels, only one pod can use it at a time, and the data outlives the claim.
 pub fn chosen_and_retained(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "retained")?;
@@ -144,11 +147,11 @@ pub fn chosen_and_retained(local: &Local) -> anyhow::Result<()> {
             "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOncePod"], "storageClassName": "kept",
                 "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": local.dir.join(name)}}});
         k.pipe("apply -f -", &volume.to_string())?;
-        k.will_say(&format!("get pv {name}"), &["Available"])?;
+        k.wait_for_output(&format!("get pv {name}"), &["Available"])?;
     }
     let chooses = "storageClassName: kept\n  selector: {matchLabels: {is: wanted}}";
     k.pipe("apply -f -", &claim("single", "ReadWriteOncePod", chooses))?;
-    k.will_say("get pvc single", &["Bound", "wanted"])?;
+    k.wait_for_output("get pvc single", &["Bound", "wanted"])?;
 
     k.pipe("apply -f -", &readers("single"))?;
     let holder = || {
@@ -159,12 +162,12 @@ pub fn chosen_and_retained(local: &Local) -> anyhow::Result<()> {
     let first = holder()?;
     k.run(&format!("exec {first} -- sh -c 'echo kept > /data/file'"))?;
     k.run(&format!("delete {first}"))?;
-    k.says(&format!("exec {} -- cat /data/file", holder()?), &["kept"])?;
+    k.expect_output(&format!("exec {} -- cat /data/file", holder()?), &["kept"])?;
 
     end(&k, "retained")?;
-    k.will_say("get pv wanted", &["Released", "retained/single"])?;
+    k.wait_for_output("get pv wanted", &["Released", "retained/single"])?;
     k.run("delete pv plain wanted")?;
-    ensure!(std::fs::read_to_string(local.dir.join("wanted/file"))? == "kept\n", "the volume's data went with it");
+    ensure!(std::fs::read_to_string(local.dir.join("wanted/file"))? == "kept\n", "the volume's data was deleted");
     Ok(std::fs::remove_dir_all(local.dir.join("wanted"))?)
 }
 

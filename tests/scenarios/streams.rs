@@ -1,9 +1,9 @@
-//! Every stream, by every client that is here: does a byte arrive before the end, does much arrive whole both ways, does a slow
-//! reader lose nothing, does a program finish after its client has left, do exit code, end of input, window and ^C arrive.
+//! Tests streaming requests (such as exec, logs and port-forward) with every available client: incremental delivery,
+//! large transfers in both directions, slow readers, client disconnects, exit codes, EOF, window size and ^C.
 
 use crate::busybox;
 use crate::kubectl::{self, Running};
-use crate::local::{Local, PATIENCE, SKIFF, text, wait_until};
+use crate::local::{Local, SKIFF, TIMEOUT, text, wait_until};
 use anyhow::{Context as _, bail, ensure};
 use sha2::{Digest as _, Sha256};
 use std::io::{BufRead as _, BufReader, Read, Write};
@@ -14,11 +14,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const MIB: usize = 1 << 20;
-/// Once for each protocol; many times what all queues and windows on the way hold.
+/// Sent once per protocol. It is many times the size of all buffers on the path.
 const LARGE_BYTES: usize = 100 * MIB;
 const COPY_BYTES: usize = 50 * MIB;
 
-/// A client of exec, and how it is told which protocol to speak.
+/// An exec client, with the environment that selects its protocol.
 struct Client {
     name: String,
     program: String,
@@ -53,7 +53,7 @@ impl Client {
         Ok(Running(command.spawn().with_context(|| format!("starting {}", self.name))?))
     }
 
-    /// `exec` of a script in the pod, with input or without.
+    /// Runs a script in the pod through `exec`, with or without stdin.
     fn exec(&self, local: &Local, input: bool, script: &str) -> anyhow::Result<Running> {
         let mut words = vec!["exec"];
         if input {
@@ -64,7 +64,7 @@ impl Client {
     }
 }
 
-/// Numbered lines: what is lost, doubled or in the wrong order changes the digest.
+/// Numbered lines, so that loss, duplication or reordering changes the digest.
 struct Lines {
     line: u64,
     left: usize,
@@ -103,12 +103,12 @@ fn digest(mut from: impl Read) -> anyhow::Result<(usize, String)> {
     Ok((all, hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
 }
 
-/// The pod that all of this reaches into. It has an echo server and a file.
+/// The target pod of these tests. It has an echo server and a file.
 pub fn target(local: &Local) -> anyhow::Result<()> {
     busybox::pod(local, "streams", "echo up; nc -ll -p 7000 -e cat & nc -ll -p 7001 -e cat & exec sleep 100000", "")
 }
 
-/// As a person or a script does it: an answer is typed only after the question was read.
+/// An interactive exchange: each reply is written only after its prompt was read.
 fn conversation(local: &Local, client: &Client) -> anyhow::Result<()> {
     let script = "echo name?; read n; echo hello $n; cat; echo end; echo aside >&2; exit 7";
     let mut running = client.exec(local, true, script)?;
@@ -118,7 +118,7 @@ fn conversation(local: &Local, client: &Client) -> anyhow::Result<()> {
     let mut expect = |out: &mut BufReader<_>, text: &str| -> anyhow::Result<()> {
         line.clear();
         out.read_line(&mut line)?;
-        ensure!(line == text, "said {line:?} instead of {text:?}");
+        ensure!(line == text, "got {line:?}, expected {text:?}");
         Ok(())
     };
     expect(&mut out, "name?\n")?;
@@ -135,8 +135,8 @@ fn conversation(local: &Local, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Much, both ways, whole.
-fn whole(local: &Local, client: &Client, bytes: usize) -> anyhow::Result<()> {
+/// A large transfer arrives intact in both directions.
+fn large_transfer(local: &Local, client: &Client, bytes: usize) -> anyhow::Result<()> {
     let expect = digest(lines(bytes))?;
     let mut running = client.exec(local, true, "sha256sum | cut -d' ' -f1")?;
     let mut input = running.0.stdin.take().context("an input")?;
@@ -154,7 +154,7 @@ fn whole(local: &Local, client: &Client, bytes: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A person with a terminal: prompt, size of the window, ^C, the shell's exit code.
+/// A terminal session: prompt, window size, ^C and the shell's exit code.
 fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
     let size = nix::pty::Winsize { ws_row: 43, ws_col: 132, ws_xpixel: 0, ws_ypixel: 0 };
     let pty = nix::pty::openpty(Some(&size), None)?;
@@ -172,7 +172,7 @@ fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
     resize(&slave, &size, &running.0)?;
     let begun = Instant::now();
     while !seen.contains("20 70") {
-        ensure!(begun.elapsed() < PATIENCE, "a new size does not arrive: {seen}");
+        ensure!(begun.elapsed() < TIMEOUT, "a new size does not arrive: {seen}");
         master.write_all(b"stty size; echo loo''ked\r")?;
         await_text(&mut master, &mut seen, "looked")?;
         if !seen.contains("20 70") {
@@ -180,7 +180,7 @@ fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
         }
     }
     seen.clear();
-    // Who says that it is on is who is to be interrupted: nothing lies between the two.
+    // The process that prints `on` is the one to interrupt, so there is no race.
     master.write_all(b"sh -c 'echo on; exec sleep 1000'\r")?;
     await_text(&mut master, &mut seen, "\non")?;
     master.write_all(b"\x03")?;
@@ -189,7 +189,7 @@ fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
     await_text(&mut master, &mut seen, "code 130")?;
     let begun = Instant::now();
     while running.0.try_wait()?.is_none() {
-        ensure!(begun.elapsed() < PATIENCE, "the client does not end with the shell: {seen}");
+        ensure!(begun.elapsed() < TIMEOUT, "the client does not end with the shell: {seen}");
         std::thread::sleep(Duration::from_millis(10));
     }
     let code = running.code()?;
@@ -197,7 +197,7 @@ fn terminal(local: &Local, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets the size of a terminal and tells the program in it, which has it as its standard input but not as its controlling terminal.
+/// Resizes a terminal and signals the program, which has it as stdin but not as its controlling terminal.
 fn resize(slave: &OwnedFd, size: &nix::pty::Winsize, child: &Child) -> anyhow::Result<()> {
     use std::os::fd::AsRawFd as _;
     // SAFETY: the size outlives the call and has the type that TIOCSWINSZ takes.
@@ -207,12 +207,12 @@ fn resize(slave: &OwnedFd, size: &nix::pty::Winsize, child: &Child) -> anyhow::R
     Ok(nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGWINCH)?)
 }
 
-/// Reads from a terminal until it has shown this.
+/// Reads from a terminal until this text appears.
 pub fn await_text(from: &mut std::fs::File, seen: &mut String, wanted: &str) -> anyhow::Result<()> {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     let begun = Instant::now();
     while !seen.contains(wanted) {
-        ensure!(begun.elapsed() < PATIENCE, "no {wanted:?} in {seen:?}");
+        ensure!(begun.elapsed() < TIMEOUT, "no {wanted:?} in {seen:?}");
         let mut fds = [PollFd::new(from.as_fd(), PollFlags::POLLIN)];
         if poll(&mut fds, PollTimeout::from(200u8))? > 0 {
             let mut buffer = [0; 4096];
@@ -225,7 +225,7 @@ pub fn await_text(from: &mut std::fs::File, seen: &mut String, wanted: &str) -> 
     Ok(())
 }
 
-/// What of this text the processes of the pod have in their command lines.
+/// The number of the pod's processes with `marker` in their command line.
 fn processes(local: &Local, marker: &str) -> anyhow::Result<usize> {
     let said = local.run(&["exec", "streams", "--", "ps", "-o", "args"])?;
     Ok(said.lines().filter(|line| line.contains(marker)).count())
@@ -238,7 +238,7 @@ pub fn exec(local: &Local) -> anyhow::Result<()> {
         .iter()
         .map(|client| client.exec(local, false, "yes | head -c 3000000"))
         .collect::<Result<Vec<_>, _>>()?;
-    // Longer than the output of an ended program was kept once.
+    // Wait long enough that a timeout on an exited program's output would drop it.
     std::thread::sleep(Duration::from_millis(2500));
     for (mut running, client) in slow.into_iter().zip(&clients) {
         let (count, _) = digest(running.0.stdout.take().context("an output")?)?;
@@ -251,13 +251,13 @@ pub fn exec(local: &Local) -> anyhow::Result<()> {
         terminal(local, client).with_context(of("a terminal"))?;
         let first = !protocols.contains(&client.env);
         protocols.push(client.env);
-        whole(local, client, if first { LARGE_BYTES } else { 4 * MIB }).with_context(of("much"))?;
+        large_transfer(local, client, if first { LARGE_BYTES } else { 4 * MIB }).with_context(of("much"))?;
     }
     Ok(())
 }
 
-/// Clients that are killed. A program gets their input and its end, and finishes; one that writes without end gets SIGPIPE.
-pub fn clients_that_go(local: &Local) -> anyhow::Result<()> {
+/// When a client is killed, its program receives the input and EOF and finishes. One that writes forever gets SIGPIPE.
+pub fn client_disconnects(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     let mut running = Vec::new();
     for (number, client) in clients().iter().enumerate() {
@@ -283,7 +283,7 @@ pub fn clients_that_go(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Files and pipes, as everybody uses them.
+/// File copies and pipes.
 pub fn copies(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     let file = local.dir.join("copied");
@@ -307,12 +307,12 @@ pub fn copies(local: &Local) -> anyhow::Result<()> {
         tar.wait()?;
         ensure!(output.status.success(), "tar, {}: {}", client.name, text(&output.stderr));
         let said = local.run(&["exec", "streams", "--", "sha256sum", "/tmp/copied"])?;
-        ensure!(said.starts_with(&expect.1), "what tar brought is {said}, {}", client.name);
+        ensure!(said.starts_with(&expect.1), "the tar copy produced {said}, {}", client.name);
     }
     Ok(std::fs::remove_file(&file)?)
 }
 
-/// A log that is written fast, followed from its beginning: every line once and in order.
+/// Following a fast log from the start yields every line once and in order.
 pub fn logs(local: &Local) -> anyhow::Result<()> {
     const LINES: usize = 50_000;
     busybox::pod(local, "talker-fast", &format!("sleep 1; seq 1 {LINES}; sleep 2"), "")?;
@@ -333,7 +333,7 @@ pub fn logs(local: &Local) -> anyhow::Result<()> {
     local.run(&["delete", "pod", "talker-fast"]).map(drop)
 }
 
-/// Who follows a log gets every line while the node begins one file after the other.
+/// Following a log yields every line across rotations.
 pub fn rotated_logs(local: &Local) -> anyhow::Result<()> {
     // Two and a half files of 10 MiB.
     const LINES: usize = 25_000;
@@ -359,7 +359,8 @@ pub fn rotated_logs(local: &Local) -> anyhow::Result<()> {
     local.run(&["delete", "pod", "rotor"]).map(drop)
 }
 
-/// A forwarded port: much both ways at once, a connection that is not read beside one that is, and a client that goes.
+/// Port forwarding: large transfers in both directions at once, a stalled connection next to an active one, and a
+/// client disconnect.
 pub fn port_forward(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     for client in clients().iter().filter(|client| client.program != SKIFF) {
@@ -379,7 +380,7 @@ pub fn port_forward(local: &Local) -> anyhow::Result<()> {
         let got = digest(first.as_slice().chain(&mut stream))?;
         ensure!(got == expect, "the echo is {got:?} instead of {expect:?}, {}", client.name);
         sender.join().ok().context("the sender panicked")??;
-        // A client that goes takes its connections with it.
+        // A client disconnect closes its connections.
         let mut left = TcpStream::connect(address)?;
         left.write_all(b"x")?;
         left.read_exact(&mut [0])?;
@@ -392,7 +393,7 @@ pub fn port_forward(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two hundred at once: all answer, and nothing is left on the node afterwards.
+/// 200 concurrent streams all respond, and nothing remains on the node afterwards.
 pub fn two_hundred(local: &Local) -> anyhow::Result<()> {
     const MANY: usize = 200;
     target(local)?;
@@ -418,7 +419,7 @@ pub fn two_hundred(local: &Local) -> anyhow::Result<()> {
         one.0.stdin.take().context("an input")?.write_all(b"bye")?;
         let mut said = String::new();
         one.0.stdout.take().context("an output")?.read_to_string(&mut said)?;
-        ensure!(said == "bye" && one.code()? == Some(0), "said {said:?}");
+        ensure!(said == "bye" && one.code()? == Some(0), "got {said:?}");
     }
     println!(
         "{MANY} execs in {} ms; descriptors and threads of the agent: {before:?}, then {open:?}",

@@ -1,4 +1,4 @@
-//! The protocols that clients in Python, JavaScript and browsers speak over a WebSocket, message by message.
+//! Message-level tests of the Kubernetes WebSocket streaming protocols that Python, JavaScript and browser clients use.
 
 use crate::local::{Local, block_on, wait_until};
 use crate::streams;
@@ -11,7 +11,8 @@ const POD: &str = "/api/v1/namespaces/default/pods/streams";
 pub fn all(local: &Local) -> anyhow::Result<()> {
     streams::target(local)?;
     let api = local.cluster()?.api;
-    // A path, a protocol, what is sent, and the messages that must come (among others) in this order.
+    // Each case has a path, a protocol, the messages to send, and the messages that must arrive in this order, among
+    // others.
     let echo = "exec?command=cat&stdin=true&stdout=true";
     let said = "exec?command=sh&command=-c&command=echo+hi;exit+3&stdout=true";
     let rows: &[(&str, &str, Option<Message>, Vec<Message>)] = &[
@@ -50,7 +51,7 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
             let mut left = expect.iter();
             let mut next = left.next();
             while let Some(wanted) = next {
-                let message = tokio::time::timeout(crate::local::PATIENCE, socket.next()).await;
+                let message = tokio::time::timeout(crate::local::TIMEOUT, socket.next()).await;
                 let message = message.with_context(|| format!("{}: no {wanted:?}", row()))?;
                 let message = message.with_context(|| format!("{}: closed before {wanted:?}", row()))??;
                 ensure!(!matches!(message, Message::Close(_)), "{}: closed before {wanted:?}", row());

@@ -1,15 +1,15 @@
-//! Skiff's own verbs, for those who have no kubectl: the same words, and answers that people and scripts can use.
+//! Tests Skiff's built-in kubectl-style commands, with output for both people and scripts.
 
 use crate::local::{Local, text};
 use anyhow::ensure;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
+pub fn builtin_commands(local: &Local) -> anyhow::Result<()> {
     let said = |words: &[&str], expect: &[&str]| -> anyhow::Result<()> {
         let output = local.run(words)?;
         for part in expect {
-            ensure!(output.contains(part), "skiff {words:?} does not say {part:?}:\n{output}");
+            ensure!(output.contains(part), "skiff {words:?} does not print {part:?}:\n{output}");
         }
         Ok(())
     };
@@ -19,7 +19,7 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
         &["apply", "-f", &file, "--dry-run", "server"],
         &["deployment.apps/verbs serverside-applied (server dry run)"],
     )?;
-    ensure!(!local.run(&["get", "deployments"])?.contains("verbs"), "a dry run kept something");
+    ensure!(!local.run(&["get", "deployments"])?.contains("verbs"), "a dry run persisted an object");
     said(&["apply", "-f", &file], &["deployment.apps/verbs created", "service/verbs created"])?;
     said(&["apply", "-f", &file], &["deployment.apps/verbs unchanged", "service/verbs unchanged"])?;
     local.until(&["get", "deployment", "verbs"], |d| d.contains("2/2"))?;
@@ -32,7 +32,7 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
     said(&["get", "deployment", "verbs", "-o", "jsonpath={.spec.replicas}"], &["2"])?;
     said(&["get", "nodes", "--no-headers"], &["a1", "a2"])?;
     said(&["get", "pods", "none", "--ignore-not-found"], &[])?;
-    // Events come in their own time.
+    // Events arrive asynchronously.
     let will_say =
         |words: &[&str], parts: &[&str]| local.until(words, |said| parts.iter().all(|part| said.contains(part)));
     will_say(&["describe", "deployment", "verbs"], &["Name:", "verbs", "Replicas:", "ScalingReplicaSet"])?;
@@ -43,7 +43,7 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
     said(&["exec", &pod, "--", "/skiff", "--version"], &["skiff "])?;
     let failed = local.skiff(&["exec", &pod, "--", "/skiff", "no-such-command"])?;
     ensure!(failed.status.code() == Some(2), "the command's exit code is ours: {failed:?}");
-    let missing = local.refused(&["exec", &pod, "--", "/no-such-program"])?;
+    let missing = local.expect_failure(&["exec", &pod, "--", "/no-such-program"])?;
     ensure!(missing.contains("no-such-program"), "{missing}");
     local.until(&["get", "pod", "talker", "-o", "jsonpath={.status.phase}"], |phase| phase == "Succeeded")?;
     said(&["logs", "talker"], &["one", "two"])?;
@@ -52,10 +52,11 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
 
     said(&["scale", "deployment", "verbs", "--replicas", "3"], &["deployment.apps/verbs scaled"])?;
     local.until(&["get", "deployment", "verbs"], |d| d.contains("3/3"))?;
-    let complaint = local.refused(&["scale", "deployment/verbs", "--replicas", "1", "--current-replicas", "7"])?;
+    let complaint =
+        local.expect_failure(&["scale", "deployment/verbs", "--replicas", "1", "--current-replicas", "7"])?;
     ensure!(complaint.contains("has 3 replicas, not 7"), "{complaint}");
 
-    // From stdin, as everybody pipes it.
+    // From a pipe on stdin.
     let mut child = Command::new(crate::local::SKIFF)
         .args(["apply", "-f", "-"])
         .env("KUBECONFIG", local.dir.join("kubeconfig"))
@@ -71,7 +72,7 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
     said(&["delete", "-f", &file], &["verbs"])?;
     ensure!(!local.run(&["get", "pods"])?.contains("talker"), "delete returned before the pod was gone");
     local.until(&["get", "pods"], |pods| !pods.contains("verbs-"))?;
-    let complaint = local.refused(&["delete", "deployment", "verbs"])?;
+    let complaint = local.expect_failure(&["delete", "deployment", "verbs"])?;
     ensure!(complaint.contains("verbs") && complaint.contains("not found"), "{complaint}");
     Ok(())
 }

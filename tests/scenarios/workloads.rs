@@ -1,5 +1,5 @@
-//! What people run beside Deployments, with real programs: members of a cluster with names of their own, a pod on each node, work that ends, work by the clock.
-//! The files are those of `manifests/workloads`.
+//! Tests StatefulSets, DaemonSets, Jobs, CronJobs, HPAs and preemption with real programs, using the files in
+//! `manifests/workloads`.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -11,12 +11,12 @@ pub const IMAGE: &str = "docker.io/library/busybox:stable";
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/workloads");
 
-/// A namespace of a scenario's own, in which one of the files is applied.
+/// Creates a namespace for the scenario and applies one of the files in it.
 pub fn begin<'l>(local: &'l Local, name: &str) -> anyhow::Result<Kubectl<'l>> {
     busybox::named(local, IMAGE)?;
     let kubectl = Kubectl::newest(local, name)?;
     kubectl.run(&format!("create namespace {name}"))?;
-    kubectl.says(&format!("apply -f {FILES}/{name}.yaml"), &["created"])?;
+    kubectl.expect_output(&format!("apply -f {FILES}/{name}.yaml"), &["created"])?;
     Ok(kubectl)
 }
 
@@ -24,10 +24,10 @@ pub fn end(kubectl: &Kubectl<'_>, name: &str) -> anyhow::Result<()> {
     kubectl.run(&format!("delete namespace {name}")).map(drop)
 }
 
-/// Members start in order, find each other by name, come back under it, and are replaced one by one.
+/// Members start in order, resolve each other by name, retain their names, and are replaced one by one.
 pub fn stateful_set(local: &Local) -> anyhow::Result<()> {
     let kubectl = begin(local, "members")?;
-    kubectl.says("rollout status statefulset/members --timeout=120s", &["complete"])?;
+    kubectl.expect_output("rollout status statefulset/members --timeout=120s", &["complete"])?;
     let made = kubectl
         .run("get pods -o 'jsonpath={range .items[*]}{.metadata.name} {end}' --sort-by=.metadata.creationTimestamp")?;
     ensure!(made.trim() == "members-0 members-1 members-2", "they did not come in order: {made}");
@@ -40,45 +40,45 @@ pub fn stateful_set(local: &Local) -> anyhow::Result<()> {
     let before = kubectl.run(uid)?;
     kubectl.run("delete pod members-1")?;
     kubectl.until(uid, |now| !now.is_empty() && now != before)?;
-    kubectl.says("rollout status statefulset/members --timeout=120s", &["complete"])?;
+    kubectl.expect_output("rollout status statefulset/members --timeout=120s", &["complete"])?;
     asks("members-2", "members-1")?;
 
     kubectl.run("set env statefulset/members MOOD=sunny")?;
-    kubectl.says("rollout status statefulset/members --timeout=120s", &["complete"])?;
+    kubectl.expect_output("rollout status statefulset/members --timeout=120s", &["complete"])?;
     ensure!(kubectl.run("exec members-0 -- sh -c 'echo $MOOD'")?.trim() == "sunny", "the new template did not arrive");
-    // What cannot start is not waited for when the template is mended.
+    // A pod that cannot start does not block the rollout once the template is fixed.
     kubectl.run("set image statefulset/members httpd=scenarios.local/never:1")?;
     kubectl.until("get pod members-2", |pod| pod.contains("ErrImagePull") || pod.contains("ImagePullBackOff"))?;
     kubectl.run("rollout undo statefulset/members")?;
-    kubectl.says("rollout status statefulset/members --timeout=120s", &["complete"])?;
+    kubectl.expect_output("rollout status statefulset/members --timeout=120s", &["complete"])?;
 
     kubectl.run("scale statefulset/members --replicas=1")?;
     kubectl.until("get pods -o name", |pods| pods.trim() == "pod/members-0")?;
     end(&kubectl, "members")
 }
 
-/// Each node has its pod; which nodes those are follows their labels.
+/// Each matching node has one pod, following changes to node labels.
 pub fn daemon_set(local: &Local) -> anyhow::Result<()> {
     let kubectl = begin(local, "node-watch")?;
-    kubectl.says("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
+    kubectl.expect_output("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
     let nodes = "get pods -o 'jsonpath={range .items[*]}{.spec.nodeName} {end}' --sort-by=.spec.nodeName";
     ensure!(kubectl.run(nodes)?.trim() == "a1 a2", "a pod on each node: {}", kubectl.run(nodes)?);
     kubectl.until("logs daemonset/node-watch", |said| said.starts_with("a1: ") || said.starts_with("a2: "))?;
     kubectl.run("set env daemonset/node-watch MOOD=sunny")?;
-    kubectl.says("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
+    kubectl.expect_output("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
     kubectl.run("rollout undo daemonset/node-watch")?;
-    kubectl.says("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
+    kubectl.expect_output("rollout status daemonset/node-watch --timeout=120s", &["successfully rolled out"])?;
     let only = r#"{"spec":{"template":{"spec":{"nodeSelector":{"kubernetes.io/hostname":"a2"}}}}}"#;
     kubectl.run(&format!("patch daemonset node-watch -p '{only}'"))?;
     kubectl.until(nodes, |nodes| nodes.trim() == "a2")?;
     end(&kubectl, "node-watch")
 }
 
-/// Parts are done, each once; work that fails is given up.
+/// Each index completes once, and a failing Job gives up.
 pub fn job(local: &Local) -> anyhow::Result<()> {
     let kubectl = begin(local, "parts")?;
-    kubectl.says("wait --for=condition=complete job/parts --timeout=120s", &["condition met"])?;
-    kubectl.says("get job parts", &["Complete", "5/5"])?;
+    kubectl.expect_output("wait --for=condition=complete job/parts --timeout=120s", &["condition met"])?;
+    kubectl.expect_output("get job parts", &["Complete", "5/5"])?;
     let said = kubectl.run("logs -l job-name=parts --tail=-1")?;
     let mut lines: Vec<_> = said.lines().collect();
     lines.sort_unstable();
@@ -88,16 +88,16 @@ pub fn job(local: &Local) -> anyhow::Result<()> {
 
     let yaml = kubectl.run(&format!("create job lost --image={IMAGE} --dry-run=client -o yaml -- sh -c 'exit 3'"))?;
     kubectl.pipe("apply -f -", &yaml.replace("\nspec:\n", "\nspec:\n  backoffLimit: 0\n"))?;
-    kubectl.says("wait --for=condition=failed job/lost --timeout=120s", &["condition met"])?;
-    kubectl.will_say("describe job lost", &["BackoffLimitExceeded"])?;
+    kubectl.expect_output("wait --for=condition=failed job/lost --timeout=120s", &["condition met"])?;
+    kubectl.wait_for_output("describe job lost", &["BackoffLimitExceeded"])?;
     end(&kubectl, "parts")
 }
 
-/// Jobs start by the clock, old ones go, and one can be started by hand.
+/// Jobs start on schedule, old ones are pruned, and one can be started manually.
 pub fn cron_job(local: &Local) -> anyhow::Result<()> {
     let kubectl = begin(local, "tidy")?;
     kubectl.run("create job now --from=cronjob/tidy")?;
-    kubectl.says("wait --for=condition=complete job/now --timeout=120s", &["condition met"])?;
+    kubectl.expect_output("wait --for=condition=complete job/now --timeout=120s", &["condition met"])?;
     kubectl.run(r#"patch cronjob tidy -p '{"spec":{"schedule":"@every 2s","successfulJobsHistoryLimit":1}}'"#)?;
     kubectl.until("get cronjob tidy -o 'jsonpath={.status.lastSuccessfulTime}'", |at| !at.is_empty())?;
     kubectl
@@ -105,22 +105,22 @@ pub fn cron_job(local: &Local) -> anyhow::Result<()> {
     end(&kubectl, "tidy")
 }
 
-/// Pods come when there is work and go when it is done; what they use is there to read.
+/// Replicas follow the load, and pod metrics are available.
 pub fn autoscaler(local: &Local) -> anyhow::Result<()> {
     let kubectl = begin(local, "busy")?;
-    kubectl.says("rollout status deployment/busy --timeout=120s", &["successfully rolled out"])?;
+    kubectl.expect_output("rollout status deployment/busy --timeout=120s", &["successfully rolled out"])?;
     kubectl.until("top pods", |used| used.contains("busy-"))?;
     kubectl.until("top nodes", |used| used.contains("a1") && used.contains("a2"))?;
-    kubectl.will_say("get nodes -o jsonpath={..status.images}", &[IMAGE, "sizeBytes"])?;
-    kubectl.says("top pods -l app=other", &["No resources found"])?;
+    kubectl.wait_for_output("get nodes -o jsonpath={..status.images}", &[IMAGE, "sizeBytes"])?;
+    kubectl.expect_output("top pods -l app=other", &["No resources found"])?;
     let replicas = "get deployment busy -o 'jsonpath={.spec.replicas}'";
     let worker = kubectl.run("get pods -o name")?;
     kubectl.run(&format!("exec {} -- touch /tmp/work", worker.trim()))?;
-    // Work that begins or ends between two readings counts in part, so either way may take two steps.
+    // Load that changes between two samples counts partially, so scaling may take two steps in either direction.
     kubectl.until(replicas, |now| now.trim() != "1")?;
     kubectl.until(replicas, |now| now.trim() == "3")?;
-    // It scales first, and tells then.
-    kubectl.will_say("describe hpa busy", &["SuccessfulRescale", "ValidMetricFound", "above target"])?;
+    // The event follows the scaling.
+    kubectl.wait_for_output("describe hpa busy", &["SuccessfulRescale", "ValidMetricFound", "above target"])?;
     kubectl.run(&format!("exec {} -- rm /tmp/work", worker.trim()))?;
     kubectl.until(replicas, |now| now.trim() != "3")?;
     kubectl.until(replicas, |now| now.trim() == "1")?;
@@ -129,13 +129,13 @@ pub fn autoscaler(local: &Local) -> anyhow::Result<()> {
     kubectl.run(&format!("patch deployment busy --type=json -p '{none}'"))?;
     kubectl.run("autoscale deployment busy --cpu-percent=50 --max=3")?;
     kubectl.until("describe hpa busy", |told| told.contains("missing request for cpu in container worker"))?;
-    // Two for the same pods would do nothing.
+    // Two HPAs for the same pods would disable each other.
     kubectl.run("delete hpa busy")?;
     scaled_kind(&kubectl)?;
     end(&kubectl, "busy")
 }
 
-/// A kind that somebody defined is scaled by its `scale`; what nobody measures is said.
+/// A custom resource is scaled through its `scale` subresource, and a missing metric is reported.
 fn scaled_kind(kubectl: &Kubectl) -> anyhow::Result<()> {
     let definition = format!("{FILES}/scaled-kind.yaml");
     kubectl.run(&format!("apply -f {definition}"))?;
@@ -148,11 +148,11 @@ fn scaled_kind(kubectl: &Kubectl) -> anyhow::Result<()> {
          spec: {{{target}, minReplicas: 2, maxReplicas: 3, metrics: [{metric}]}}\n"
     );
     kubectl.pipe("apply -f -", &objects)?;
-    kubectl.will_say("describe hpa deck", &["scale is missing a selector"])?;
+    kubectl.wait_for_output("describe hpa deck", &["scale is missing a selector"])?;
     kubectl
         .run(r#"patch crew deck --subresource=status --type=merge -p '{"status":{"members":"app=busy","size":1}}'"#)?;
     kubectl.until("get crew deck -o 'jsonpath={.spec.size}'", |size| size.trim() == "2")?;
-    kubectl.will_say(
+    kubectl.wait_for_output(
         "describe hpa deck",
         &["FailedGetExternalMetric", "no metrics API (external.metrics.k8s.io) registered"],
     )?;
@@ -160,13 +160,13 @@ fn scaled_kind(kubectl: &Kubectl) -> anyhow::Result<()> {
     kubectl.run(&format!("delete -f {definition}")).map(drop)
 }
 
-/// What is more important gets room, and one that is less gives it, with its time to end.
+/// A higher-priority pod preempts a lower-priority one, which gets its grace period.
 pub fn preemption(local: &Local) -> anyhow::Result<()> {
     busybox::named(local, IMAGE)?;
     let k = Kubectl::newest(local, "room")?;
     k.run("create namespace room")?;
     k.run("create priorityclass urgent --value=1000")?;
-    // On each node one, and no room for another.
+    // One pod per node, with no capacity for another.
     let cores: u32 = k.run("get node a1 -o 'jsonpath={.status.allocatable.cpu}'")?.trim().parse()?;
     let millis = cores * 1000 * 2 / 3;
     let pod = |kind: &str, name: &str, class: &str| {
@@ -184,11 +184,11 @@ pub fn preemption(local: &Local) -> anyhow::Result<()> {
         }
     };
     k.pipe("apply -f -", &pod("Deployment", "calm", "''"))?;
-    k.says("rollout status deployment/calm --timeout=60s", &["successfully rolled out"])?;
+    k.expect_output("rollout status deployment/calm --timeout=60s", &["successfully rolled out"])?;
     k.pipe("apply -f -", &pod("Pod", "urgent", "urgent"))?;
-    k.says("wait --for=condition=Ready pod/urgent --timeout=60s", &["condition met"])?;
+    k.expect_output("wait --for=condition=Ready pod/urgent --timeout=60s", &["condition met"])?;
     k.until("get events", |told| told.contains("Preempted by pod"))?;
-    // The one that went is wanted still, and waits for the urgent one.
+    // The victim's replacement waits for the urgent pod.
     k.until("get deployment calm", |said| said.contains("1/2"))?;
     k.run("delete pod urgent")?;
     k.until("get deployment calm", |said| said.contains("2/2"))?;

@@ -1,8 +1,9 @@
-//! The bugs that are planted one at a time. Where each is: `bug!("name")` in the control plane's code.
+//! The list of bugs that are injected one at a time to verify that the control plane simulation detects them. Each is
+//! marked by `bug!("name")` in the control plane's code.
 
 use crate::plays::Play::{self, Anything, Claims, Daemons, Jobs, Members, Places, Wishes};
 
-/// Each must be found in this world by some seed, and was by this one.
+/// Each bug with the world in which it must be found, and the seed that last found it.
 pub const BUGS: &[(&str, Play, u64)] = &[
     ("addresses_not_noted", Anything, 4),
     ("all_daemons_go_at_once", Daemons, 2),
@@ -62,7 +63,7 @@ pub const BUGS: &[(&str, Play, u64)] = &[
     ("volumes_out_of_reach", Claims, 4),
 ];
 
-/// Planted as well, and looked for only when somebody names them: no seed is known yet that finds each.
+/// Bugs that no known seed finds yet. They run only when named explicitly.
 pub const OPEN: &[(&str, Play)] = &[
     ("bindings_of_any_term", Places),
     ("evictions_are_free", Anything),

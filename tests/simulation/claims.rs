@@ -1,4 +1,4 @@
-//! Claims of storage: people who ask for it and write pods that use it, and the disks of nodes.
+//! Simulation scenario for storage: clients that create PVCs and pods that use them, and the nodes' disks.
 
 use crate::clients::{self, kind};
 use crate::nodes::Nodes;
@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::world::{Event, World};
 use serde_json::{Value, json};
 use skiff_api::fencing::only_node;
-use skiff_api::local_volumes::{CLASS, FINALIZER, Local, is_to_go};
+use skiff_api::local_volumes::{CLASS, FINALIZER, LocalVolume, should_reclaim};
 use skiff_api::status::Status;
 use skiff_apiserver::PatchType;
 use skiff_view::{Change, Key, Pod, View};
@@ -17,21 +17,21 @@ use std::collections::BTreeSet;
 const CLAIMS: [&str; 4] = ["mail", "photos", "books", "music"];
 const PODS: [&str; 3] = ["reader", "writer", "keeper"];
 const SET: &str = "db";
-/// Volumes that an administrator has made.
+/// The class of manually created volumes.
 const BY_HAND: &str = "shelf";
 const VOLUMES: [&str; 2] = ["shelf-0", "shelf-1"];
 
 pub async fn begin(world: &mut World) {
-    clients::namespaced(world, NAMESPACE).await.ok();
+    clients::ensure_namespace(world, NAMESPACE).await.ok();
     for name in VOLUMES {
         let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
             "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": BY_HAND,
             "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": "/shelf"}}});
         let made = world.admin.create(&kind("", "persistentvolumes"), "", volume).await.map(drop);
-        clients::tell(world, "makes the volume", name, made).await;
+        clients::report(world, "makes the volume", name, made).await;
     }
     clients::make(world, "apps", "statefulsets", NAMESPACE, stateful_set, SET).await.ok();
-    // They wait for claims that are still to come, and get their places in the same moment.
+    // These pods wait for claims that do not exist yet, and are then scheduled at the same time.
     for name in PODS {
         clients::make(world, "", "pods", NAMESPACE, user, name).await.ok();
     }
@@ -47,7 +47,7 @@ pub async fn act(world: &mut World) {
         62..74 => {
             ("deletes the claim", claim, clients::remove(world, "", "persistentvolumeclaims", NAMESPACE, claim).await)
         }
-        74..80 => ("empties", BY_HAND, empty(world).await),
+        74..80 => ("empties", BY_HAND, recycle(world).await),
         80..84 => {
             ("creates the set", SET, clients::make(world, "apps", "statefulsets", NAMESPACE, stateful_set, SET).await)
         }
@@ -56,17 +56,17 @@ pub async fn act(world: &mut World) {
         95..98 => ("cordons", "", clients::cordon(world).await),
         _ => ("taints", "", clients::taint(world).await),
     };
-    clients::tell(world, what, name, result).await;
+    clients::report(world, what, name, result).await;
 }
 
-/// Who uses a claim that is to go lets it go.
+/// Deletes the pods that use terminating claims.
 pub async fn leave(world: &mut World) {
     let claims = world.truth.persistent_volume_claims.iter();
     let going = claims.filter(|(_, claim)| claim.metadata.deletion_timestamp.is_some());
-    let users = going.flat_map(|(claim, _)| world.truth.pods_with(claim)).map(|(key, _)| key.name.clone());
+    let users = going.flat_map(|(claim, _)| world.truth.pods_with_claim(claim)).map(|(key, _)| key.name.clone());
     for name in users.collect::<BTreeSet<_>>() {
         let done = clients::remove(world, "", "pods", NAMESPACE, &name).await;
-        clients::tell(world, "deletes the pod", &name, done).await;
+        clients::report(world, "deletes the pod", &name, done).await;
     }
 }
 
@@ -76,10 +76,10 @@ fn storage(rng: &mut Rng, name: &str) -> Value {
         "accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": "1Gi"}}}})
 }
 
-/// A pod that uses some of the claims, and may have one of its own.
+/// A pod that uses some of the claims, and possibly an ephemeral one.
 fn user(rng: &mut Rng, name: &str) -> Value {
     let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": "20m"}}});
-    // Most want the same.
+    // Most pods use the same claim.
     let first = if rng.chance(600) { 0 } else { rng.below(CLAIMS.len() as u64) as usize };
     let used = CLAIMS.iter().cycle().skip(first).take(rng.between(1, 3) as usize);
     let mut volumes: Vec<_> =
@@ -107,8 +107,8 @@ async fn scale(world: &mut World) -> Result<(), Status> {
         .await
 }
 
-/// An administrator has looked after the data of volumes whose claims are gone, and offers them again.
-async fn empty(world: &mut World) -> Result<(), Status> {
+/// An administrator cleans released volumes and makes them available again.
+async fn recycle(world: &mut World) -> Result<(), Status> {
     for name in VOLUMES {
         let volume = world.truth.persistent_volumes.get(&Key::new("", name));
         let phase = volume.and_then(|volume| volume.status.as_ref()?.phase.clone());
@@ -120,7 +120,7 @@ async fn empty(world: &mut World) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether a node has what a pod's claims stand for.
+/// Whether a node has the volumes of a pod's claims.
 pub fn are_here(view: &View, node: &str, pod: &Pod) -> bool {
     pod.claims.iter().all(|claim| {
         let volume = view.volume_of(&Key::new(&pod.identity.key.namespace, &**claim));
@@ -128,12 +128,12 @@ pub fn are_here(view: &View, node: &str, pod: &Pod) -> bool {
     })
 }
 
-/// A claim or a volume changed: pods that wait for it may start, and data may be of no use any more.
-pub fn heard(world: &mut World, change: &Change) {
+/// Handles a PVC or PV change: waiting pods may start, and data may be due for removal.
+pub fn on_change(world: &mut World, change: &Change) {
     if change.resource.plural == "persistentvolumes" {
         return world.soon(1500, Event::Disk(change.key.clone()));
     }
-    let users = world.truth.pods_with(&change.key);
+    let users = world.truth.pods_with_claim(&change.key);
     let users = users.filter_map(|(key, pod)| Some((pod.node.clone()?, key.clone(), pod.identity.uid.clone())));
     for (node, key, uid) in users.collect::<Vec<_>>() {
         if let Some(index) = world.nodes.index(&node) {
@@ -142,24 +142,25 @@ pub fn heard(world: &mut World, change: &Change) {
     }
 }
 
-/// A node that is back looks after its disk.
-pub fn look(world: &mut World) {
+/// Checks the disks after a node returns.
+pub fn check_disks(world: &mut World) {
     let all: Vec<Key> = world.truth.persistent_volumes.iter().map(|(key, _)| key.clone()).collect();
     all.into_iter().for_each(|volume| world.soon(1500, Event::Disk(volume)));
 }
 
-/// The node of a volume removes its data, if they are to go, and says so; the server lets go of the volume then, as `src/server/node_api.rs` does.
+/// The volume's node removes its data if that is due, and reports it. The server then removes the finalizer, as the
+/// real node API does.
 pub async fn disk(world: &mut World, key: &Key) -> Result<(), crate::invariants::Violation> {
-    let Some(volume) = world.truth.persistent_volumes.get(key).filter(|volume| is_to_go(volume)).cloned() else {
+    let Some(volume) = world.truth.persistent_volumes.get(key).filter(|volume| should_reclaim(volume)).cloned() else {
         return Ok(());
     };
-    let node = Local::of(&volume).and_then(|local| world.nodes.index(local.node));
+    let node = LocalVolume::of(&volume).and_then(|local| world.nodes.index(local.node));
     let Some(node) = node.filter(|node| Nodes::is_up(world, *node)) else { return Ok(()) };
     crate::invariants::data_may_go(&world.truth, &volume)?;
     let others = volume.metadata.finalizers.iter().flatten().filter(|one| *one != FINALIZER);
     let patch = json!({"metadata": {"uid": volume.metadata.uid, "finalizers": others.collect::<Vec<_>>()}});
     let client = &world.admin;
     let gone = client.patch(&kind("", "persistentvolumes"), "", &key.name, "", PatchType::Merge, &patch).await;
-    world.tell(&format!("node {node} has removed the data of {key}: {:?}", gone.err().map(|s| s.message)));
+    world.log(&format!("node {node} has removed the data of {key}: {:?}", gone.err().map(|s| s.message)));
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! People and programs that use the cluster: they write whatever comes to their mind.
+//! Simulated clients that make random API writes.
 
-use crate::invariants::{HOLD, app, is_living};
+use crate::invariants::{HOLD, app, is_active};
 use crate::objects::{self, TAINT};
 use crate::order::NAMESPACE;
 use crate::world::World;
@@ -20,15 +20,15 @@ pub fn kind(group: &str, plural: &str) -> Arc<Kind> {
     skiff_api::kinds::by_resource(group, "v1", plural).unwrap_or_else(|| panic!("{plural} are a kind"))
 }
 
-/// One write of somebody's.
+/// One random client write.
 pub async fn act(world: &mut World) {
     let namespace = world.rng.pick(&NAMESPACES).unwrap_or("red");
     let name = world.rng.pick(&NAMES).unwrap_or("web");
-    // Rare cases often want the same twice: each seed has favourites.
+    // Rare cases often need the same action twice, so each seed has favourite actions.
     let favourite = world.rng.chance(300).then(|| world.rng.pick(&world.favourites)).flatten();
     let dice = favourite.unwrap_or_else(|| world.rng.below(100));
     let (what, result) = match dice {
-        0..5 => ("creates the namespace", namespaced(world, namespace).await),
+        0..5 => ("creates the namespace", ensure_namespace(world, namespace).await),
         5..23 => ("creates the deployment", deploy(world, namespace, name).await),
         23..32 => ("scales", scale(world, namespace, name).await),
         32..45 => ("rolls out", roll(world, namespace, name).await),
@@ -39,41 +39,41 @@ pub async fn act(world: &mut World) {
         67..72 => ("taints", taint(world).await),
         72..77 => ("deletes a pod", delete_pod(world).await),
         77..82 => ("evicts pods", evict(world).await),
-        82..88 => ("hangs a map on the deployment", hang(world, namespace, name).await),
+        82..88 => ("hangs a map on the deployment", create_dependent(world, namespace, name).await),
         88..91 => ("creates the budget", budget(world, namespace, name).await),
         91..93 => {
             ("creates a quota", make(world, "", "resourcequotas", namespace, |rng, _| objects::quota(rng), name).await)
         }
         93..94 => ("deletes the quota", remove(world, "", "resourcequotas", namespace, "pods").await),
-        94..98 => ("sets a pod aside", set_aside(world).await),
+        94..98 => ("sets a pod aside", quarantine(world).await),
         _ => ("deletes the namespace", remove(world, "", "namespaces", "", namespace).await),
     };
     let result = result.err().map(|status| status.message);
-    world.tell(&format!("a client {what} {namespace}/{name}: {result:?}"));
+    world.log(&format!("a client {what} {namespace}/{name}: {result:?}"));
 }
 
-/// Tells what came of a write. There is nothing where the namespace is not: that is made anew.
-pub async fn tell(world: &mut World, what: &str, name: &str, result: Result<(), Status>) {
+/// Traces the result of a write. If the namespace is missing, it is recreated.
+pub async fn report(world: &mut World, what: &str, name: &str, result: Result<(), Status>) {
     let failure = result.err().map(|status| status.message);
-    world.tell(&format!("a client {what} {name}: {failure:?}"));
+    world.log(&format!("a client {what} {name}: {failure:?}"));
     if failure.is_some() && world.truth.namespaces.get(&Key::new("", NAMESPACE)).is_none() {
-        namespaced(world, NAMESPACE).await.ok();
+        ensure_namespace(world, NAMESPACE).await.ok();
     }
 }
 
-/// There is something to begin with.
-pub async fn move_in(world: &mut World) {
+/// Creates the initial objects.
+pub async fn populate(world: &mut World) {
     for namespace in NAMESPACES {
-        namespaced(world, namespace).await.ok();
+        ensure_namespace(world, namespace).await.ok();
         for _ in 0..2 {
             let name = world.rng.pick(&NAMES).unwrap_or("web");
             let done = deploy(world, namespace, name).await.err().map(|s| s.message);
-            world.tell(&format!("a client begins with {namespace}/{name}: {done:?}"));
+            world.log(&format!("a client creates {namespace}/{name}: {done:?}"));
         }
     }
 }
 
-/// What was left in the way goes: nodes take pods, and nothing is held.
+/// Removes remaining obstacles, so that nodes accept pods and no finalizer blocks deletion.
 pub async fn leave(world: &mut World) {
     daemons::leave(world).await;
     claims::leave(world).await;
@@ -93,11 +93,11 @@ pub async fn leave(world: &mut World) {
     for (plural, key) in held {
         let patch = json!({"metadata": {"finalizers": null}});
         let done = world.admin.patch(&kind("", &plural), &key.namespace, &key.name, "", PatchType::Merge, &patch).await;
-        world.tell(&format!("a client lets {key} go: {:?}", done.err().map(|s| s.message)));
+        world.log(&format!("a client lets {key} go: {:?}", done.err().map(|s| s.message)));
     }
 }
 
-pub async fn namespaced(world: &World, namespace: &str) -> Result<(), Status> {
+pub async fn ensure_namespace(world: &World, namespace: &str) -> Result<(), Status> {
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
     world.admin.create(&kind("", "namespaces"), "", object).await.map(drop)
 }
@@ -122,8 +122,8 @@ async fn deploy(world: &mut World, namespace: &str, name: &str) -> Result<(), St
     let object = objects::deployment(&mut world.rng, name, false);
     let done = world.admin.create(&kind("apps", "deployments"), namespace, object).await.map(drop);
     if done.is_err() {
-        // There is none where the namespace is not.
-        namespaced(world, namespace).await.ok();
+        // Recreate the namespace in case it is missing.
+        ensure_namespace(world, namespace).await.ok();
     }
     done
 }
@@ -138,7 +138,7 @@ async fn scale(world: &mut World, namespace: &str, name: &str) -> Result<(), Sta
     patch(world, "apps", "deployments", &Key::new(namespace, name), json!({"spec": {"replicas": replicas}})).await
 }
 
-/// Some versions never get ready.
+/// Some versions never become ready.
 async fn roll(world: &mut World, namespace: &str, name: &str) -> Result<(), Status> {
     let version = world.rng.pick(&["0", "1", "2", "0", "1", "2", "0", "1", "2", "broken"]).unwrap_or("0");
     let template = json!({"metadata": {"annotations": {"version": version}}});
@@ -149,7 +149,7 @@ pub async fn remove(world: &mut World, group: &str, plural: &str, namespace: &st
     let has_pods = matches!(group, "apps" | "batch") || plural == "replicationcontrollers";
     let known = world.truth.identity_at(&Resource::new(group, "v1", plural), &Key::new(namespace, name));
     if known.is_some_and(|object| object.deleting && has_pods) {
-        // Who says it again in another way takes back what was said first.
+        // A second deletion with another policy would override the first.
         return Ok(());
     }
     let propagation = world.rng.pick(&PROPAGATIONS).filter(|_| has_pods).map(String::from);
@@ -187,7 +187,7 @@ fn some_pod(world: &mut World) -> Option<Key> {
     let all: Vec<Key> = world.truth.pods.iter().map(|(key, _)| key.clone()).collect();
     let chosen = world.rng.below(all.len() as u64) as usize;
     let key = all.get(chosen)?.clone();
-    world.tell(&format!("a client has an eye on {key}"));
+    world.log(&format!("a client has an eye on {key}"));
     Some(key)
 }
 
@@ -197,7 +197,7 @@ pub async fn delete_pod(world: &mut World) -> Result<(), Status> {
     world.admin.delete(&kind("", "pods"), &key.namespace, &key.name, &Default::default()).await.map(drop)
 }
 
-/// Evicts a pod, or all of its app one after another, as a drain does.
+/// Evicts a pod, or all pods of its app in turn, as a drain does.
 async fn evict(world: &mut World) -> Result<(), Status> {
     let Some(key) = some_pod(world) else { return Ok(()) };
     let Some(pod) = world.truth.pods.get(&key).cloned() else { return Ok(()) };
@@ -205,12 +205,12 @@ async fn evict(world: &mut World) -> Result<(), Status> {
     let all = world.rng.chance(600);
     let there = world.truth.pods.namespace(&key.namespace);
     let there = there.filter(|(k, p)| **k == key || all && crate::invariants::app(p) == app);
-    let there: Vec<_> = there.map(|(k, p)| (k.clone(), p.is_ready() && is_living(p))).collect();
+    let there: Vec<_> = there.map(|(k, p)| (k.clone(), p.is_ready() && is_active(p))).collect();
     let mut result = Ok(());
     for (key, ready) in there {
         world.checks.deletes(&key);
         let done = world.admin.evict(&key.namespace, &key.name, &DeleteOptions::default()).await;
-        world.tell(&format!("  {key}: {:?}", done.as_ref().err().map(|s| &s.message)));
+        world.log(&format!("  {key}: {:?}", done.as_ref().err().map(|s| &s.message)));
         if done.is_ok() && ready {
             world.checks.evicted(&key, &app);
         }
@@ -219,8 +219,8 @@ async fn evict(world: &mut World) -> Result<(), Status> {
     result
 }
 
-/// Takes a pod out of its set and its Service, to look at it, or puts one back.
-async fn set_aside(world: &mut World) -> Result<(), Status> {
+/// Relabels a pod out of its set and Service, as for debugging, or puts one back.
+async fn quarantine(world: &mut World) -> Result<(), Status> {
     let is_aside = |key: &Key| world.truth.pods.get(key).is_some_and(|pod| app(pod) == "aside");
     let aside = world.truth.pods.iter().map(|(key, _)| key.clone()).find(is_aside);
     let (key, label) = match aside.filter(|_| world.rng.chance(600)) {
@@ -233,8 +233,8 @@ async fn set_aside(world: &mut World) -> Result<(), Status> {
     patch(world, "", "pods", &key, json!({"metadata": {"labels": {"app": label}}})).await
 }
 
-/// A map that belongs to a Deployment, or to two.
-async fn hang(world: &mut World, namespace: &str, name: &str) -> Result<(), Status> {
+/// Creates a ConfigMap owned by one or two Deployments.
+async fn create_dependent(world: &mut World, namespace: &str, name: &str) -> Result<(), Status> {
     let other = world.rng.pick(&NAMES).unwrap_or(name);
     let mut owners = Vec::new();
     for name in [name, other] {

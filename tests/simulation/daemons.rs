@@ -1,4 +1,5 @@
-//! DaemonSets, on nodes that people label, taint and cordon; and ReplicationControllers, whose pods are there beside them.
+//! Simulation scenario for DaemonSets: nodes are labelled, tainted and cordoned, with ReplicationController pods
+//! alongside.
 
 use crate::clients;
 use crate::objects::TAINT;
@@ -11,11 +12,11 @@ use skiff_view::Key;
 
 const NAMES: [&str; 3] = ["log", "net", "disk"];
 const CONTROLLER: &str = "old";
-/// On nodes that have one; some sets want it.
+/// A node label that some sets require.
 const DISK: &str = "example.com/disk";
 
 pub async fn begin(world: &mut World) {
-    clients::namespaced(world, NAMESPACE).await.ok();
+    clients::ensure_namespace(world, NAMESPACE).await.ok();
     for name in &NAMES[..2] {
         clients::make(world, "apps", "daemonsets", NAMESPACE, daemon_set, name).await.ok();
     }
@@ -37,15 +38,15 @@ pub async fn act(world: &mut World) {
         92..97 => ("scales the controller", scale(world).await),
         _ => ("deletes the controller", remove_controller(world).await),
     };
-    clients::tell(world, what, name, result).await;
+    clients::report(world, what, name, result).await;
 }
 
-/// Versions that never get ready are mended when there are no more faults.
+/// Fixes broken versions once faults have stopped.
 pub async fn leave(world: &mut World) {
     let sets: Vec<Key> = world.truth.daemon_sets.iter().map(|(key, _)| key.clone()).collect();
     for key in sets {
         let done = clients::patch(world, "apps", "daemonsets", &key, version("last")).await;
-        clients::tell(world, "mends", &key.name, done).await;
+        clients::report(world, "mends", &key.name, done).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs: people who want work done, and how the programs end that do it.
+//! Simulation scenario for Jobs: clients create Jobs and CronJobs, and simulated containers exit.
 
 use crate::clients;
 use crate::nodes::Nodes;
@@ -10,13 +10,13 @@ use skiff_api::status::Status;
 use skiff_view::{Key, Pod};
 
 const NAMES: [&str; 4] = ["sort", "count", "send", "clean"];
-/// What a program returns that no other try will mend.
-const HOPELESS: i32 = 42;
-/// Of one that was told to end.
+/// The exit code of a non-retryable failure.
+const FATAL: i32 = 42;
+/// The exit code after SIGTERM.
 const TERMINATED: i32 = 143;
 
 pub async fn begin(world: &mut World) {
-    clients::namespaced(world, NAMESPACE).await.ok();
+    clients::ensure_namespace(world, NAMESPACE).await.ok();
     for name in &NAMES[..2] {
         clients::make(world, "batch", "jobs", NAMESPACE, job, name).await.ok();
     }
@@ -35,7 +35,7 @@ pub async fn act(world: &mut World) {
         95..97 => ("deletes the namespace", clients::remove(world, "", "namespaces", "", NAMESPACE).await),
         _ => ("taints", clients::taint(world).await),
     };
-    clients::tell(world, what, name, result).await;
+    clients::report(world, what, name, result).await;
 }
 
 async fn suspend(world: &mut World, name: &str) -> Result<(), Status> {
@@ -64,14 +64,14 @@ fn job(rng: &mut Rng, name: &str) -> Value {
     };
     match is_indexed {
         true => also(400, "backoffLimitPerIndex", json!(1)),
-        // A queue of work: the first that finds it empty says so.
+        // A work queue: the first success means that the queue is empty.
         false => also(150, "completions", Value::Null),
     }
     also(250, "podReplacementPolicy", json!("Failed"));
     also(200, "ttlSecondsAfterFinished", json!(20));
     also(100, "activeDeadlineSeconds", json!(15));
     let disrupted = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
-    let hopeless = json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [HOPELESS]}});
+    let hopeless = json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [FATAL]}});
     if rng.chance(250) {
         spec["podFailurePolicy"] = json!({"rules": [disrupted, hopeless]});
         spec["podReplacementPolicy"] = json!("Failed");
@@ -79,10 +79,10 @@ fn job(rng: &mut Rng, name: &str) -> Value {
     json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec})
 }
 
-/// It runs a quarter of a minute after the world has begun (see `BEGIN_MS`), and a minute later.
+/// It runs 15 seconds after the world starts (see `BEGIN_MS`), and again a minute later.
 fn cron_job(rng: &mut Rng, name: &str) -> Value {
     let mut spec = job(rng, name)["spec"].take();
-    // One that waits for somebody still runs when the next is due.
+    // A suspended Job is still active when the next run is due.
     spec["suspend"] = json!(rng.chance(300));
     let policy = rng.pick(&["Allow", "Forbid", "Forbid", "Replace"]);
     json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": name}, "spec": {
@@ -90,15 +90,15 @@ fn cron_job(rng: &mut Rng, name: &str) -> Value {
         "jobTemplate": {"spec": spec}}})
 }
 
-pub fn is_one(pod: &Pod) -> bool {
+pub fn is_job_pod(pod: &Pod) -> bool {
     pod.identity.controller().is_some_and(|owner| owner.kind == "Job")
 }
 
-/// The program of a pod that runs goes on, or ends.
+/// Advances a running pod's program, which may exit.
 pub async fn works(world: &mut World, node: usize, key: &Key, pod: &Pod) {
     let uid = &pod.identity.uid;
     let ends_ms = world.now_ms + world.rng.between(1000, 9000) as i64;
-    let code = world.rng.pick(&[0, 0, 0, 0, 0, 0, 0, 1, 1, HOPELESS]).unwrap_or(0);
+    let code = world.rng.pick(&[0, 0, 0, 0, 0, 0, 0, 1, 1, FATAL]).unwrap_or(0);
     let (ends_ms, code) = *world.nodes.programs.entry(uid.clone()).or_insert((ends_ms, code));
     match ends_ms - world.now_ms {
         wait @ 1.. => world.after(wait, Event::Pod(node, key.clone(), uid.clone())),
@@ -106,9 +106,9 @@ pub async fn works(world: &mut World, node: usize, key: &Key, pod: &Pod) {
     }
 }
 
-/// Its node ends a pod that is deleted: like an agent, it says how the program ended before the pod goes, if that ever ran.
+/// The node stops a deleted pod. Like an agent, it reports the exit status first if the pod ever ran.
 pub async fn stopped(world: &mut World, node: usize, key: &Key, uid: &str) {
-    let runs = |pod: &Pod| pod.identity.uid == uid && is_one(pod) && !pod.is_finished() && pod.ip.is_some();
+    let runs = |pod: &Pod| pod.identity.uid == uid && is_job_pod(pod) && !pod.is_finished() && pod.ip.is_some();
     if world.truth.pods.get(key).is_some_and(|pod| runs(pod)) {
         let code = world.rng.pick(&[0, TERMINATED, TERMINATED, TERMINATED]).unwrap_or(TERMINATED);
         ended(world, node, key, uid, code).await;
@@ -122,5 +122,5 @@ async fn ended(world: &mut World, node: usize, key: &Key, uid: &str, code: i32) 
     let conditions = json!([{"type": "Ready", "status": "False", "lastTransitionTime": now}]);
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
     let status = json!({"phase": phase, "containerStatuses": [container], "conditions": conditions});
-    Nodes::say(world, node, key, uid, status, &format!("has seen the end ({code}) of")).await;
+    Nodes::report_pod_status(world, node, key, uid, status, &format!("has seen the end ({code}) of")).await;
 }

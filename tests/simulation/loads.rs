@@ -1,42 +1,44 @@
-//! A Deployment whose work comes and goes, an autoscaler that sizes it, and urgent pods that take its room.
+//! Simulation scenario for autoscaling: a Deployment with varying load, an HPA, and high-priority pods that preempt its
+//! pods.
 
 use crate::clients::{self, kind};
-use crate::invariants::{SIZED, Violation, app, is_living};
+use crate::invariants::{SIZED, Violation, app, is_active};
 use crate::objects;
 use crate::order::NAMESPACE;
 use crate::world::{Event, World};
 use jiff::SignedDuration;
 use serde_json::json;
 use skiff_api::status::Status;
-use skiff_api::usage::{NodeUse, PodUse, Usage, Used};
+use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_apiserver::Select;
 use skiff_view::Key;
 use std::sync::{Arc, Mutex, PoisonError};
 
 const NAME: &str = "web";
 const MOST: u64 = 5;
-/// What a pod is to use, and what all of them together may have to: never within the tolerance of a whole number of pods. Thousandths of a core.
+/// The per-pod target and the possible total loads, in millicores. No load is within the tolerance of a whole number of
+/// pods.
 const TARGET_MILLIS: u64 = 100;
 const WORK_MILLIS: [u64; 4] = [50, 170, 260, 900];
 const MEASURED_EVERY_MS: i64 = 5000;
 
 #[derive(Default)]
 pub struct Loads {
-    /// What the servers were told.
-    pub usage: Arc<Mutex<Usage>>,
-    /// None in worlds that have no such work.
+    /// The usage reported to the servers.
+    pub usage: Arc<Mutex<ClusterUsage>>,
+    /// None in worlds without load.
     work_millis: Option<u64>,
 }
 
 pub async fn begin(world: &mut World) {
     let made = make(world).await;
-    clients::tell(world, "begins with", NAME, made).await;
+    clients::report(world, "creates", NAME, made).await;
     world.loads.work_millis = world.rng.pick(&WORK_MILLIS);
     world.after(0, Event::Measure);
 }
 
 async fn make(world: &mut World) -> Result<(), Status> {
-    clients::namespaced(world, NAMESPACE).await?;
+    clients::ensure_namespace(world, NAMESPACE).await?;
     let class = json!({"metadata": {"name": "urgent"}, "value": 1000});
     world.admin.create(&kind("scheduling.k8s.io", "priorityclasses"), "", class).await?;
     let mut deployment = objects::deployment(&mut world.rng, NAME, true);
@@ -60,10 +62,10 @@ pub async fn act(world: &mut World) {
             ("changes the work of", Ok(()))
         }
     };
-    clients::tell(world, what, NAME, result).await;
+    clients::report(world, what, NAME, result).await;
 }
 
-/// It needs a whole node.
+/// The pod needs an entire node.
 async fn urgent(world: &mut World) -> Result<(), Status> {
     let requests = json!({"cpu": format!("{}m", crate::nodes::CPU_MILLIS)});
     let pod = json!({"metadata": {"generateName": "urgent-", "labels": {"app": "urgent"}}, "spec": {"priorityClassName": "urgent",
@@ -71,37 +73,37 @@ async fn urgent(world: &mut World) -> Result<(), Status> {
     world.admin.create(&kind("", "pods"), NAMESPACE, pod).await.map(drop)
 }
 
-/// What was urgent is done.
+/// Removes the urgent pods.
 pub async fn leave(world: &mut World) {
     if world.loads.work_millis.is_some() {
         world.truth.pods.iter().filter(|(_, pod)| app(pod) == "urgent").for_each(|(key, _)| world.checks.deletes(key));
         let urgent = Select::labels(NAMESPACE, "app=urgent");
         let gone = world.admin.delete_collection(&kind("", "pods"), &urgent, &Default::default()).await;
-        clients::tell(world, "deletes what is urgent beside", NAME, gone).await;
+        clients::report(world, "deletes the high-priority load beside", NAME, gone).await;
     }
 }
 
-/// The pods that serve share the work, and the servers hear of it.
+/// Divides the load among the ready pods and reports it to the servers.
 pub fn measure(world: &mut World) {
-    let serving = world.truth.pods.iter().filter(|(_, pod)| app(pod) == NAME && is_living(pod) && pod.is_ready());
+    let serving = world.truth.pods.iter().filter(|(_, pod)| app(pod) == NAME && is_active(pod) && pod.is_ready());
     let serving: Vec<_> = serving.collect();
     let cpu_nano = world.loads.work_millis.unwrap_or(0) * 1_000_000 / serving.len().max(1) as u64;
-    let containers = || vec![("c".to_owned(), Used { cpu_nano, memory_bytes: 0 })];
-    let pods = serving.iter().map(|(key, pod)| PodUse {
+    let containers = || vec![("c".to_owned(), ResourceUsage { cpu_nano, memory_bytes: 0 })];
+    let pods = serving.iter().map(|(key, pod)| PodReport {
         key: Key::clone(key),
         uid: pod.identity.uid.clone(),
         containers: containers(),
     });
     let window = SignedDuration::from_millis(MEASURED_EVERY_MS);
-    let told = NodeUse { at: world.now(), window, used: Used::default(), pods: pods.collect() };
-    world.loads.usage.lock().unwrap_or_else(PoisonError::into_inner).tell("all", told);
+    let told = NodeReport { at: world.now(), window, used: ResourceUsage::default(), pods: pods.collect() };
+    world.loads.usage.lock().unwrap_or_else(PoisonError::into_inner).record("all", told);
     world.after(MEASURED_EVERY_MS, Event::Measure);
 }
 
-/// At rest there are as many pods as the work needs.
+/// At rest, the replica count matches the load.
 pub fn sized(world: &World) -> Result<(), Violation> {
     let Some(work_millis) = world.loads.work_millis else { return Ok(()) };
-    let there = world.truth.pods.values().filter(|pod| app(pod) == NAME && is_living(pod)).count() as u64;
+    let there = world.truth.pods.values().filter(|pod| app(pod) == NAME && is_active(pod)).count() as u64;
     match there == work_millis.div_ceil(TARGET_MILLIS).min(MOST) {
         true => Ok(()),
         false => Err(Violation::new(SIZED, format!("{there} pods for work of {work_millis}m"))),

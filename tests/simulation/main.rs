@@ -1,8 +1,9 @@
-//! The control plane under one seed: the product's own API server, view, controllers and scheduler, with nodes, clients, delays and leaders that end. See
-//! `docs/simulation.md`.
+//! Deterministic simulation of the control plane: the real API server, cluster cache, controllers and scheduler, with
+//! simulated nodes, clients, delays and leader failures. See `docs/internals/simulation.md`.
 //!
-//! `SKIFF_SIM_SEED` replays a seed (`SKIFF_SIM_TRACE=1` tells all of it), `SKIFF_SIM_SEEDS` says how many are tried, `SKIFF_SIM_FIRST` from which on,
-//! `SKIFF_SIM_BUG` plants a bug, `SKIFF_SIM_WORLD` names the only world to live in. Where none of them is set, seeds are tried, and then every planted bug.
+//! `SKIFF_SIM_SEED` replays a seed (`SKIFF_SIM_TRACE=1` prints a full trace). `SKIFF_SIM_SEEDS` sets the number of
+//! seeds and `SKIFF_SIM_FIRST` the first one. `SKIFF_SIM_BUG` plants a bug, and `SKIFF_SIM_WORLD` selects one world.
+//! With none set, it runs the default seeds and then every planted bug.
 
 mod bugs;
 mod claims;
@@ -18,6 +19,7 @@ mod objects;
 mod order;
 mod places;
 mod plays;
+#[path = "../../controller/store/tests/sim/rng.rs"]
 mod rng;
 mod servers;
 mod world;
@@ -30,24 +32,24 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 const COMMAND: &str = "cargo test -p skiff --features simulation --test simulation";
-/// Seeds without a bug, where nobody says otherwise; how many of them are lived through again; and seeds with a bug, at most.
+/// The default number of seeds without a bug, how many of them are repeated, and the maximum seeds per bug.
 const SEEDS: u64 = 4;
 const REPEATED: u64 = 1;
 const SEEDS_MAX: u64 = 20;
-/// Of so many seeds, one's wishes are fulfilled in two orders as well.
+/// One in this many seeds also runs its scripted writes in two orders.
 const ORDERED: u64 = 4;
-/// A whole world lies on one stack, and below it what has a task of its own in a server.
+/// An entire world is on one stack, along with work that has its own task in a real server.
 const STACK_BYTES: usize = 16 << 20;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// What became of a seed: how many events it had, and a hash of them.
-type Lived = Result<(u64, u64), Violation>;
+/// The result of a seed: its event count and digest.
+type SeedResult = Result<(u64, u64), Violation>;
 
-/// Lives through a seed in each of these worlds.
-async fn live(seed: u64, plays: &[Play]) -> Lived {
+/// Runs a seed in each of these worlds.
+async fn run_seed(seed: u64, plays: &[Play]) -> SeedResult {
     let (mut events, mut digest) = (0, 0_u64);
     for play in plays {
         let lived = world::run(seed, *play).await;
@@ -56,8 +58,8 @@ async fn live(seed: u64, plays: &[Play]) -> Lived {
         (events, digest) = (events + count, digest.rotate_left(7) ^ hash);
     }
     if plays == plays::ALL && seed.is_multiple_of(ORDERED) {
-        let (one, first) = world::fulfil(seed, 1).await?;
-        let (other, second) = world::fulfil(seed, 2).await?;
+        let (one, first) = world::run_scripted(seed, 1).await?;
+        let (other, second) = world::run_scripted(seed, 2).await?;
         events += one + other;
         if first != second {
             return Err(Violation::new(ORDER, format!("{first:#?}\n  and {second:#?}")));
@@ -66,7 +68,7 @@ async fn live(seed: u64, plays: &[Play]) -> Lived {
     Ok((events, digest))
 }
 
-/// A planted bug, and the worlds to live in.
+/// A planted bug, and the worlds to run.
 #[derive(Clone, Copy)]
 struct Trial<'a> {
     bug: Option<&'static str>,
@@ -74,11 +76,11 @@ struct Trial<'a> {
 }
 
 /// Runs one seed with or without a planted bug.
-fn try_seed(seed: u64, trial: Trial<'_>) -> Lived {
+fn try_seed(seed: u64, trial: Trial<'_>) -> SeedResult {
     skiff_api::planted::plant(trial.bug);
     let run = std::panic::catch_unwind(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.unwrap_or_else(|e| panic!("a runtime cannot be made: {e}")).block_on(live(seed, trial.plays))
+        runtime.unwrap_or_else(|e| panic!("a runtime cannot be made: {e}")).block_on(run_seed(seed, trial.plays))
     });
     skiff_api::planted::plant(None);
     run.unwrap_or_else(|panic| {
@@ -88,8 +90,8 @@ fn try_seed(seed: u64, trial: Trial<'_>) -> Lived {
     })
 }
 
-/// Does the same on every processor.
-fn everywhere(work: impl Fn() + Sync) {
+/// Runs `work` on every CPU.
+fn on_all_cpus(work: impl Fn() + Sync) {
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get());
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -99,10 +101,10 @@ fn everywhere(work: impl Fn() + Sync) {
     });
 }
 
-/// Tries seeds, and gives what became of each.
-fn try_seeds(first: u64, seeds: u64, trial: Trial<'_>) -> BTreeMap<u64, Lived> {
+/// Runs seeds and returns each result.
+fn try_seeds(first: u64, seeds: u64, trial: Trial<'_>) -> BTreeMap<u64, SeedResult> {
     let (next, all) = (AtomicU64::new(first), Mutex::new(BTreeMap::new()));
-    everywhere(|| {
+    on_all_cpus(|| {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + seeds {
@@ -115,10 +117,10 @@ fn try_seeds(first: u64, seeds: u64, trial: Trial<'_>) -> BTreeMap<u64, Lived> {
     all.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The same seed takes the same steps.
-fn repeats(all: &BTreeMap<u64, Lived>) -> bool {
+/// Checks that the same seed takes the same steps.
+fn repeats(all: &BTreeMap<u64, SeedResult>) -> bool {
     let again = try_seeds(1, REPEATED, Trial { bug: None, plays: plays::ALL });
-    let differs = |(seed, other): &(&u64, &Lived)| !matches!((&all[*seed], other), (Ok(a), Ok(b)) if a == b);
+    let differs = |(seed, other): &(&u64, &SeedResult)| !matches!((&all[*seed], other), (Ok(a), Ok(b)) if a == b);
     let different = again.iter().find(differs);
     if let Some((seed, other)) = different {
         eprintln!("seed {seed} took two ways: {:?} and {other:?}", all[seed]);
@@ -126,11 +128,11 @@ fn repeats(all: &BTreeMap<u64, Lived>) -> bool {
     different.is_none()
 }
 
-/// Finds each planted bug, and prints how. The seed that found it last is tried first.
+/// Finds each planted bug and prints how. The seed that last found it is tried first.
 fn find_all() -> bool {
     let (began, next) = (Instant::now(), AtomicUsize::new(0));
     let found = Mutex::new(Vec::new());
-    everywhere(|| {
+    on_all_cpus(|| {
         while let Some((bug, play, known)) = bugs::BUGS.get(next.fetch_add(1, Ordering::Relaxed)) {
             let mut seeds = std::iter::once(*known).chain((1..=SEEDS_MAX).filter(|seed| seed != known));
             let first =
@@ -152,27 +154,27 @@ fn find_all() -> bool {
     missed == 0
 }
 
-/// What the environment asks for.
-fn wanted() -> Trial<'static> {
+/// The trial selected by the environment.
+fn trial_from_env() -> Trial<'static> {
     let planted =
         || bugs::BUGS.iter().map(|(bug, play, _)| (bug, play)).chain(bugs::OPEN.iter().map(|(bug, play)| (bug, play)));
-    let bug = std::env::var("SKIFF_SIM_BUG").ok().map(|wanted| {
-        let found = planted().find(|(bug, _)| **bug == wanted);
-        found.unwrap_or_else(|| panic!("{wanted:?} is no planted bug: see tests/simulation/bugs.rs"))
+    let bug = std::env::var("SKIFF_SIM_BUG").ok().map(|trial_from_env| {
+        let found = planted().find(|(bug, _)| **bug == trial_from_env);
+        found.unwrap_or_else(|| panic!("{trial_from_env:?} is no planted bug: see tests/simulation/bugs.rs"))
     });
-    let world = std::env::var("SKIFF_SIM_WORLD").ok().map(|wanted| {
-        let found = plays::ALL.iter().find(|play| play.name() == wanted);
-        found.unwrap_or_else(|| panic!("{wanted:?} is no world: see tests/simulation/plays.rs"))
+    let world = std::env::var("SKIFF_SIM_WORLD").ok().map(|trial_from_env| {
+        let found = plays::ALL.iter().find(|play| play.name() == trial_from_env);
+        found.unwrap_or_else(|| panic!("{trial_from_env:?} is no world: see tests/simulation/plays.rs"))
     });
     let play = world.or(bug.map(|(_, play)| play));
     Trial { bug: bug.map(|(bug, _)| *bug), plays: play.map_or(plays::ALL, std::slice::from_ref) }
 }
 
 fn main() {
-    let trial = wanted();
+    let trial = trial_from_env();
     let one = number("SKIFF_SIM_SEED");
     if one.is_none() {
-        // Planted bugs break assertions by the hundred; what matters is printed below.
+        // Planted bugs cause hundreds of panics. The relevant output is printed below.
         std::panic::set_hook(Box::new(|_| {}));
     }
     let (first, seeds) = match one {

@@ -1,9 +1,10 @@
-//! Members of StatefulSets, of which no two run under one name, whatever becomes of their nodes: one that is cut off goes on with its own until its lease ends.
+//! Simulation scenario for StatefulSets under node failures. No two pods may run under one name, whatever happens to
+//! their nodes. A partitioned node keeps running its members until its lease expires.
 
 use crate::clients::{self, kind};
-use crate::invariants::{COMPLETE, ONE_PLACE, Violation, is_living};
+use crate::invariants::{COMPLETE, ONE_PLACE, Violation, is_active};
 use crate::objects;
-use crate::order::{NAMESPACE, Wish};
+use crate::order::{NAMESPACE, ScriptedWrite};
 use crate::rng::Rng;
 use crate::world::World;
 use serde_json::{Value, json};
@@ -11,22 +12,23 @@ use skiff_api::fencing::runs_once;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What runs where, whether or not anybody hears of it.
+/// The pods that are really running, whether or not the control plane knows.
 #[derive(Default)]
 pub struct Members {
-    /// By name, and then by uid: the node.
+    /// The node of each pod, by name and then by UID.
     running: BTreeMap<Key, BTreeMap<String, usize>>,
-    /// The uids of pods whose nodes have armed a lease. The others run on when their node is cut off.
+    /// The UIDs of pods with an armed lease. The others keep running when their node is cut off.
     leased: BTreeSet<String>,
     pub broken: Option<Violation>,
 }
 
-pub fn is_one(pod: &Pod) -> bool {
+pub fn is_member(pod: &Pod) -> bool {
     pod.identity.controller().is_some_and(|owner| runs_once(&owner.kind))
 }
 
 impl Members {
-    /// A node starts one. `has_ended`: whether a node's lease is over, and with it what ran there.
+    /// Records that a node starts a member. `has_ended` is whether a node's lease has expired, which stops its leased
+    /// pods.
     pub fn starts(&mut self, key: &Key, uid: &str, node: usize, has_ended: impl Fn(usize) -> bool) {
         let there = self.running.entry(key.clone()).or_default();
         there.retain(|uid, node| !has_ended(*node) || !self.leased.contains(uid));
@@ -60,17 +62,18 @@ impl Members {
     }
 }
 
-/// Sets of some members, which are scaled and rolled out.
-pub fn wishes(rng: &mut Rng) -> Vec<VecDeque<Wish>> {
+/// Scripted writes that create, scale and roll out StatefulSets.
+pub fn wishes(rng: &mut Rng) -> Vec<VecDeque<ScriptedWrite>> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    let mut all = vec![VecDeque::from([Wish::Create(kind("", "namespaces"), "", namespace)])];
+    let mut all = vec![VecDeque::from([ScriptedWrite::Create(kind("", "namespaces"), "", namespace)])];
     let sets = kind("apps", "statefulsets");
     for name in ["db", "queue"] {
-        let mut chain = VecDeque::from([Wish::Create(sets.clone(), NAMESPACE, objects::stateful_set(rng, name))]);
+        let mut chain =
+            VecDeque::from([ScriptedWrite::Create(sets.clone(), NAMESPACE, objects::stateful_set(rng, name))]);
         for _ in 0..rng.below(6) {
             let version = rng.pick(&["0", "1", "2", "3", "broken"]).unwrap_or("0");
             let spec = if rng.chance(300) { json!({"replicas": rng.below(5)}) } else { versioned(version) };
-            chain.push_back(Wish::Patch(sets.clone(), name, json!({"spec": spec})));
+            chain.push_back(ScriptedWrite::Patch(sets.clone(), name, json!({"spec": spec})));
         }
         all.push(chain);
     }
@@ -81,27 +84,28 @@ fn versioned(version: &str) -> Value {
     json!({"template": {"metadata": {"annotations": {"version": version}}}})
 }
 
-/// Versions that never get ready are mended when there are no more faults, and all members get the last one.
+/// Fixes broken versions once faults have stopped, and updates all members to the last one.
 pub async fn leave(world: &mut World) {
     let sets: Vec<Key> = world.truth.stateful_sets.iter().map(|(key, _)| key.clone()).collect();
     for key in sets {
         let mut spec = versioned("last");
         spec["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}});
         let done = clients::patch(world, "apps", "statefulsets", &key, json!({"spec": spec})).await;
-        clients::tell(world, "mends", &key.name, done).await;
+        clients::report(world, "mends", &key.name, done).await;
     }
 }
 
-/// Each set has all of its members, and they serve.
+/// Checks that each set has all its members, and that they are ready.
 pub fn complete(view: &View) -> Result<(), Violation> {
     for (key, set) in view.stateful_sets.iter() {
         let members = || view.pods_of(set.metadata.uid.as_deref().unwrap_or_default());
         if members().any(|(_, pod)| pod.node.is_none()) {
-            // One that waits has no node that takes it, which is looked at elsewhere: its disk is lost, say. The others wait for it.
+            // A pending member has no eligible node, for example because its disk is lost. That is checked elsewhere,
+            // and the others wait for it.
             continue;
         }
         let wanted = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
-        let serving = members().filter(|(_, pod)| is_living(pod) && pod.is_ready()).count();
+        let serving = members().filter(|(_, pod)| is_active(pod) && pod.is_ready()).count();
         if serving != wanted as usize {
             return Err(Violation::new(COMPLETE, format!("{key} has {serving} members that serve of {wanted}")));
         }

@@ -1,9 +1,9 @@
-//! Nodes without machines: they start the pods that are bound to them, say that they are ready, and end the ones that are deleted, each after a while. Pods
-//! fail there, too, and one machine may not come back.
+//! Simulated nodes. After random delays they start bound pods, report them ready, and stop deleted ones. Pods can fail,
+//! and one machine may never return.
 
 use crate::clients::kind;
 use crate::invariants::replaced;
-use crate::members::is_one;
+use crate::members::is_member;
 use crate::rng::Rng;
 use crate::world::{Event, World};
 use crate::{claims, jobs};
@@ -18,39 +18,39 @@ pub struct Node {
     pub zone: &'static str,
     /// Its machine is off, or cut off.
     pub down: bool,
-    /// Since then.
+    /// The time at which it went down.
     pub down_ms: i64,
-    /// Its lease ended, and it has no other yet.
-    needs_leave: bool,
-    /// It was not heard of for too long.
+    /// Its lease has expired and has not been renewed.
+    needs_lease: bool,
+    /// Its heartbeats have been missing for too long.
     pub silent: bool,
     made: bool,
 }
 
 impl Node {
     /// Its lease has expired, which stops the pods that run under it.
-    fn has_ended_its_members(&self, now_ms: i64) -> bool {
+    fn is_lease_expired(&self, now_ms: i64) -> bool {
         self.down && now_ms - self.down_ms >= LEASE_MS as i64
     }
 }
 
 pub struct Nodes {
     pub list: Vec<Node>,
-    /// None goes in this seed.
+    /// No node fails in this seed.
     pub steady: bool,
-    /// The machine that does not come back.
+    /// The machine that never returns.
     dead: Option<usize>,
     addresses: u32,
-    /// By uid of a pod that ends: when it has ended.
+    /// The termination time of each terminating pod, by UID.
     ends_ms: BTreeMap<String, i64>,
-    /// By uid of a pod that works: when its program ends, and what it returns.
+    /// The exit time and exit code of each running Job pod, by UID.
     pub programs: BTreeMap<String, (i64, i32)>,
 }
 
-/// What a node offers: thousandths of a processor, and pods.
+/// A node's capacity in millicores and pods.
 pub const CPU_MILLIS: i64 = 1000;
 pub const PODS_MAX: i64 = 7;
-/// How long the machine that does not come back is waited for.
+/// How long to wait before removing the machine that never returns.
 const GIVEN_UP_MS: i64 = 60_000;
 
 impl Nodes {
@@ -61,7 +61,7 @@ impl Nodes {
             zone: if n.is_multiple_of(2) { "east" } else { "west" },
             down: true,
             down_ms: 0,
-            needs_leave: false,
+            needs_lease: false,
             silent: false,
             made: false,
         };
@@ -77,8 +77,8 @@ impl Nodes {
         !world.nodes.list[node].down
     }
 
-    /// A pod changed: its node looks at it before long.
-    pub fn heard(world: &mut World, change: &Change) {
+    /// Schedules the node to sync a pod that changed.
+    pub fn on_pod_change(world: &mut World, change: &Change) {
         let (Some(node), Some(pod)) = (&change.nodes[1], &change.after) else { return };
         let Some(index) = world.nodes.index(node) else { return };
         let (key, uid) = (change.key.clone(), pod.uid.clone());
@@ -91,7 +91,7 @@ impl Nodes {
         world.api.client(UserInfo::new(name, ["system:nodes", "system:authenticated"])).with_manager("skiff-agent")
     }
 
-    /// Does what is next for a pod.
+    /// Performs the next step for a pod.
     pub async fn pod(world: &mut World, node: usize, key: &Key, uid: &str) {
         if world.nodes.list[node].down {
             return;
@@ -103,14 +103,14 @@ impl Nodes {
             return Nodes::end(world, node, key, uid).await;
         }
         Nodes::follow_lease(world, node, key, &pod).await;
-        if jobs::is_one(&pod) && pod.is_ready() && !pod.is_finished() {
+        if jobs::is_job_pod(&pod) && pod.is_ready() && !pod.is_finished() {
             return jobs::works(world, node, key, &pod).await;
         }
         let is_here = claims::are_here(&world.truth, &world.nodes.list[node].name, &pod);
         if pod.is_finished() || pod.is_ready() || !is_here {
             return;
         }
-        if is_one(&pod) && !Nodes::starts(world, node, key, uid) {
+        if is_member(&pod) && !Nodes::starts(world, node, key, uid) {
             return;
         }
         let is_broken = Nodes::is_broken(world, key).await;
@@ -128,7 +128,7 @@ impl Nodes {
         if pod.ip.is_none() {
             status["startTime"] = json!(now);
         }
-        Nodes::say(world, node, key, uid, status, "runs").await;
+        Nodes::report_pod_status(world, node, key, uid, status, "runs").await;
     }
 
     /// Arms or releases a pod's lease, and confirms it.
@@ -139,31 +139,31 @@ impl Nodes {
             let object = world.admin.find(&kind("", "pods"), &key.namespace, &key.name).await.ok().flatten();
             let request = object.unwrap_or_default()["metadata"]["annotations"][LEASE].take();
             let conditions = json!([{"type": LEASED, "status": "True", "message": request}]);
-            Nodes::say(world, node, key, uid, json!({"conditions": conditions}), "leases").await;
+            Nodes::report_pod_status(world, node, key, uid, json!({"conditions": conditions}), "leases").await;
         }
     }
 
-    /// Whether a member may start on its node; if not yet, that is looked at again.
+    /// Whether a member may start on its node. If not yet, a retry is scheduled.
     fn starts(world: &mut World, node: usize, key: &Key, uid: &str) -> bool {
         let name = &world.nodes.list[node].name;
-        let gives = || world.leader.as_ref().is_some_and(|leader| leader.gives_leave(world.epoch, name));
-        if world.nodes.list[node].needs_leave && !gives() {
+        let gives = || world.leader.as_ref().is_some_and(|leader| leader.grants_lease(world.epoch, name));
+        if world.nodes.list[node].needs_lease && !gives() {
             world.after(250, Event::Pod(node, key.clone(), uid.to_owned()));
             return false;
         }
-        world.nodes.list[node].needs_leave = false;
+        world.nodes.list[node].needs_lease = false;
         let (now_ms, nodes) = (world.now_ms, &world.nodes.list);
-        world.members.starts(key, uid, node, |on| nodes[on].has_ended_its_members(now_ms));
+        world.members.starts(key, uid, node, |on| nodes[on].is_lease_expired(now_ms));
         true
     }
 
-    /// Whether a pod is of the version that never gets ready.
+    /// Whether a pod has the version that never becomes ready.
     async fn is_broken(world: &World, key: &Key) -> bool {
         let pod = world.admin.find(&kind("", "pods"), &key.namespace, &key.name).await.ok().flatten();
         pod.is_some_and(|pod| pod["metadata"]["annotations"]["version"] == "broken")
     }
 
-    /// Ends a pod, now or when it has finished what it was at.
+    /// Stops a pod, at once or after a shutdown delay.
     async fn end(world: &mut World, node: usize, key: &Key, uid: &str) {
         let takes = if world.rng.chance(300) { world.rng.between(2000, 6000) as i64 } else { 0 };
         let now_ms = world.now_ms;
@@ -176,22 +176,22 @@ impl Nodes {
         let options = DeleteOptions { grace_seconds: Some(0), uid: Some(uid.into()), ..Default::default() };
         let client = Nodes::client(world, node);
         let gone = client.delete(&kind("", "pods"), &key.namespace, &key.name, &options).await;
-        world.tell(&format!("node {node} ended {key}: {:?}", gone.err().map(|s| s.message)));
+        world.log(&format!("node {node} ended {key}: {:?}", gone.err().map(|s| s.message)));
     }
 
-    pub async fn say(world: &mut World, node: usize, key: &Key, uid: &str, status: Value, what: &str) {
+    pub async fn report_pod_status(world: &mut World, node: usize, key: &Key, uid: &str, status: Value, what: &str) {
         let patch = json!({"metadata": {"uid": uid}, "status": status});
         let (client, pods) = (Nodes::client(world, node), kind("", "pods"));
         let said = client.patch(&pods, &key.namespace, &key.name, "status", PatchType::Strategic, &patch).await;
-        world.tell(&format!("node {node} {what} {key}: {:?}", said.err().map(|s| s.message)));
+        world.log(&format!("node {node} {what} {key}: {:?}", said.err().map(|s| s.message)));
     }
 
-    /// Some pod stops being ready for a while, or fails for good.
-    pub async fn trouble(world: &mut World) {
+    /// Makes a random pod temporarily unready or permanently failed.
+    pub async fn inject_pod_fault(world: &mut World) {
         if world.calm {
             return;
         }
-        world.soon(6000, Event::Trouble);
+        world.soon(6000, Event::PodFault);
         let up =
             |pod: &Pod| world.nodes.list.iter().position(|n| Some(n.name.as_str()) == pod.node.as_deref() && !n.down);
         let ready = world.truth.pods.iter().filter(|(_, pod)| pod.is_ready() && !pod.is_deleting());
@@ -202,33 +202,43 @@ impl Nodes {
         let now = skiff_api::meta::format_time(world.now());
         let conditions = json!([{"type": "Ready", "status": "False", "lastTransitionTime": now}]);
         match world.rng.chance(500) {
-            true => Nodes::say(world, node, &key, &uid, json!({"conditions": conditions}), "hears nothing of").await,
+            true => {
+                Nodes::report_pod_status(
+                    world,
+                    node,
+                    &key,
+                    &uid,
+                    json!({"conditions": conditions}),
+                    "loses contact with",
+                )
+                .await
+            }
             false => {
                 world.members.ended(&key, &uid);
                 let status = json!({"phase": "Failed", "reason": "Evicted", "conditions": conditions});
-                Nodes::say(world, node, &key, &uid, status, "gives up").await;
+                Nodes::report_pod_status(world, node, &key, &uid, status, "gives up").await;
             }
         }
     }
 
-    pub fn goes(world: &mut World, node: usize) {
+    pub fn fail(world: &mut World, node: usize) {
         if world.calm || world.nodes.list[node].down {
             return;
         }
-        // Found by its silence, if that lasts.
+        // The failure is detected if heartbeats stay missing long enough.
         let silent = world.rng.chance(800);
-        Nodes::falls_silent(world, node, silent);
-        world.soon(12_000, Event::NodeComes(node));
+        Nodes::go_down(world, node, silent);
+        world.soon(12_000, Event::NodeRecovers(node));
         let next = world.rng.below(world.nodes.list.len() as u64) as usize;
-        world.soon(20_000, Event::NodeGoes(next));
-        // What ends one machine may end its neighbours.
+        world.soon(20_000, Event::NodeFails(next));
+        // Failures can be correlated across machines.
         if world.rng.chance(300) {
-            world.soon(500, Event::NodeGoes(next));
+            world.soon(500, Event::NodeFails(next));
         }
     }
 
-    fn falls_silent(world: &mut World, node: usize, silent: bool) {
-        world.tell(&format!("node {node} goes"));
+    fn go_down(world: &mut World, node: usize, silent: bool) {
+        world.log(&format!("node {node} leaves"));
         let now_ms = world.now_ms;
         let state = &mut world.nodes.list[node];
         if !state.down {
@@ -240,37 +250,37 @@ impl Nodes {
         world.checks.node_fault(now_ms);
     }
 
-    /// No more faults: all nodes are there, but for one at times.
+    /// Ends the faults. All nodes return, except sometimes one.
     pub async fn calm(world: &mut World) {
         if world.nodes.list.len() > 2 && world.rng.chance(600) {
             let node = world.rng.below(world.nodes.list.len() as u64) as usize;
             world.nodes.dead = Some(node);
-            Nodes::falls_silent(world, node, true);
+            Nodes::go_down(world, node, true);
             world.after(GIVEN_UP_MS, Event::NodeRemoved(node));
         }
         for node in 0..world.nodes.list.len() {
-            Nodes::comes(world, node).await;
+            Nodes::recover(world, node).await;
         }
     }
 
-    /// Its pods run elsewhere by now, and somebody takes it off the list.
+    /// Deletes the dead node, whose pods must have been replaced by now.
     pub async fn removed(world: &mut World, node: usize) -> Result<(), crate::invariants::Violation> {
         let name = world.nodes.list[node].name.clone();
         replaced(&world.truth, &name)?;
-        // Who deletes a Node says that its machine is off.
+        // Deleting a Node asserts that its machine is off.
         world.members.power_off(node);
         let gone = world.admin.delete(&kind("", "nodes"), "", &name, &Default::default()).await;
-        world.tell(&format!("node {node} is given up: {:?}", gone.err().map(|s| s.message)));
+        world.log(&format!("node {node} is given up: {:?}", gone.err().map(|s| s.message)));
         world.after(100, Event::Judge);
         Ok(())
     }
 
-    pub async fn comes(world: &mut World, node: usize) {
+    pub async fn recover(world: &mut World, node: usize) {
         if !world.nodes.list[node].down || world.nodes.dead == Some(node) {
             return;
         }
         let (name, zone) = (world.nodes.list[node].name.clone(), world.nodes.list[node].zone);
-        world.tell(&format!("node {node} comes"));
+        world.log(&format!("node {node} joins"));
         let nodes = kind("", "nodes");
         let client = Nodes::client(world, node);
         if !world.nodes.list[node].made {
@@ -278,37 +288,38 @@ impl Nodes {
                 "metadata": {"name": name, "annotations": {LEASES: "true"}, "labels": {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}}});
             let made = client.create(&nodes, "", object).await;
             world.nodes.list[node].made = made.is_ok();
-            world.tell(&format!("node {node} registers: {:?}", made.err().map(|s| s.message)));
+            world.log(&format!("node {node} registers: {:?}", made.err().map(|s| s.message)));
         }
         Nodes::report(world, node).await;
         let now_ms = world.now_ms;
         let state = &mut world.nodes.list[node];
-        let has_ended = world.play.has_members() && state.has_ended_its_members(now_ms);
-        state.needs_leave |= has_ended;
+        let has_ended = world.play.has_members() && state.is_lease_expired(now_ms);
+        state.needs_lease |= has_ended;
         (state.down, state.silent) = (false, false);
         if has_ended {
             world.members.freeze(node);
         }
         world.after(100, Event::Judge);
-        claims::look(world);
+        claims::check_disks(world);
         let mine: Vec<(Key, String, bool)> = world
             .truth
             .pods_on(&name)
             .map(|(key, pod)| {
-                (key.clone(), pod.identity.uid.clone(), is_one(pod) && pod.lease == Lease::Armed && pod.is_ready())
+                (key.clone(), pod.identity.uid.clone(), is_member(pod) && pod.lease == Lease::Armed && pod.is_ready())
             })
             .collect();
         for (key, uid, ran) in mine {
             if has_ended && ran {
                 let conditions = json!([{"type": "Ready", "status": "False"}]);
-                Nodes::say(world, node, &key, &uid, json!({"conditions": conditions}), "has frozen").await;
+                Nodes::report_pod_status(world, node, &key, &uid, json!({"conditions": conditions}), "has frozen")
+                    .await;
             }
             world.soon(1000, Event::Pod(node, key, uid));
         }
     }
 
-    /// The control plane said that it does not know how a node is: if that is there, it says so itself.
-    pub fn spoken_for(world: &mut World, change: &Change) {
+    /// The control plane marked a node Unknown. If the node is up, it reports its status again.
+    pub fn on_node_change(world: &mut World, change: &Change) {
         let node = world.truth.nodes.get(&change.key);
         let conditions = node.iter().flat_map(|n| n.status.iter()).flat_map(|s| s.conditions.iter().flatten());
         let unknown = conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "Unknown");
@@ -318,7 +329,7 @@ impl Nodes {
         }
     }
 
-    /// A node says that it is ready.
+    /// A node reports that it is ready.
     pub async fn report(world: &mut World, node: usize) {
         let amounts = json!({"cpu": format!("{CPU_MILLIS}m"), "memory": "1Gi", "pods": PODS_MAX.to_string()});
         let now = skiff_api::meta::format_time(world.now());
@@ -326,6 +337,6 @@ impl Nodes {
         let patch = json!({"status": {"capacity": amounts, "allocatable": amounts,
             "conditions": [{"type": "Ready", "status": "True", "reason": "AgentReady", "lastHeartbeatTime": now, "lastTransitionTime": now}]}});
         let said = client.patch(&kind("", "nodes"), "", &name, "status", PatchType::Strategic, &patch).await;
-        world.tell(&format!("node {node} is ready: {:?}", said.err().map(|s| s.message)));
+        world.log(&format!("node {node} is ready: {:?}", said.err().map(|s| s.message)));
     }
 }

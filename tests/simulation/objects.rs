@@ -1,18 +1,18 @@
-//! What clients of this world make, as they would write it.
+//! The objects that simulated clients create.
 
 use crate::invariants::{HISTORY, HOLD, PORT};
 use crate::rng::Rng;
 use serde_json::{Value, json};
 
-/// Bears the taints that clients put on nodes.
+/// The taint that clients put on nodes.
 pub const TAINT: &str = "example.com/dedicated";
 
-/// The label that a Deployment's pods have. Some have the same, as people do it who copy.
+/// A Deployment's app label. Some share one, as with copied manifests.
 pub fn app(name: &str) -> &str {
     if matches!(name, "twin" | "copy") { "web" } else { name }
 }
 
-/// A Deployment; a `plain` one finds its place on any node.
+/// A Deployment. A `plain` one can be scheduled on any node.
 pub fn deployment(rng: &mut Rng, name: &str, plain: bool) -> Value {
     let app = app(name);
     let (surge, unavailable) = (rng.below(3), rng.below(3));
@@ -28,7 +28,7 @@ pub fn deployment(rng: &mut Rng, name: &str, plain: bool) -> Value {
             "resources": {"requests": {"cpu": format!("{cpu}m")}}}],
     });
     if !plain {
-        demand(rng, app, &mut spec);
+        add_constraints(rng, app, &mut spec);
     }
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
         "replicas": if plain { rng.below(4) } else { rng.between(1, 6) }, "revisionHistoryLimit": HISTORY,
@@ -36,8 +36,8 @@ pub fn deployment(rng: &mut Rng, name: &str, plain: bool) -> Value {
         "template": {"metadata": {"labels": {"app": app}}, "spec": spec}}})
 }
 
-/// Rules about where its pods may be.
-pub fn demand(rng: &mut Rng, app: &str, spec: &mut Value) {
+/// Adds random scheduling constraints.
+pub fn add_constraints(rng: &mut Rng, app: &str, spec: &mut Value) {
     let selector = json!({"matchLabels": {"app": app}});
     if rng.chance(200) {
         spec["nodeSelector"] = json!({"topology.kubernetes.io/zone": "east"});
@@ -90,7 +90,7 @@ pub fn quota(rng: &mut Rng) -> Value {
         "spec": {"hard": {"pods": (3 + rng.below(8)).to_string()}}})
 }
 
-/// A map that belongs to these Deployments, and may be held for a while.
+/// A ConfigMap owned by these Deployments, possibly with a finalizer.
 pub fn map(rng: &mut Rng, name: &str, owners: &[(String, String)]) -> Value {
     let finalizers = if rng.chance(500) { json!([HOLD]) } else { json!([]) };
     let reference = |(name, uid): &(String, String)| json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": uid, "blockOwnerDeletion": true});

@@ -1,6 +1,8 @@
-//! The same wishes in another order: what settles must be the same.
+//! Simulation scenario for order independence: the same API writes in another order must converge to the same cluster
+//! state.
 //!
-//! A seed says what is wished for, object by object, each by several writes; another says when each comes, which leaders end and which nodes go meanwhile.
+//! One seed determines the chain of writes for each object. Another determines their timing, and the leader and node
+//! failures.
 
 use crate::clients::kind;
 use crate::objects;
@@ -15,54 +17,57 @@ use std::sync::Arc;
 
 pub const NAMESPACE: &str = "red";
 
-/// A write.
+/// A scripted write.
 #[derive(Clone)]
-pub enum Wish {
+pub enum ScriptedWrite {
     Create(Arc<Kind>, &'static str, Value),
     Patch(Arc<Kind>, &'static str, Value),
     Delete(&'static str, &'static str),
 }
 
-/// For each object, what is written of it, in this order.
-pub fn wishes(rng: &mut Rng) -> Vec<VecDeque<Wish>> {
+/// The ordered chain of writes for each object.
+pub fn wishes(rng: &mut Rng) -> Vec<VecDeque<ScriptedWrite>> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    let mut all = vec![VecDeque::from([Wish::Create(kind("", "namespaces"), "", namespace)])];
+    let mut all = vec![VecDeque::from([ScriptedWrite::Create(kind("", "namespaces"), "", namespace)])];
     for name in ["web", "db", "queue"] {
         let deployment = objects::deployment(rng, name, true);
-        let mut chain = VecDeque::from([Wish::Create(kind("apps", "deployments"), NAMESPACE, deployment)]);
+        let mut chain = VecDeque::from([ScriptedWrite::Create(kind("apps", "deployments"), NAMESPACE, deployment)]);
         for _ in 0..rng.below(4) {
             let version = json!({"metadata": {"annotations": {"version": rng.below(3).to_string()}}});
             let spec = if rng.chance(500) { json!({"replicas": rng.below(4)}) } else { json!({"template": version}) };
-            chain.push_back(Wish::Patch(kind("apps", "deployments"), name, json!({"spec": spec})));
+            chain.push_back(ScriptedWrite::Patch(kind("apps", "deployments"), name, json!({"spec": spec})));
         }
         if rng.chance(250) {
             let way = rng.pick(&["Background", "Foreground"]).unwrap_or("Background");
-            chain.push_back(Wish::Delete(name, way));
+            chain.push_back(ScriptedWrite::Delete(name, way));
         }
         all.push(chain);
-        let service = Wish::Create(kind("", "services"), NAMESPACE, objects::service(rng, name));
-        let budget = Wish::Create(kind("policy", "poddisruptionbudgets"), NAMESPACE, objects::budget(rng, name));
+        let service = ScriptedWrite::Create(kind("", "services"), NAMESPACE, objects::service(rng, name));
+        let budget =
+            ScriptedWrite::Create(kind("policy", "poddisruptionbudgets"), NAMESPACE, objects::budget(rng, name));
         all.extend([VecDeque::from([service]), VecDeque::from([budget])]);
     }
     all
 }
 
-/// Writes the next wish of a chain; whether there is more to do.
+/// Performs the next write of a chain. Returns whether more remain.
 pub async fn write(world: &mut World, chain: usize) -> bool {
     let Some(wish) = world.wishes.get(chain).and_then(|wishes| wishes.front()).cloned() else { return false };
     let deployments = kind("apps", "deployments");
     let done: Result<(), Status> = match &wish {
-        Wish::Create(kind, namespace, object) => world.admin.create(kind, namespace, object.clone()).await.map(drop),
-        Wish::Patch(kind, name, patch) => {
+        ScriptedWrite::Create(kind, namespace, object) => {
+            world.admin.create(kind, namespace, object.clone()).await.map(drop)
+        }
+        ScriptedWrite::Patch(kind, name, patch) => {
             world.admin.patch(kind, NAMESPACE, name, "", PatchType::Merge, patch).await.map(drop)
         }
-        Wish::Delete(name, way) => {
+        ScriptedWrite::Delete(name, way) => {
             let options = DeleteOptions { propagation: Some((*way).into()), ..Default::default() };
             world.admin.delete(&deployments, NAMESPACE, name, &options).await.map(drop)
         }
     };
-    world.tell(&format!("a wish of chain {chain}: {:?}", done.as_ref().err().map(|s| &s.message)));
-    // Its namespace may not be there yet: once more.
+    world.log(&format!("a wish of chain {chain}: {:?}", done.as_ref().err().map(|s| &s.message)));
+    // Its namespace may not exist yet, so retry on failure.
     if done.is_ok() {
         world.wishes[chain].pop_front();
     }

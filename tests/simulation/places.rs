@@ -1,4 +1,5 @@
-//! Pods by themselves, with rules about where they may be, and nodes that take them or do not.
+//! Simulation scenario for scheduling: standalone pods with placement constraints, and nodes that may or may not accept
+//! them.
 
 use crate::clients::{self, kind};
 use crate::objects::{self, app};
@@ -10,7 +11,7 @@ use skiff_api::status::Status;
 const NAMES: [&str; 3] = ["web", "db", "queue"];
 
 pub async fn begin(world: &mut World) {
-    clients::namespaced(world, NAMESPACE).await.ok();
+    clients::ensure_namespace(world, NAMESPACE).await.ok();
 }
 
 pub async fn act(world: &mut World) {
@@ -21,10 +22,10 @@ pub async fn act(world: &mut World) {
         68..86 => ("cordons", clients::cordon(world).await),
         _ => ("taints", clients::taint(world).await),
     };
-    clients::tell(world, what, name, result).await;
+    clients::report(world, what, name, result).await;
 }
 
-/// Some that are alike.
+/// Creates several identical pods.
 async fn create(world: &mut World, name: &str) -> Result<(), Status> {
     let pod = pod(world, name);
     for _ in 0..world.rng.between(1, 5) {
@@ -37,6 +38,6 @@ fn pod(world: &mut World, name: &str) -> Value {
     let cpu = world.rng.pick(&[50, 100, 300, 450]).unwrap_or(50);
     let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": 80}], "resources": {"requests": {"cpu": format!("{cpu}m")}}});
     let mut spec = json!({"terminationGracePeriodSeconds": 10, "containers": [container]});
-    objects::demand(&mut world.rng, app(name), &mut spec);
+    objects::add_constraints(&mut world.rng, app(name), &mut spec);
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": format!("{name}-"), "labels": {"app": app(name)}}, "spec": spec})
 }

@@ -1,7 +1,8 @@
-//! The worlds there are. The control plane and the nodes are the same in each; what differs is what clients do there.
+//! Lists and dispatches the simulation's scenarios (`Play`, also called worlds), such as Jobs, DaemonSets and storage.
+//! They share the control plane and nodes, and differ in client behavior.
 
 use crate::members;
-use crate::order::{self, Wish};
+use crate::order::{self, ScriptedWrite};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::{claims, clients, daemons, jobs, loads, places};
@@ -9,25 +10,25 @@ use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Play {
-    /// Deployments, and all that is around them.
+    /// Deployments and related objects.
     Anything,
-    /// Wishes and nodes come from the seed, and everything else from this one.
+    /// Scripted writes and nodes come from the run's seed, and everything else from this one.
     Wishes(u64),
-    /// StatefulSets, whose nodes go.
+    /// StatefulSets with node failures.
     Members,
     /// Jobs and CronJobs.
     Jobs,
-    /// DaemonSets on nodes that change, and ReplicationControllers.
+    /// DaemonSets on changing nodes, and ReplicationControllers.
     Daemons,
-    /// Claims of storage, and who uses them.
+    /// PVCs and their pods.
     Claims,
-    /// Pods with rules about where they may be.
+    /// Pods with placement constraints.
     Places,
-    /// An autoscaler, and pods that take the room of others.
+    /// An HPA, and preempting pods.
     Loads,
 }
 
-/// Each seed lives in all of these.
+/// Each seed runs in all of these.
 pub const ALL: &[Play] =
     &[Play::Anything, Play::Members, Play::Jobs, Play::Daemons, Play::Claims, Play::Places, Play::Loads];
 
@@ -45,13 +46,13 @@ impl Play {
         }
     }
 
-    /// There are StatefulSets, whose pods run once.
+    /// Whether the world has StatefulSets, whose pods must never run twice.
     pub fn has_members(self) -> bool {
         matches!(self, Play::Members | Play::Claims)
     }
 
-    /// What is written by whom, where clients do not write anything.
-    pub fn wishes(self, rng: &mut Rng) -> Vec<VecDeque<Wish>> {
+    /// The scripted writes, for worlds without random clients.
+    pub fn wishes(self, rng: &mut Rng) -> Vec<VecDeque<ScriptedWrite>> {
         match self {
             Play::Wishes(_) => order::wishes(rng),
             Play::Members => members::wishes(rng),
@@ -59,18 +60,18 @@ impl Play {
         }
     }
 
-    /// The longest time between two writes of clients.
+    /// The longest time between two client writes.
     pub fn pause_ms(self) -> u64 {
         match self {
             Play::Anything => 1200,
-            // What is bound is looked at when nothing else has happened for a while.
+            // Bindings are checked only after a quiet period.
             Play::Places => 4000,
             _ => 2000,
         }
     }
 }
 
-/// There is something to begin with.
+/// Creates the initial objects.
 pub async fn begin(world: &mut World) {
     match world.play {
         Play::Jobs => jobs::begin(world).await,
@@ -78,11 +79,11 @@ pub async fn begin(world: &mut World) {
         Play::Claims => claims::begin(world).await,
         Play::Places => places::begin(world).await,
         Play::Loads => loads::begin(world).await,
-        _ => clients::move_in(world).await,
+        _ => clients::populate(world).await,
     }
 }
 
-/// One write of somebody's.
+/// One random client write.
 pub async fn act(world: &mut World) {
     match world.play {
         Play::Jobs => jobs::act(world).await,

@@ -1,6 +1,7 @@
-//! The servers: each has a view of its own, some time behind the store. Which of them leads changes.
+//! Simulated control plane servers, each with a view (in-memory cluster cache) that lags the store. Leadership moves
+//! between them.
 
-use skiff_api::object::News;
+use skiff_api::object::FeedEvent;
 use skiff_view::{Changes, Publisher, SharedView};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,8 +13,8 @@ pub struct Server {
     publisher: Arc<Publisher>,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
-    /// What the store has and the view does not show.
-    undelivered: VecDeque<Arc<Vec<News>>>,
+    /// Batches that are in the store but not yet in the view.
+    undelivered: VecDeque<Arc<Vec<FeedEvent>>>,
 }
 
 impl Server {
@@ -22,16 +23,16 @@ impl Server {
         Server { publisher: Arc::new(publisher), view, changes, undelivered: VecDeque::new() }
     }
 
-    pub fn wrote(&mut self, batch: Arc<Vec<News>>) {
+    pub fn wrote(&mut self, batch: Arc<Vec<FeedEvent>>) {
         self.undelivered.push_back(batch);
     }
 
-    /// How many batches its view does not show.
+    /// The number of undelivered batches.
     pub fn behind(&self) -> usize {
         self.undelivered.len()
     }
 
-    /// The view hears of the oldest write that it does not show.
+    /// Delivers the oldest undelivered batch to the view.
     pub async fn deliver(&mut self) {
         let Some(batch) = self.undelivered.pop_front() else { return };
         let feed = futures_util::stream::iter(batch.iter().cloned());

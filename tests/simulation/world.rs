@@ -1,76 +1,79 @@
-//! The world of one seed: what there is, what happens next, and the order of it.
+//! State and event loop of one seeded run of the control plane simulation.
 //!
-//! Every step is an event at a time of the simulated clock. An event runs to its end before the next one is drawn, so whatever threads the store has, only
-//! the seed says what happens. Between a plan and its writes, a write and its answer, and a write and the view that shows it, other events come.
+//! Every step is an event at a simulated time. Each event runs to completion before the next, so only the seed
+//! determines what happens, regardless of the store's threads. Other events interleave between a plan and its writes, a
+//! write and its response, and a write and its arrival in a view.
 
 use crate::invariants::{Checks, Violation, shape};
 use crate::leader::{Leader, Pending};
 use crate::loads::{self, Loads};
 use crate::members::{self, Members};
 use crate::nodes::Nodes;
-use crate::order::{self, Wish};
+use crate::order::{self, ScriptedWrite};
 use crate::plays::{self, Play};
 use crate::rng::Rng;
 use crate::servers::{SERVERS, Server};
 use crate::{claims, clients};
 use jiff::Timestamp;
-use skiff_api::object::{News, Resource};
+use skiff_api::object::{FeedEvent, Resource};
 use skiff_apiserver::feed::Feed;
 use skiff_apiserver::node::NoNodes;
-use skiff_apiserver::{ApiServer, Client, Clock, Config, Entropy, Outside, Select, TokenSigner, UsageSource, UserInfo};
+use skiff_apiserver::{
+    ApiServer, Client, Clock, Config, Entropy, Environment, Select, TokenSigner, UsageSource, UserInfo,
+};
 use skiff_reconcile::Settings;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// When the clients have had their say, and nodes and leaders stay.
+/// The time at which client writes and faults stop.
 const CALM_MS: i64 = 30_000;
-/// Everything must be at rest so long after that, and is watched for so long again.
+/// Everything must settle within `SETTLE_MS` after that, and is then observed for `REST_MS`.
 const SETTLE_MS: i64 = 900_000;
 const REST_MS: i64 = 200_000;
 
-/// Pods that nodes would take have them by then.
+/// Schedulable pods must be bound by then.
 const PLACED_MS: i64 = 120_000;
 
-/// What may happen.
+/// A simulation event.
 pub enum Event {
-    /// A server's view hears of the oldest write that it does not show.
+    /// Delivers the oldest undelivered write to a server's view.
     Deliver(usize),
     Client,
-    /// The next write of a chain of wishes.
+    /// The next write of a scripted chain.
     Wish(usize),
-    /// The leader's process ends in the middle of everything.
+    /// The leader crashes mid-operation.
     LeaderEnds,
-    /// Somebody leads.
+    /// A server becomes leader.
     LeaderBegins,
-    /// Something that the leader of a term has to do.
+    /// Pending work of the leader of a term.
     Leader(u64, Pending),
-    NodeGoes(usize),
-    NodeComes(usize),
+    NodeFails(usize),
+    NodeRecovers(usize),
     NodeReports(usize),
     NodeRemoved(usize),
-    /// Something happens to a pod.
-    Trouble,
-    /// A node looks at one of its pods.
+    /// A pod fault.
+    PodFault,
+    /// A node syncs one of its pods.
     Pod(usize, Key, String),
-    /// The node of a volume looks at it.
+    /// A volume's node syncs it.
     Disk(Key),
-    /// Heartbeats are judged.
+    /// Node liveness is evaluated.
     Judge,
-    /// Nodes tell what their pods use.
+    /// Nodes report pod usage.
     Measure,
-    /// No more faults.
+    /// Faults stop.
     Calm,
-    /// Everything that waits is looked at.
+    /// All pending pods are checked.
     Look,
 }
 
-/// The simulated clock: milliseconds since a day that is always the same.
+/// The simulated clock, in milliseconds since a fixed start.
 #[derive(Default)]
 struct SimClock(AtomicI64);
 
-/// A quarter of a minute before an hour, so that the clock strikes while much goes wrong.
+/// 15 seconds before a full hour, so that CronJobs fire during the faults.
 const BEGIN_MS: i64 = 1_800_000_000_000 - 15_000;
 
 impl Clock for SimClock {
@@ -94,19 +97,19 @@ pub struct World {
     clock: Arc<SimClock>,
     feed: Feed,
     pub servers: Vec<Server>,
-    /// What the store has, at once.
+    /// The store's current state, without lag.
     pub truth: View,
     pub checks: Checks,
     pub nodes: Nodes,
-    /// What clients like to do in this seed.
+    /// The clients' favourite actions in this seed.
     pub favourites: [u64; 2],
     pub play: Play,
     pub members: Members,
     pub loads: Loads,
-    /// What is written by whom instead of clients who write anything.
-    pub wishes: Vec<VecDeque<Wish>>,
+    /// Scripted writes, used in place of random clients.
+    pub wishes: Vec<VecDeque<ScriptedWrite>>,
     pub leader: Option<Leader>,
-    /// Which leader it is that leads, or led last.
+    /// The number of the current or last leader.
     pub epoch: u64,
     pub settings: Arc<Settings>,
     pub now_ms: i64,
@@ -115,7 +118,7 @@ pub struct World {
     pub calm: bool,
     last_write_ms: i64,
     trace: bool,
-    /// A hash of all that happened.
+    /// A hash of all events.
     pub digest: u64,
     pub count: u64,
 }
@@ -125,9 +128,9 @@ impl World {
         let clock = Arc::new(SimClock::default());
         let entropy = SimEntropy(Mutex::new(Rng::new(seed ^ 0xe47)));
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
-        config.outside = Outside::new(clock.clone(), Arc::new(entropy));
+        config.outside = Environment::new(clock.clone(), Arc::new(entropy));
         config.endpoints = vec![([192, 0, 2, 1], 6443).into()];
-        // So few addresses that the same one is drawn again and again.
+        // A range so small that address collisions are frequent.
         config.service_cidr = "10.43.0.0/28".parse().expect("a valid range");
         let loads = Loads::default();
         let usage = loads.usage.clone();
@@ -136,7 +139,7 @@ impl World {
         let api = ApiServer::new(config, store, Arc::new(NoNodes)).unwrap_or_else(|e| panic!("{e:#}"));
         api.ready().await;
         let admin = api.client(UserInfo::apiserver()).with_manager("kubectl");
-        // The last of what a server makes by itself.
+        // The last object that a server creates at bootstrap.
         let slices = clients::kind("discovery.k8s.io", "endpointslices");
         while admin.find(&slices, "default", "kubernetes").await.ok().flatten().is_none() {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
@@ -193,13 +196,13 @@ impl World {
         }
     }
 
-    /// Something happens after a delay.
+    /// Schedules an event after a delay.
     pub fn after(&mut self, ms: i64, event: Event) {
         self.sequence += 1;
         self.events.insert((self.now_ms + ms.max(0), self.sequence), event);
     }
 
-    /// The same after a delay that the seed draws.
+    /// Schedules an event after a random delay.
     pub fn soon(&mut self, most_ms: u64, event: Event) {
         let ms = self.rng.below(most_ms.max(1)) as i64;
         self.after(ms, event);
@@ -209,8 +212,8 @@ impl World {
         self.clock.now()
     }
 
-    /// Tells the trace, and makes it part of the digest.
-    pub fn tell(&mut self, what: &str) {
+    /// Writes to the trace and adds to the digest.
+    pub fn log(&mut self, what: &str) {
         for byte in what.bytes().chain(self.now_ms.to_le_bytes()) {
             self.digest = (self.digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
@@ -219,8 +222,8 @@ impl World {
         }
     }
 
-    /// Takes in what was written since the last call: the truth shows it at once, the view after a while.
-    pub async fn take_in(&mut self) -> Result<(), Violation> {
+    /// Ingests the writes since the last call. `truth` shows them at once, and the views after a delay.
+    pub async fn ingest(&mut self) -> Result<(), Violation> {
         let wanted = self.api.store().revision();
         if self.truth.revision >= wanted {
             return Ok(());
@@ -229,22 +232,22 @@ impl World {
         while self.truth.revision < wanted {
             let Some(news) = self.feed.next().await else { break };
             match news {
-                News::Reset => {
+                FeedEvent::Reset => {
                     self.truth = View::default();
-                    batch.push(News::Reset);
+                    batch.push(FeedEvent::Reset);
                 }
-                News::Reached(revision) => self.truth.revision = revision,
-                kinds @ News::Kinds(_) => batch.push(kinds),
-                News::Object { resource, key, json } => {
+                FeedEvent::Reached(revision) => self.truth.revision = revision,
+                kinds @ FeedEvent::Kinds(_) => batch.push(kinds),
+                FeedEvent::Object { resource, key, json } => {
                     let before = self.truth.clone();
                     let change = self.truth.apply(&resource, &key, json.as_deref());
-                    let change = change.map_err(|e| Violation::new("what is stored can be read", e.to_string()))?;
+                    let change = change.map_err(|e| Violation::new("stored objects can be decoded", e.to_string()))?;
                     self.changed(&resource, &before, &change)?;
-                    batch.push(News::Object { resource, key, json });
+                    batch.push(FeedEvent::Object { resource, key, json });
                 }
             }
         }
-        batch.push(News::Reached(self.truth.revision));
+        batch.push(FeedEvent::Reached(self.truth.revision));
         let batch = Arc::new(batch);
         for server in 0..SERVERS {
             self.servers[server].wrote(batch.clone());
@@ -256,12 +259,12 @@ impl World {
     }
 
     fn changed(&mut self, resource: &Resource, before: &View, change: &Change) -> Result<(), Violation> {
-        self.tell(&format!("      {} {}{}", resource.plural, change.key, if change.gone { " gone" } else { "" }));
+        self.log(&format!("      {} {}{}", resource.plural, change.key, if change.gone { " gone" } else { "" }));
         self.checks.changed(before, &self.truth, change, self.now_ms)?;
         match resource.plural.as_str() {
-            "pods" => Nodes::heard(self, change),
-            "nodes" => Nodes::spoken_for(self, change),
-            "persistentvolumeclaims" | "persistentvolumes" => claims::heard(self, change),
+            "pods" => Nodes::on_pod_change(self, change),
+            "nodes" => Nodes::on_node_change(self, change),
+            "persistentvolumeclaims" | "persistentvolumes" => claims::on_change(self, change),
             _ => {}
         }
         Ok(())
@@ -289,13 +292,13 @@ impl World {
             Event::LeaderEnds => Leader::end(self),
             Event::LeaderBegins => Leader::begin(self),
             Event::Leader(epoch, pending) => Leader::act(self, epoch, pending).await?,
-            Event::NodeGoes(node) => Nodes::goes(self, node),
-            Event::NodeComes(node) => Nodes::comes(self, node).await,
+            Event::NodeFails(node) => Nodes::fail(self, node),
+            Event::NodeRecovers(node) => Nodes::recover(self, node).await,
             Event::NodeReports(node) => Nodes::report(self, node).await,
             Event::NodeRemoved(node) => Nodes::removed(self, node).await?,
             Event::Pod(node, key, uid) => Nodes::pod(self, node, &key, &uid).await,
             Event::Disk(volume) => claims::disk(self, &volume).await?,
-            Event::Trouble => Nodes::trouble(self).await,
+            Event::PodFault => Nodes::inject_pod_fault(self).await,
             Event::Judge => Leader::judge(self),
             Event::Measure => loads::measure(self),
             Event::Calm => self.calm().await,
@@ -305,11 +308,11 @@ impl World {
         if let Some(broken) = self.members.broken.take() {
             return Err(broken);
         }
-        self.take_in().await
+        self.ingest().await
     }
 
     async fn calm(&mut self) {
-        self.tell("calm");
+        self.log("calm");
         self.calm = true;
         self.checks.calm();
         Nodes::calm(self).await;
@@ -319,23 +322,23 @@ impl World {
     }
 
     async fn begin(&mut self) -> Result<(), Violation> {
-        self.take_in().await?;
+        self.ingest().await?;
         for node in 0..self.nodes.list.len() {
-            Nodes::comes(self, node).await;
-            self.take_in().await?;
+            Nodes::recover(self, node).await;
+            self.ingest().await?;
         }
         self.after(0, Event::LeaderBegins);
         match self.wishes.len() {
             0 => {
                 plays::begin(self).await;
-                self.take_in().await?;
+                self.ingest().await?;
                 self.soon(500, Event::Client);
-                self.soon(10_000, Event::Trouble);
+                self.soon(10_000, Event::PodFault);
             }
             chains => (0..chains).for_each(|chain| self.soon(8000, Event::Wish(chain))),
         }
         if self.play == Play::Members {
-            self.soon(10_000, Event::Trouble);
+            self.soon(10_000, Event::PodFault);
         }
         self.after(CALM_MS, Event::Calm);
         self.after(CALM_MS + PLACED_MS, Event::Look);
@@ -344,12 +347,12 @@ impl World {
         }
         if !self.nodes.steady {
             let node = self.rng.below(self.nodes.list.len() as u64) as usize;
-            self.soon(20_000, Event::NodeGoes(node));
+            self.soon(20_000, Event::NodeFails(node));
         }
         Ok(())
     }
 
-    async fn live(&mut self) -> Result<(), Violation> {
+    async fn simulate(&mut self) -> Result<(), Violation> {
         self.begin().await?;
         let end = CALM_MS + SETTLE_MS;
         while let Some(((at, _), event)) = self.events.pop_first() {
@@ -370,16 +373,16 @@ impl World {
     }
 }
 
-/// Lives through a seed: how many events it was, and a hash of them.
+/// Runs a seed and returns its event count and digest.
 pub async fn run(seed: u64, play: Play) -> Result<(u64, u64), Violation> {
     let mut world = World::new(seed, play).await;
-    world.live().await?;
+    world.simulate().await?;
     Ok((world.count, world.digest))
 }
 
-/// Fulfils a seed's wishes in some order: how many events it was, and the shape of what has settled.
-pub async fn fulfil(seed: u64, order: u64) -> Result<(u64, Vec<String>), Violation> {
+/// Runs a seed's scripted writes in one order. Returns the event count and a summary of the settled state.
+pub async fn run_scripted(seed: u64, order: u64) -> Result<(u64, Vec<String>), Violation> {
     let mut world = World::new(seed, Play::Wishes(order)).await;
-    world.live().await?;
+    world.simulate().await?;
     Ok((world.count, shape(&world.truth)))
 }

@@ -1,17 +1,18 @@
-//! Members that each have a key of their own: what one may say is said in its own name, and nothing is left of one that was removed.
+//! Tests of per-member TLS keys in the store's Raft cluster: a member can act only as itself, and a removed member has
+//! no access.
 
-use crate::certificates::Authority;
+use crate::certificates::TestCa;
 use crate::support::*;
 use crate::tls::peer_client;
 use anyhow::{Context as _, ensure};
 use skiff_proto::store as pb;
 
 pub const TESTS: &[Test] = &[
-    ("a member speaks in its own name, and a removed one in none", || Box::pin(own_keys())),
+    ("a member authenticates as itself, and not after removal", || Box::pin(own_keys())),
     ("members come to be their keys one by one", || Box::pin(one_by_one())),
 ];
 
-fn tls(dir: &Dir, authority: &Authority, name: &str) -> Vec<String> {
+fn tls(dir: &Dir, authority: &TestCa, name: &str) -> Vec<String> {
     let [certificate, key] = ["crt", "key"].map(|suffix| dir.arg(&format!("{name}.{suffix}")));
     let flags = ["--peer-cert-file", &certificate, "--peer-key-file", &key, "--peer-trusted-ca-file"];
     flags.map(str::to_owned).into_iter().chain([authority.file(dir)]).collect()
@@ -19,12 +20,12 @@ fn tls(dir: &Dir, authority: &Authority, name: &str) -> Vec<String> {
 
 async fn own_keys() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let ours = Authority::new(&dir, "ours")?;
+    let ours = TestCa::new(&dir, "ours")?;
     for name in ["a", "b", "c", "new"] {
         ours.issue(&dir, name, &["skiff-store"])?;
     }
     let tls = |name: &str| [tls(&dir, &ours, name), vec!["--peer-own-keys".to_owned()]].concat();
-    let mut plans = Plan::together(&dir, &["a", "b", "c"], &[])?;
+    let mut plans = ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?;
     for (plan, name) in plans.iter_mut().zip(["a", "b", "c"]) {
         plan.more.extend(tls(name));
     }
@@ -57,24 +58,24 @@ async fn own_keys() -> anyhow::Result<()> {
         })
         .await?;
     }
-    // To every member, so to the leader too; only that one takes commands.
+    // Sent to every member, because only the leader accepts commands.
     let mut leaders = 0;
     for server in &servers {
         let mut as_c = peer_client(&dir, &ours, "c", &server.plan.peer)?;
-        denied("messages", as_c.messages(raft(b)).await.err(), "known by another key")?;
+        denied("messages", as_c.messages(raft(b)).await.err(), "bound to a different key")?;
         let update = pb::change_request::Change::Update(record(b));
-        denied("change", as_c.change(pb::ChangeRequest { change: Some(update) }).await.err(), "known by another key")?;
+        denied(
+            "change",
+            as_c.change(pb::ChangeRequest { change: Some(update) }).await.err(),
+            "bound to a different key",
+        )?;
         ensure!(as_c.leases(pb::LeasesRequest::default()).await.is_ok());
         match as_c.forward(command(b)).await {
             Ok(answer) => ensure!(!answer.get_ref().accepted, "{} took a command", server.plan.name),
             refused => {
-                denied("forward", refused.err(), "known by another key")?;
-                denied(
-                    "join",
-                    as_c.join(pb::JoinRequest { member: Some(record(77)) }).await.err(),
-                    "does not speak as",
-                )?;
-                // Of the authority, with the name, and nobody's.
+                denied("forward", refused.err(), "bound to a different key")?;
+                denied("join", as_c.join(pb::JoinRequest { member: Some(record(77)) }).await.err(), "cannot act as")?;
+                // Signed by the CA and with the right name, but not any member's key.
                 let mut as_new = peer_client(&dir, &ours, "new", &server.plan.peer)?;
                 denied("forward", as_new.forward(pb::Forwarded::default()).await.err(), "no member of the group")?;
                 denied("leases", as_new.leases(pb::LeasesRequest::default()).await.err(), "no member of the group")?;
@@ -106,9 +107,10 @@ async fn own_keys() -> anyhow::Result<()> {
             }
         }
     }
-    // It does not come back by its key; with another it joins as anybody does. And the others know each other after a restart.
+    // It cannot rejoin with its old key, but joins normally with a new one. The others still recognise each other after
+    // a restart.
     let seed = servers[0].plan.peer.clone();
-    let mut again = Plan::new(&dir, "again", &["--join", &seed])?;
+    let mut again = ServerSpec::new(&dir, "again", &["--join", &seed])?;
     again.more.extend(tls("new"));
     let again = again.start().await?;
     holds(&ctl(again.endpoint(), &["get", "k"]).await?, &["2"])?;
@@ -134,14 +136,15 @@ async fn cluster_of(endpoint: &str) -> anyhow::Result<u64> {
     Ok(cluster(endpoint).await?.header.context("a header")?.cluster_id)
 }
 
-/// A group of which nobody has written down whose key is whose, as after an upgrade: its members are started anew one after the other, and then each is its key.
+/// A cluster with no recorded member keys, as after an upgrade. After a rolling restart, each member is bound to its
+/// key.
 async fn one_by_one() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let ours = Authority::new(&dir, "ours")?;
+    let ours = TestCa::new(&dir, "ours")?;
     for name in ["a", "b", "c", "new"] {
         ours.issue(&dir, name, &["skiff-store"])?;
     }
-    let mut plans = Plan::together(&dir, &["a", "b", "c"], &[])?;
+    let mut plans = ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?;
     for (plan, name) in plans.iter_mut().zip(["a", "b", "c"]) {
         plan.more.extend(tls(&dir, &ours, name));
     }
@@ -155,7 +158,7 @@ async fn one_by_one() -> anyhow::Result<()> {
         servers.push(again);
     }
     for server in &servers {
-        until("an unknown key is nobody's", || async {
+        until("an unknown key is rejected", || async {
             let mut unknown = peer_client(&dir, &ours, "new", &server.plan.peer)?;
             Ok(unknown.leases(pb::LeasesRequest::default()).await.is_err())
         })

@@ -1,4 +1,5 @@
-//! Two of three members are gone for good: one command makes a cluster of the third, which grows to three again.
+//! Quorum loss recovery: two of three members are lost, and one command turns the third into a cluster that grows back
+//! to three.
 
 use crate::support::*;
 use anyhow::ensure;
@@ -7,12 +8,11 @@ pub const TESTS: &[Test] = &[("a lost quorum is recovered from", || Box::pin(rec
 
 async fn recover() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let servers = start_all(&Plan::together(&dir, &["a", "b", "c"], &[])?).await?;
+    let servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?;
     let endpoints: Vec<_> = servers.iter().map(|s| s.endpoint().to_owned()).collect();
-    let load = Load::begin(&endpoints.iter().map(String::as_str).collect::<Vec<_>>());
+    let load = Load::start(&endpoints.iter().map(String::as_str).collect::<Vec<_>>());
     load.more(200).await?;
-    // Cut off in the midst of it. The machine that is left is the one with the longest log of those that were compared; with all logs at
-    // hand, that is told by `verify`.
+    // Stop them under load. The survivor is the member with the longest log, which `verify` reports.
     let mut plans = Vec::new();
     for server in servers {
         plans.push(server.kill().await?);
@@ -29,27 +29,24 @@ async fn recover() -> anyhow::Result<()> {
         std::fs::remove_dir_all(&plan.data)?;
     }
     let data = kept.data.display().to_string();
-    // Asked first: whoever does not say yes changes nothing.
-    let refused = store_with(&["recover", &data], "no\n").await?;
-    ensure!(refused.status.code() == Some(1), "{refused:?}");
-    holds(&refused.err, &["nothing was changed"])?;
+    // Without confirmation, nothing changes.
+    let declined = store_with(&["recover", &data], "no\n").await?;
+    ensure!(declined.status.code() == Some(1), "{declined:?}");
+    holds(&declined.err, &["nothing was changed"])?;
     let said = store_with(&["recover", &data], "yes\n").await?;
     ensure!(said.status.success(), "{said:?}");
-    holds(
-        &said.out,
-        &["This will", "keep the directory as it is as", &plans[0].peer, &plans[1].peer, "--join", "done"],
-    )?;
-    ensure!(dir.sub(&format!("{}.before-recovery-1", kept.name)).exists(), "what was there is kept");
-    // The old list of members in its options does no harm: the data says who it is.
+    holds(&said.out, &["This will", "back up the directory as", &plans[0].peer, &plans[1].peer, "--join", "done"])?;
+    ensure!(dir.sub(&format!("{}.before-recovery-1", kept.name)).exists(), "the previous data should be backed up");
+    // The stale member list in its flags is harmless, because its identity comes from its data.
     let one = kept.start().await?;
     ensure!(ctl(one.endpoint(), &["member", "list"]).await?.lines().count() == 1);
-    load.aim(&[one.endpoint()]);
+    load.set_endpoints(&[one.endpoint()]);
     load.more(100).await?;
-    // Three again, under load: empty directories at the old addresses.
+    // Grow back to three under load, with empty directories at the old addresses.
     let mut servers = vec![one];
     for plan in &plans {
         let seed = servers[0].plan.peer.clone();
-        let plan = Plan { more: vec!["--join".into(), seed], ..plan.clone() };
+        let plan = ServerSpec { more: vec!["--join".into(), seed], ..plan.clone() };
         servers.push(plan.start().await?);
     }
     let first = servers[0].endpoint().to_owned();
@@ -59,11 +56,11 @@ async fn recover() -> anyhow::Result<()> {
     })
     .await?;
     let endpoints: Vec<_> = servers.iter().map(Server::endpoint).collect();
-    load.aim(&endpoints);
+    load.set_endpoints(&endpoints);
     load.more(100).await?;
     let count = load.check(&endpoints).await?;
     ensure!(count >= 400, "{count}");
-    // Any one of them may go now.
+    // The cluster now tolerates the loss of any one member.
     let servers = leader_first(servers).await?;
     let mut servers = servers.into_iter();
     if let Some(leader) = servers.next() {

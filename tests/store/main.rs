@@ -1,7 +1,7 @@
-//! The store as its operators use it: whole processes of `skiff store`, its commands, and etcd's own client beside them.
+//! End-to-end tests of `skiff store`: real processes, its commands and etcdctl.
 //!
-//! `SKIFF_ETCDCTL` names the client (the first, where it names several). Without one, what needs it is ignored, with the reason; with
-//! `CI=true` it fails.
+//! `SKIFF_ETCDCTL` names the etcdctl binary (the first, if it lists several). Without one, tests that need it are
+//! ignored, or fail if `CI=true`.
 
 mod certificates;
 mod keys;
@@ -23,7 +23,7 @@ fn main() {
     let there = support::etcdctl_version();
     match &there {
         Some(version) => eprintln!("with {version}"),
-        None => eprintln!("ignored: there is no etcdctl here (Debian's package etcd-client has it)"),
+        None => eprintln!("ignored: etcdctl is not installed (Debian package etcd-client)"),
     }
     let ignored = there.is_none() && std::env::var_os("CI").is_none();
     let tables: [&[Test]; 8] = [

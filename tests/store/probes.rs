@@ -1,4 +1,4 @@
-//! Health and metrics over plain HTTP on the client port, beside gRPC.
+//! Tests of the health and metrics endpoints, served over plain HTTP on the gRPC client port.
 
 use crate::support::*;
 use anyhow::ensure;
@@ -7,7 +7,7 @@ pub const TESTS: &[Test] = &[("health and metrics over HTTP", || Box::pin(probes
 
 async fn probes() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let servers = leader_first(start_all(&Plan::together(&dir, &["a", "b", "c"], &[])?).await?).await?;
+    let servers = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
     for server in &servers {
         ensure!(http(server.endpoint(), "/health").await? == (200, r#"{"health":"true","reason":""}"#.into()));
         ensure!(http(server.endpoint(), "/livez").await?.0 == 200);
@@ -26,15 +26,14 @@ async fn probes() -> anyhow::Result<()> {
     ctl(servers[0].endpoint(), &["put", "a", "1"]).await?;
     ensure!(servers[0].metric("skiff_store_revision").await? == revision + 1);
     ensure!(servers[0].metric("skiff_store_syncs_total").await? > 0);
-    // Without a majority: alive, but neither healthy nor ready.
+    // Without a quorum, a member is live but neither healthy nor ready.
     let mut servers = servers.into_iter();
     let left = servers.next_back();
     for server in servers {
         server.kill().await?;
     }
     if let Some(left) = left {
-        until("it says that it is not healthy", || async { Ok(http(left.endpoint(), "/health").await?.0 == 503) })
-            .await?;
+        until("it reports unhealthy", || async { Ok(http(left.endpoint(), "/health").await?.0 == 503) }).await?;
         holds(&http(left.endpoint(), "/health").await?.1, &[r#""health":"false""#, "LEADER"])?;
         ensure!(http(left.endpoint(), "/livez").await?.0 == 200);
         ensure!(left.metric("skiff_store_has_leader").await? == 0);

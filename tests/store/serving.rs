@@ -1,13 +1,13 @@
-//! What `store serve` says about options that cannot be meant.
+//! Tests of the errors that `store serve` reports for invalid options.
 
 use crate::support::*;
 use anyhow::ensure;
 
-pub const TESTS: &[Test] = &[("wrong options are told by name", || Box::pin(options()))];
+pub const TESTS: &[Test] = &[("invalid options are reported by name", || Box::pin(options()))];
 
 async fn options() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let (taken, nobody, peer) = (free()?, free()?, free()?);
+    let (taken, unused, peer) = (free_address()?, free_address()?, free_address()?);
     let _listener = std::net::TcpListener::bind(&taken)?;
     let none = dir.arg("none.pem");
     let table: &[(&[&str], &[&str])] = &[
@@ -18,7 +18,7 @@ async fn options() -> anyhow::Result<()> {
         (&["--cert-file", &none, "--key-file", &none], &["reading", &none]),
     ];
     for (args, expected) in table {
-        let mut all = vec!["serve", "--listen-client", &nobody, "--listen-peer", &peer, "--data-dir"];
+        let mut all = vec!["serve", "--listen-client", &unused, "--listen-peer", &peer, "--data-dir"];
         let data = dir.arg("data");
         all.push(&data);
         if args[0] == "--listen-client" {

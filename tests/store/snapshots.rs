@@ -1,4 +1,4 @@
-//! Snapshots: taken over the network, looked at, restored into clusters of other sizes at other addresses.
+//! Snapshot tests: saving over the network, inspecting, and restoring into clusters of other sizes and addresses.
 
 use crate::support::*;
 use anyhow::{Context as _, ensure};
@@ -8,10 +8,10 @@ use skiff_proto::etcd::etcdserverpb::watch_client::WatchClient;
 pub const TESTS: &[Test] = &[
     ("a snapshot of one is restored as three", || Box::pin(one_to_three())),
     ("a snapshot of three is restored as one", || Box::pin(three_to_one())),
-    ("what is no snapshot is refused by name", || Box::pin(refused())),
+    ("invalid snapshots are rejected by name", || Box::pin(rejects_invalid_snapshots())),
 ];
 
-/// The number behind a word at a line's begin.
+/// The number after `word` at the start of a line.
 fn number(text: &str, word: &str) -> anyhow::Result<u64> {
     let line = text.lines().find(|line| line.starts_with(word));
     let number = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|n| n.parse().ok());
@@ -23,18 +23,18 @@ async fn all(endpoint: &str) -> anyhow::Result<String> {
     ctl(endpoint, &["get", "", "--prefix"]).await
 }
 
-/// How a watch from a revision ends at once: (the compact revision, the reason).
+/// Starts a watch that is cancelled immediately, and returns the compact revision and the reason.
 async fn cancelled_watch(endpoint: &str, revision: i64) -> anyhow::Result<(i64, String)> {
     use pb::watch_request::RequestUnion;
     let create = pb::WatchCreateRequest { key: "k0".into(), start_revision: revision, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    // The stream stays open: only the answer ends it.
+    // Keep the request stream open, so that only the server ends the watch.
     let (keep, requests) = tokio::sync::mpsc::channel(1);
     keep.send(request).await?;
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
     let mut answers = WatchClient::new(channel(endpoint)?).watch(requests).await?.into_inner();
     loop {
-        let answer = tokio::time::timeout(WAIT_MAX, answers.message()).await.context("no answer")??;
+        let answer = tokio::time::timeout(WAIT_MAX, answers.message()).await.context("no response")??;
         let answer = answer.context("the stream ended")?;
         if answer.canceled {
             return Ok((answer.compact_revision, answer.cancel_reason));
@@ -44,7 +44,7 @@ async fn cancelled_watch(endpoint: &str, revision: i64) -> anyhow::Result<(i64, 
 
 async fn one_to_three() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let old = Plan::new(&dir, "old", &[])?.start().await?;
+    let old = ServerSpec::new(&dir, "old", &[])?.start().await?;
     for i in 0..20 {
         ctl(old.endpoint(), &["put", &format!("k{}", i % 7), &i.to_string()]).await?;
     }
@@ -54,31 +54,34 @@ async fn one_to_three() -> anyhow::Result<()> {
     ctl(old.endpoint(), &["put", "held", "v", "--lease", &lease]).await?;
     ctl(old.endpoint(), &["compaction", "5"]).await?;
     let (by_us, by_etcdctl) = (dir.arg("a.db"), dir.arg("b.db"));
-    let said = store(&["snapshot", "save", &by_us, "--endpoint", old.endpoint()]).await?;
-    holds(&said, &["saved 7 keys at revision 23", &by_us])?;
+    let output = store(&["snapshot", "save", &by_us, "--endpoint", old.endpoint()]).await?;
+    holds(&output, &["saved 7 keys at revision 23", &by_us])?;
     holds(&ctl(old.endpoint(), &["snapshot", "save", &by_etcdctl]).await?, &["Snapshot saved"])?;
     let status = store(&["snapshot", "status", &by_us]).await?;
-    ensure!(status == store(&["snapshot", "status", &by_etcdctl]).await?, "the same, whoever saved it: {status}");
+    ensure!(
+        status == store(&["snapshot", "status", &by_etcdctl]).await?,
+        "the status depends on the tool that saved it: {status}"
+    );
     holds(&status, &["revision   23 (compacted to 5)", "keys       7", "leases     1", &old.plan.peer])?;
     let before = all(old.endpoint()).await?;
     ctl(old.endpoint(), &["put", "k0", "too late"]).await?;
     let old = old.terminate().await?;
-    // Three members, each from the same file.
+    // Restore three members from the same file.
     let mut plans =
-        ["x", "y", "z"].map(|name| Plan::new(&dir, name, &[])).into_iter().collect::<Result<Vec<_>, _>>()?;
+        ["x", "y", "z"].map(|name| ServerSpec::new(&dir, name, &[])).into_iter().collect::<Result<Vec<_>, _>>()?;
     let cluster = initial_cluster(&plans);
     for plan in &mut plans {
         let data = plan.data.display().to_string();
         let restore =
             ["snapshot", "restore", &by_us, "--data-dir", &data, "--name", &plan.name, "--initial-cluster", &cluster];
-        let said = store(&restore).await?;
-        // It says how to go on.
-        let (_, command) = said.trim().split_once("start it: skiff store ").context("no next step")?;
+        let output = store(&restore).await?;
+        // The output includes the next step.
+        let (_, command) = output.trim().split_once("start it: skiff store ").context("no next step")?;
         ensure!(
             command == format!("serve --name {} --data-dir {data} --listen-peer {}", plan.name, plan.peer),
             "{command}"
         );
-        holds(&store_fails(&restore).await?, &[&data, "holds a member's data already"])?;
+        holds(&store_fails(&restore).await?, &[&data, "already holds a member's data"])?;
     }
     let servers = start_all(&plans).await?;
     for server in &servers {
@@ -98,7 +101,7 @@ async fn one_to_three() -> anyhow::Result<()> {
     }
     holds(&ctl_fails(first, &["watch", "k0", "--rev=23"]).await?, &["required revision has been compacted"])?;
     holds(&ctl_fails(first, &["get", "k0", "--rev=23"]).await?, &["required revision has been compacted"])?;
-    // The old cluster, if somebody starts it again, has nothing to do with the new one.
+    // A restarted old cluster is independent of the new one.
     let old = old.start().await?;
     holds(&ctl(old.endpoint(), &["get", "k0"]).await?, &["too late"])?;
     ensure!(ctl(old.endpoint(), &["member", "list"]).await?.lines().count() == 1);
@@ -107,11 +110,11 @@ async fn one_to_three() -> anyhow::Result<()> {
 
 async fn three_to_one() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let old = leader_first(start_all(&Plan::together(&dir, &["a", "b", "c"], &[])?).await?).await?;
+    let old = leader_first(start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &[])?).await?).await?;
     for i in 0..5 {
         ctl(old[0].endpoint(), &["put", &format!("k{i}"), "v"]).await?;
     }
-    // From a follower, once it has them all.
+    // Snapshot a follower once it has all keys.
     ctl(old[1].endpoint(), &["get", "k4"]).await?;
     let file = dir.arg("saved.db");
     store(&["snapshot", "save", &file, "--endpoint", &format!("http://{}", old[1].endpoint())]).await?;
@@ -120,7 +123,7 @@ async fn three_to_one() -> anyhow::Result<()> {
     for server in old {
         server.kill().await?;
     }
-    let plan = Plan::new(&dir, "alone", &[])?;
+    let plan = ServerSpec::new(&dir, "alone", &[])?;
     let data = plan.data.display().to_string();
     store(&["snapshot", "restore", &file, "--data-dir", &data, "--advertise-peer", &plan.peer, "--bump-revision", "7"])
         .await?;
@@ -131,9 +134,9 @@ async fn three_to_one() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn refused() -> anyhow::Result<()> {
+async fn rejects_invalid_snapshots() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let server = Plan::new(&dir, "one", &[])?.start().await?;
+    let server = ServerSpec::new(&dir, "one", &[])?.start().await?;
     for i in 0..50 {
         ctl(server.endpoint(), &["put", &format!("key{i}"), "value"]).await?;
     }
@@ -160,11 +163,11 @@ async fn refused() -> anyhow::Result<()> {
     let wrong =
         ["snapshot", "restore", &file, "--data-dir", &data, "--name", "q", "--initial-cluster", "a=127.0.0.1:1"];
     holds(&store_fails(&wrong).await?, &["no member of the initial cluster is called \"q\""])?;
-    // Nobody there: told with the address and the cause, and no file is left.
-    let (nobody, missing) = (free()?, dir.arg("missing.db"));
+    // An unreachable endpoint is reported with its address and cause, and no file is left behind.
+    let (unreachable, missing) = (free_address()?, dir.arg("missing.db"));
     holds(
-        &store_fails(&["snapshot", "save", &missing, "--endpoint", &nobody]).await?,
-        &[&nobody, "Connection refused"],
+        &store_fails(&["snapshot", "save", &missing, "--endpoint", &unreachable]).await?,
+        &[&unreachable, "Connection refused"],
     )?;
     let left: Vec<_> = std::fs::read_dir(dir.sub("."))?.filter_map(|e| e.ok()).map(|e| e.file_name()).collect();
     ensure!(!left.iter().any(|name| name.to_string_lossy().starts_with("missing")), "{left:?}");

@@ -1,4 +1,4 @@
-//! Servers as processes of their own, commands that are run to their end, and a load of puts that remembers what was acknowledged.
+//! Test support: store server processes, command runners, and a write load that records acknowledged puts.
 
 use anyhow::{Context as _, bail, ensure};
 use libtest_mimic::Failed;
@@ -17,38 +17,38 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
-/// No command and no wait here takes longer.
+/// Timeout for every command and wait.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Below the ports that the kernel hands out by itself: a client's connection never sits on one of these.
+/// Below the ephemeral port range, so client connections never occupy these.
 const PORTS: std::ops::Range<u16> = 21_000..32_000;
 
-pub type Done = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
-/// A name and what is done under it.
-pub type Test = (&'static str, fn() -> Done);
+pub type TestFuture = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
+/// A test's name and function.
+pub type Test = (&'static str, fn() -> TestFuture);
 
 fn etcdctl() -> String {
     let named = std::env::var("SKIFF_ETCDCTL").unwrap_or_default();
     named.split(':').find(|b| !b.is_empty()).unwrap_or("etcdctl").to_owned()
 }
 
-/// The first line of what etcdctl says of itself; None if there is none.
+/// The first line of `etcdctl version`, or `None` if it is unavailable.
 pub fn etcdctl_version() -> Option<String> {
     let output = std::process::Command::new(etcdctl()).arg("version").env("ETCDCTL_API", "3").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_owned())
 }
 
-pub fn run(test: fn() -> Done) -> Result<(), Failed> {
+pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(test()).map_err(|e| Failed::from(format!("{e:#}")))
 }
 
-/// An address on loopback where nobody listens.
-pub fn free() -> anyhow::Result<String> {
+/// An unused loopback address.
+pub fn free_address() -> anyhow::Result<String> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let begin = (std::process::id() % u32::from(PORTS.len() as u16)) as u16;
+    let start = (std::process::id() % u32::from(PORTS.len() as u16)) as u16;
     for _ in 0..PORTS.len() {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = PORTS.start + (begin.wrapping_add(step)) % PORTS.len() as u16;
+        let port = PORTS.start + (start.wrapping_add(step)) % PORTS.len() as u16;
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return Ok(format!("127.0.0.1:{port}"));
         }
@@ -56,7 +56,7 @@ pub fn free() -> anyhow::Result<String> {
     bail!("no port is free")
 }
 
-/// A folder that goes with the test, however that ends.
+/// A temporary directory, removed on drop.
 pub struct Dir(PathBuf);
 
 impl Dir {
@@ -72,7 +72,7 @@ impl Dir {
         self.0.join(name)
     }
 
-    /// The same, as an argument.
+    /// The path of an entry, as a command argument.
     pub fn arg(&self, name: &str) -> String {
         self.sub(name).display().to_string()
     }
@@ -84,72 +84,72 @@ impl Drop for Dir {
     }
 }
 
-/// What a command said, and how it ended.
+/// A command's exit status and output.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     pub status: ExitStatus,
     pub out: String,
     pub err: String,
 }
 
-async fn finish(mut command: Command, input: &str) -> anyhow::Result<Said> {
+async fn finish(mut command: Command, input: &str) -> anyhow::Result<CommandOutput> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let shown = format!("{:?}", command.as_std());
     let mut child = command.spawn().with_context(|| format!("running {shown}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that asks nothing may be gone before it reads.
+        // A command that does not prompt may exit before reading its input.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let done = tokio::time::timeout(WAIT_MAX, child.wait_with_output());
     let output = done.await.with_context(|| format!("{shown} does not end"))??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Said { status: output.status, out: text(output.stdout), err: text(output.stderr) })
+    Ok(CommandOutput { status: output.status, out: text(output.stdout), err: text(output.stderr) })
 }
 
-/// `skiff store ...`, with standard input.
-pub async fn store_with(args: &[&str], input: &str) -> anyhow::Result<Said> {
+/// Runs `skiff store ...` with standard input.
+pub async fn store_with(args: &[&str], input: &str) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_skiff"));
     command.arg("store").args(args);
     finish(command, input).await
 }
 
-/// `skiff store ...`, which must succeed: what it prints.
+/// Runs `skiff store ...`, expects success and returns stdout.
 pub async fn store(args: &[&str]) -> anyhow::Result<String> {
-    let said = store_with(args, "").await?;
-    ensure!(said.status.success(), "skiff store {}: {said:?}", args.join(" "));
-    Ok(said.out)
+    let output = store_with(args, "").await?;
+    ensure!(output.status.success(), "skiff store {}: {output:?}", args.join(" "));
+    Ok(output.out)
 }
 
-/// `skiff store ...`, which must fail with exit code 1: what it complains of.
+/// Runs `skiff store ...`, expects exit code 1 and returns stderr.
 pub async fn store_fails(args: &[&str]) -> anyhow::Result<String> {
-    let said = store_with(args, "").await?;
-    ensure!(said.status.code() == Some(1), "skiff store {}: {said:?}", args.join(" "));
-    Ok(said.err)
+    let output = store_with(args, "").await?;
+    ensure!(output.status.code() == Some(1), "skiff store {}: {output:?}", args.join(" "));
+    Ok(output.err)
 }
 
-/// etcdctl with these endpoints, which must succeed: what it prints.
+/// Runs etcdctl against these endpoints, expects success and returns stdout.
 pub async fn ctl(endpoints: &str, args: &[&str]) -> anyhow::Result<String> {
-    let said = ctl_any(endpoints, args).await?;
-    ensure!(said.status.success(), "etcdctl {}: {said:?}", args.join(" "));
-    Ok(said.out)
+    let output = ctl_any(endpoints, args).await?;
+    ensure!(output.status.success(), "etcdctl {}: {output:?}", args.join(" "));
+    Ok(output.out)
 }
 
-/// etcdctl, which must fail: all that it says.
+/// Runs etcdctl, expects failure and returns all output.
 pub async fn ctl_fails(endpoints: &str, args: &[&str]) -> anyhow::Result<String> {
-    let said = ctl_any(endpoints, args).await?;
-    ensure!(!said.status.success(), "etcdctl {}: {said:?}", args.join(" "));
-    Ok(said.out + &said.err)
+    let output = ctl_any(endpoints, args).await?;
+    ensure!(!output.status.success(), "etcdctl {}: {output:?}", args.join(" "));
+    Ok(output.out + &output.err)
 }
 
-async fn ctl_any(endpoints: &str, args: &[&str]) -> anyhow::Result<Said> {
+async fn ctl_any(endpoints: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(etcdctl());
     command.env("ETCDCTL_API", "3").arg(format!("--endpoints={endpoints}")).args(args);
     finish(command, "").await
 }
 
-/// How a server is started.
+/// The options for starting a server.
 #[derive(Clone)]
-pub struct Plan {
+pub struct ServerSpec {
     pub name: String,
     pub data: PathBuf,
     pub client: String,
@@ -157,16 +157,22 @@ pub struct Plan {
     pub more: Vec<String>,
 }
 
-impl Plan {
+impl ServerSpec {
     /// A member with fresh addresses.
-    pub fn new(dir: &Dir, name: &str, more: &[&str]) -> anyhow::Result<Plan> {
+    pub fn new(dir: &Dir, name: &str, more: &[&str]) -> anyhow::Result<ServerSpec> {
         let more = more.iter().map(|m| (*m).to_owned()).collect();
-        Ok(Plan { name: name.to_owned(), data: dir.sub(name), client: free()?, peer: free()?, more })
+        Ok(ServerSpec {
+            name: name.to_owned(),
+            data: dir.sub(name),
+            client: free_address()?,
+            peer: free_address()?,
+            more,
+        })
     }
 
     /// The members of a new cluster.
-    pub fn together(dir: &Dir, names: &[&str], more: &[&str]) -> anyhow::Result<Vec<Plan>> {
-        let plans: Vec<_> = names.iter().map(|name| Plan::new(dir, name, more)).collect::<Result<_, _>>()?;
+    pub fn new_cluster(dir: &Dir, names: &[&str], more: &[&str]) -> anyhow::Result<Vec<ServerSpec>> {
+        let plans: Vec<_> = names.iter().map(|name| ServerSpec::new(dir, name, more)).collect::<Result<_, _>>()?;
         let all = initial_cluster(&plans);
         Ok(plans
             .into_iter()
@@ -177,8 +183,8 @@ impl Plan {
             .collect())
     }
 
-    pub fn joining(dir: &Dir, name: &str, seed: &Server) -> anyhow::Result<Plan> {
-        Plan::new(dir, name, &["--join", &seed.plan.peer])
+    pub fn joining(dir: &Dir, name: &str, seed: &Server) -> anyhow::Result<ServerSpec> {
+        ServerSpec::new(dir, name, &["--join", &seed.plan.peer])
     }
 
     pub fn spawn(&self) -> anyhow::Result<Server> {
@@ -200,31 +206,31 @@ impl Plan {
         Ok(Server { child: command.spawn().context("starting a server")?, plan: self.clone(), log })
     }
 
-    /// Started, and serving.
+    /// Starts the server and waits until it serves.
     pub async fn start(&self) -> anyhow::Result<Server> {
         let mut server = self.spawn()?;
-        server.serves().await?;
+        server.wait_until_serving().await?;
         Ok(server)
     }
 }
 
-/// All of them started at once, and serving.
-pub async fn start_all(plans: &[Plan]) -> anyhow::Result<Vec<Server>> {
-    let mut servers = plans.iter().map(Plan::spawn).collect::<anyhow::Result<Vec<_>>>()?;
+/// Starts all servers concurrently and waits until they serve.
+pub async fn start_all(plans: &[ServerSpec]) -> anyhow::Result<Vec<Server>> {
+    let mut servers = plans.iter().map(ServerSpec::spawn).collect::<anyhow::Result<Vec<_>>>()?;
     for server in &mut servers {
-        server.serves().await?;
+        server.wait_until_serving().await?;
     }
     Ok(servers)
 }
 
 /// `name=address,...` of these members.
-pub fn initial_cluster(plans: &[Plan]) -> String {
+pub fn initial_cluster(plans: &[ServerSpec]) -> String {
     plans.iter().map(|p| format!("{}={}", p.name, p.peer)).collect::<Vec<_>>().join(",")
 }
 
-/// A process that serves; killed when it is dropped.
+/// A server process, killed on drop.
 pub struct Server {
-    pub plan: Plan,
+    pub plan: ServerSpec,
     pub child: Child,
     log: PathBuf,
 }
@@ -234,22 +240,22 @@ impl Server {
         &self.plan.client
     }
 
-    /// What it has written to its log.
-    pub fn said(&self) -> String {
+    /// The contents of its log.
+    pub fn output(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits until it answers reads.
-    pub async fn serves(&mut self) -> anyhow::Result<()> {
+    /// Waits until it serves reads.
+    pub async fn wait_until_serving(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended ({status}): {}", self.plan.name, self.said());
+                bail!("{} ended ({status}): {}", self.plan.name, self.output());
             }
             if matches!(http(&self.plan.client, "/health").await, Ok((200, _))) {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{} does not serve: {}", self.plan.name, self.said());
+            ensure!(Instant::now() < deadline, "{} does not serve: {}", self.plan.name, self.output());
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
     }
@@ -259,24 +265,24 @@ impl Server {
         Ok(nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid as i32), signal)?)
     }
 
-    /// SIGTERM, and waits for its end, which must be a success.
-    pub async fn terminate(mut self) -> anyhow::Result<Plan> {
+    /// Sends SIGTERM and waits for a successful exit.
+    pub async fn terminate(mut self) -> anyhow::Result<ServerSpec> {
         self.signal(nix::sys::signal::Signal::SIGTERM)?;
         let status = tokio::time::timeout(WAIT_MAX, self.child.wait()).await.context("it does not end")??;
-        ensure!(status.success(), "{} ended with {status}: {}", self.plan.name, self.said());
+        ensure!(status.success(), "{} ended with {status}: {}", self.plan.name, self.output());
         Ok(self.plan.clone())
     }
 
     /// SIGKILL.
-    pub async fn kill(mut self) -> anyhow::Result<Plan> {
+    pub async fn kill(mut self) -> anyhow::Result<ServerSpec> {
         self.child.kill().await?;
         Ok(self.plan.clone())
     }
 
-    /// Waits until it ends by itself; how.
-    pub async fn ends(&mut self) -> anyhow::Result<ExitStatus> {
+    /// Waits for the process to exit and returns its status.
+    pub async fn stopped(&mut self) -> anyhow::Result<ExitStatus> {
         let ended = tokio::time::timeout(WAIT_MAX, self.child.wait()).await;
-        Ok(ended.with_context(|| format!("{} goes on: {}", self.plan.name, self.said()))??)
+        Ok(ended.with_context(|| format!("{} is still running: {}", self.plan.name, self.output()))??)
     }
 
     /// A metric's value.
@@ -286,11 +292,11 @@ impl Server {
         line.with_context(|| format!("no {name} in {text}"))?.parse().context("its value")
     }
 
-    pub async fn leads(&self) -> anyhow::Result<bool> {
+    pub async fn is_leader(&self) -> anyhow::Result<bool> {
         Ok(self.metric("skiff_store_is_leader").await? == 1)
     }
 
-    /// The id in etcdctl's words.
+    /// The member ID as etcdctl prints it.
     pub async fn id(&self) -> anyhow::Result<String> {
         let list = ctl(self.endpoint(), &["member", "list"]).await?;
         let line = list.lines().find(|line| line.split(", ").nth(2) == Some(&self.plan.name));
@@ -299,18 +305,18 @@ impl Server {
     }
 }
 
-/// The leader first, the others behind it.
+/// Reorders the servers so that the leader is first.
 pub async fn leader_first(servers: Vec<Server>) -> anyhow::Result<Vec<Server>> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         for at in 0..servers.len() {
-            if servers[at].leads().await? {
+            if servers[at].is_leader().await? {
                 let mut servers = servers;
                 servers.swap(0, at);
                 return Ok(servers);
             }
         }
-        ensure!(Instant::now() < deadline, "nobody leads");
+        ensure!(Instant::now() < deadline, "no leader was elected");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
 }
@@ -327,14 +333,14 @@ pub async fn http(addr: &str, path: &str) -> anyhow::Result<(u16, String)> {
         let status = head.split(' ').nth(1).context("no status")?.parse()?;
         anyhow::Ok((status, body.to_owned()))
     };
-    tokio::time::timeout(Duration::from_secs(5), get).await.context("no answer over HTTP")?
+    tokio::time::timeout(Duration::from_secs(5), get).await.context("no HTTP response")?
 }
 
 pub fn channel(addr: &str) -> anyhow::Result<Channel> {
     Ok(Endpoint::from_shared(format!("http://{addr}"))?.connect_lazy())
 }
 
-/// Puts under way all the time, at whoever serves.
+/// Continuous puts against any available endpoint.
 pub struct Load {
     shared: Arc<LoadShared>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
@@ -343,27 +349,27 @@ pub struct Load {
 struct LoadShared {
     endpoints: Mutex<Vec<String>>,
     acknowledged: Mutex<BTreeMap<String, String>>,
-    /// When each acknowledgement came.
+    /// The time of each acknowledgement.
     times: Mutex<Vec<Instant>>,
-    ends: AtomicBool,
+    stopped: AtomicBool,
 }
 
 const WRITERS: usize = 4;
 
 impl Load {
-    pub fn begin(endpoints: &[&str]) -> Load {
+    pub fn start(endpoints: &[&str]) -> Load {
         let shared = Arc::new(LoadShared {
             endpoints: Mutex::new(endpoints.iter().map(|e| (*e).to_owned()).collect()),
             acknowledged: Mutex::default(),
             times: Mutex::default(),
-            ends: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
         });
         let tasks = (0..WRITERS).map(|writer| tokio::spawn(write(shared.clone(), writer))).collect();
         Load { shared, tasks }
     }
 
-    /// Where it writes from now on.
-    pub fn aim(&self, endpoints: &[&str]) {
+    /// Changes the endpoints to write to.
+    pub fn set_endpoints(&self, endpoints: &[&str]) {
         *self.shared.endpoints.lock().unwrap() = endpoints.iter().map(|e| (*e).to_owned()).collect();
     }
 
@@ -371,24 +377,24 @@ impl Load {
         self.shared.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits for so many more acknowledgements.
+    /// Waits for `count` more acknowledgements.
     pub async fn more(&self, count: usize) -> anyhow::Result<()> {
         let goal = self.count() + count;
-        until("the load goes on", || async { Ok(self.count() >= goal) }).await
+        until("the load makes progress", || async { Ok(self.count() >= goal) }).await
     }
 
-    /// The longest time without an acknowledgement since `begin`.
-    pub fn longest_gap(&self, begin: Instant) -> Duration {
+    /// The longest time without an acknowledgement since `start`.
+    pub fn longest_gap(&self, start: Instant) -> Duration {
         let times = self.shared.times.lock().unwrap();
-        let since: Vec<_> = times.iter().filter(|t| **t >= begin).collect();
+        let since: Vec<_> = times.iter().filter(|t| **t >= start).collect();
         let gaps = since.windows(2).map(|pair| *pair[1] - *pair[0]);
-        let first = since.first().map(|t| **t - begin);
+        let first = since.first().map(|t| **t - start);
         gaps.chain(first).max().unwrap_or(Duration::MAX)
     }
 
-    /// Ends the load; checks on each of these servers that nothing that was acknowledged is missing. How much that was.
+    /// Stops the load, checks that every server has every acknowledged put, and returns their number.
     pub async fn check(self, endpoints: &[&str]) -> anyhow::Result<usize> {
-        self.shared.ends.store(true, Ordering::Relaxed);
+        self.shared.stopped.store(true, Ordering::Relaxed);
         for task in self.tasks {
             tokio::time::timeout(WAIT_MAX, task).await.context("a writer does not end")??;
         }
@@ -417,7 +423,7 @@ async fn write(shared: Arc<LoadShared>, writer: usize) {
     for number in 0.. {
         let (key, value) = (format!("load/{writer}/{number:06}"), format!("v{number}"));
         loop {
-            if shared.ends.load(Ordering::Relaxed) {
+            if shared.stopped.load(Ordering::Relaxed) {
                 return;
             }
             let endpoint = {
@@ -432,7 +438,7 @@ async fn write(shared: Arc<LoadShared>, writer: usize) {
                 shared.acknowledged.lock().unwrap().insert(key, value);
                 break;
             }
-            // The same again elsewhere: whether it happened is not known, and it may happen twice.
+            // Retry on another endpoint. The outcome is unknown, and the put is safe to repeat.
             clients.remove(&endpoint);
             turn += 1;
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -447,21 +453,21 @@ pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + WAIT_MAX;
     while !holds().await? {
-        ensure!(Instant::now() < deadline, "it did not come to pass: {what}");
+        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
     Ok(())
 }
 
-/// What was said must contain all of these.
-pub fn holds(said: &str, expected: &[&str]) -> anyhow::Result<()> {
+/// Checks that the output contains every expected string.
+pub fn holds(output: &str, expected: &[&str]) -> anyhow::Result<()> {
     for part in expected {
-        ensure!(said.contains(part), "{said:?} without {part:?}");
+        ensure!(output.contains(part), "{output:?} without {part:?}");
     }
     Ok(())
 }
 
-/// The file in a data directory whose name begins so.
+/// The file in a data directory whose name starts with `prefix`.
 pub fn file(dir: &Path, prefix: &str) -> anyhow::Result<PathBuf> {
     let mut found: Vec<_> = std::fs::read_dir(dir)?.filter_map(|e| e.ok()).map(|e| e.path()).collect();
     found.retain(|p| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix)));

@@ -1,6 +1,6 @@
-//! TLS towards clients and between members: the right certificate gets in, the wrong one hears why, and so does the server's log.
+//! Client and peer TLS tests. Valid certificates are accepted, and invalid ones get an error that the server also logs.
 
-use crate::certificates::Authority;
+use crate::certificates::TestCa;
 use crate::support::*;
 use anyhow::ensure;
 
@@ -8,21 +8,21 @@ pub const TESTS: &[Test] = &[
     ("clients prove themselves by certificate", || Box::pin(clients())),
     ("members prove themselves by certificate", || Box::pin(members())),
     ("only members speak as members", || Box::pin(members_only())),
-    ("who is silent keeps no member out", || Box::pin(silent())),
+    ("idle connections do not block members", || Box::pin(idle_connections())),
     ("changed files of certificates are taken up", || Box::pin(changed_files())),
     ("beyond loopback it wants certificates", || Box::pin(beyond_loopback())),
 ];
 
 async fn clients() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let (ours, theirs) = (Authority::new(&dir, "ours")?, Authority::new(&dir, "theirs")?);
+    let (ours, theirs) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "theirs")?);
     ours.issue(&dir, "server", &["127.0.0.1", "localhost"])?;
     ours.issue(&dir, "alice", &[])?;
     theirs.issue(&dir, "mallory", &[])?;
     let path = |name: &str| dir.arg(name);
     let (certificate, key, ca) = (path("server.crt"), path("server.key"), ours.file(&dir));
     let more = ["--cert-file", &certificate, "--key-file", &key, "--trusted-ca-file", &ca];
-    let plan = Plan::new(&dir, "one", &more)?;
+    let plan = ServerSpec::new(&dir, "one", &more)?;
     let server = plan.spawn()?;
     let url = format!("https://{}", plan.client);
     let with = |ca: &str, name: &str| {
@@ -37,12 +37,12 @@ async fn clients() -> anyhow::Result<()> {
     until("it serves", || async { Ok(ctl(&url, &[&alice[..], &["endpoint", "health"]].concat()).await.is_ok()) })
         .await?;
     ctl(&url, &[&alice[..], &["put", "a", "1"]].concat()).await?;
-    // By name as by address, and without the scheme, as etcdctl allows.
+    // By hostname as well as by address, and without the scheme, as etcdctl allows.
     let by_name = format!("https://localhost:{}", plan.client.rsplit(':').next().unwrap_or_default());
     holds(&ctl(&by_name, &[&alice[..], &["get", "a"]].concat()).await?, &["a\n1"])?;
     holds(&ctl(&plan.client, &[&alice[..], &["get", "a"]].concat()).await?, &["a\n1"])?;
     holds(&ctl(&url, &[&alice[..], &["endpoint", "status", "--cluster"]].concat()).await?, &[&url])?;
-    // A certificate of another authority, none, no TLS at all: refused.
+    // Rejected: a certificate from another CA, no certificate, and no TLS.
     let mallory = with(&ca, "mallory");
     let mallory: Vec<&str> = mallory.iter().map(String::as_str).collect();
     let quick = ["--dial-timeout=2s", "--command-timeout=2s", "get", "a"];
@@ -50,17 +50,17 @@ async fn clients() -> anyhow::Result<()> {
     ctl_fails(&url, &[&[alice[0]], &quick[..]].concat()).await?;
     ctl_fails(&format!("http://{}", plan.client), &quick).await?;
     // A server that the client does not trust.
-    let astray = with(&theirs.file(&dir), "alice");
-    let astray: Vec<&str> = astray.iter().map(String::as_str).collect();
-    ctl_fails(&url, &[&astray[..], &quick].concat()).await?;
-    until("the log says why", || async {
-        let said = server.said();
+    let untrusting = with(&theirs.file(&dir), "alice");
+    let untrusting: Vec<&str> = untrusting.iter().map(String::as_str).collect();
+    ctl_fails(&url, &[&untrusting[..], &quick].concat()).await?;
+    until("the log gives the reason", || async {
+        let said = server.output();
         Ok(said.contains("the TLS handshake with the client at 127.0.0.1:")
             && said.contains("UnknownIssuer")
             && said.contains("peer sent no certificates"))
     })
     .await?;
-    // Snapshots by the same certificates.
+    // Snapshots use the same certificates.
     let file = path("saved.db");
     let save = |ca: &str, name: &str| {
         let (certificate, key) = (path(&format!("{name}.crt")), path(&format!("{name}.key")));
@@ -72,14 +72,17 @@ async fn clients() -> anyhow::Result<()> {
     let args = save(&theirs.file(&dir), "alice");
     holds(&store_fails(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?, &[&url, "UnknownIssuer"])?;
     let args = save(&ca, "mallory");
-    holds(&store_fails(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?, &[&url, "its log says why"])?;
+    holds(
+        &store_fails(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?,
+        &[&url, "its log has the reason"],
+    )?;
     server.terminate().await?;
     Ok(())
 }
 
 async fn members() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let (ours, theirs) = (Authority::new(&dir, "ours")?, Authority::new(&dir, "theirs")?);
+    let (ours, theirs) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "theirs")?);
     ours.issue(&dir, "peer", &["skiff-store"])?;
     ours.issue(&dir, "nameless", &["somebody"])?;
     theirs.issue(&dir, "stranger", &["skiff-store"])?;
@@ -90,44 +93,44 @@ async fn members() -> anyhow::Result<()> {
     };
     let peer = certified("peer");
     let peer: Vec<&str> = peer.iter().map(String::as_str).collect();
-    let servers = start_all(&Plan::together(&dir, &["a", "b", "c"], &peer)?).await?;
+    let servers = start_all(&ServerSpec::new_cluster(&dir, &["a", "b", "c"], &peer)?).await?;
     ctl(servers[0].endpoint(), &["put", "a", "1"]).await?;
     holds(&ctl(servers[2].endpoint(), &["get", "a"]).await?, &["1"])?;
     let seed = &servers[0].plan.peer;
-    let joined = Plan::new(&dir, "d", &[&peer[..], &["--join", seed]].concat())?.start().await?;
+    let joined = ServerSpec::new(&dir, "d", &[&peer[..], &["--join", seed]].concat())?.start().await?;
     holds(&ctl(joined.endpoint(), &["get", "a"]).await?, &["1"])?;
-    // Of another authority; without TLS; met by one whose certificate carries another name and so cannot be told from a stranger. All are
-    // tried at once: each goes on trying for half a minute.
+    // Rejected joins: another CA, no TLS, and a certificate with the wrong name. They run concurrently, because each
+    // retries for half a minute.
     let nameless = certified("nameless");
     let nameless: Vec<&str> = nameless.iter().map(String::as_str).collect();
-    let wrong = Plan::new(&dir, "wrong", &nameless)?.start().await?;
+    let wrong = ServerSpec::new(&dir, "wrong", &nameless)?.start().await?;
     let mut outside = Vec::new();
     for (name, more, seed, expected) in [
-        ("stranger", certified("stranger").to_vec(), seed, "with certificates of one authority?"),
+        ("stranger", certified("stranger").to_vec(), seed, "with certificates from the same CA?"),
         ("plain", Vec::new(), seed, "do both sides use TLS for peers"),
         ("astray", certified("peer").to_vec(), &wrong.plan.peer, "not valid for name"),
     ] {
-        let mut plan = Plan::new(&dir, name, &["--join", seed])?;
+        let mut plan = ServerSpec::new(&dir, name, &["--join", seed])?;
         plan.more.extend(more);
         outside.push((plan.spawn()?, seed, expected));
     }
     for (server, seed, expected) in &mut outside {
-        ensure!(server.ends().await?.code() == Some(1));
-        holds(&server.said(), &["could not join the store", seed, expected])?;
-        // What it did not become leaves no trace that would keep it from trying again.
+        ensure!(server.stopped().await?.code() == Some(1));
+        holds(&server.output(), &["could not join the store", seed, expected])?;
+        // A failed join leaves no state that would block a retry.
         ensure!(!server.plan.data.join("identity").exists());
     }
     ensure!(ctl(servers[0].endpoint(), &["member", "list"]).await?.lines().count() == 4);
-    holds(&servers[0].said(), &["tls accept error", "UnknownIssuer"])?;
+    holds(&servers[0].output(), &["tls accept error", "UnknownIssuer"])?;
     Ok(())
 }
 
-/// A certificate of the members' authority that is not a member's: a node's, a person's. On every route of the peers' listener it is nobody.
+/// A certificate from the peer CA that is not a member's, such as a node's or a user's, is rejected on every peer RPC.
 async fn members_only() -> anyhow::Result<()> {
     use skiff_proto::store as pb;
     use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
     let dir = Dir::new()?;
-    let ours = Authority::new(&dir, "ours")?;
+    let ours = TestCa::new(&dir, "ours")?;
     for (name, sans) in
         [("peer", &["skiff-store"][..]), ("person", &[]), ("node", &["node.example"]), ("wild", &["*.example"])]
     {
@@ -135,7 +138,7 @@ async fn members_only() -> anyhow::Result<()> {
     }
     let (certificate, key, ca) = (dir.arg("peer.crt"), dir.arg("peer.key"), ours.file(&dir));
     let tls = ["--peer-cert-file", &certificate, "--peer-key-file", &key, "--peer-trusted-ca-file", &ca];
-    let server = Plan::new(&dir, "one", &tls)?.start().await?;
+    let server = ServerSpec::new(&dir, "one", &tls)?.start().await?;
     let client = |name: &str| -> anyhow::Result<_> {
         let read = |suffix: &str| std::fs::read(dir.arg(&format!("{name}.{suffix}")));
         let tls = ClientTlsConfig::new()
@@ -160,23 +163,24 @@ async fn members_only() -> anyhow::Result<()> {
             ensure!(code == Some(tonic::Code::PermissionDenied), "{route} as {name}: {refused:?}");
         }
     }
-    // The member's own gets further: this answer is the store's.
-    let there = client("peer")?.leases(pb::LeasesRequest::default()).await;
-    ensure!(there.is_ok(), "{there:?}");
+    // A member's certificate passes authentication, so this response comes from the store.
+    let response = client("peer")?.leases(pb::LeasesRequest::default()).await;
+    ensure!(response.is_ok(), "{response:?}");
     Ok(())
 }
 
-/// Connections to the peers' port that never speak, from one address: members at others are heard at once, and the silent ones are sent away.
-async fn silent() -> anyhow::Result<()> {
+/// Idle connections to the peer port from one address do not delay members at other addresses, and are eventually
+/// closed.
+async fn idle_connections() -> anyhow::Result<()> {
     use std::time::Duration;
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpSocket;
     let dir = Dir::new()?;
-    let ours = Authority::new(&dir, "ours")?;
+    let ours = TestCa::new(&dir, "ours")?;
     ours.issue(&dir, "peer", &["skiff-store"])?;
     let (certificate, key, ca) = (dir.arg("peer.crt"), dir.arg("peer.key"), ours.file(&dir));
     let tls = ["--peer-cert-file", &certificate, "--peer-key-file", &key, "--peer-trusted-ca-file", &ca];
-    let server = Plan::new(&dir, "one", &tls)?.start().await?;
+    let server = ServerSpec::new(&dir, "one", &tls)?.start().await?;
     let peer: std::net::SocketAddr = server.plan.peer.parse()?;
     let mut held = Vec::new();
     for _ in 0..600 {
@@ -185,13 +189,13 @@ async fn silent() -> anyhow::Result<()> {
         held.push(socket.connect(peer).await?);
     }
     let mut client = peer_client(&dir, &ours, "peer", &server.plan.peer)?;
-    let asking = client.leases(skiff_proto::store::LeasesRequest::default());
-    // Less than the time that a silent one has.
-    tokio::time::timeout(Duration::from_secs(2), asking).await.map_err(|_| anyhow::anyhow!("a member waits"))??;
-    holds(&server.said(), &["from 127.0.0.2 are turned away"])?;
+    let request = client.leases(skiff_proto::store::LeasesRequest::default());
+    // Shorter than the idle connection timeout.
+    tokio::time::timeout(Duration::from_secs(2), request).await.map_err(|_| anyhow::anyhow!("a member waits"))??;
+    holds(&server.output(), &["from 127.0.0.2 are turned away"])?;
     let ends = async {
         for stream in &mut held {
-            // A reset is an end, too.
+            // A reset also counts as closed.
             let _ = stream.read(&mut [0; 1]).await;
         }
     };
@@ -203,7 +207,7 @@ async fn silent() -> anyhow::Result<()> {
 
 pub fn peer_client(
     dir: &Dir,
-    authority: &Authority,
+    authority: &TestCa,
     name: &str,
     addr: &str,
 ) -> anyhow::Result<skiff_proto::store::peer_client::PeerClient<tonic::transport::Channel>> {
@@ -217,15 +221,15 @@ pub fn peer_client(
     Ok(skiff_proto::store::peer_client::PeerClient::new(channel))
 }
 
-/// A certificate that is replaced on the disk is shown from then on, without a restart; one that makes no sense is told and left.
+/// A certificate replaced on disk is used without a restart. An invalid one is logged and ignored.
 async fn changed_files() -> anyhow::Result<()> {
     let dir = Dir::new()?;
-    let (ours, next) = (Authority::new(&dir, "ours")?, Authority::new(&dir, "next")?);
+    let (ours, next) = (TestCa::new(&dir, "ours")?, TestCa::new(&dir, "next")?);
     ours.issue(&dir, "peer", &["skiff-store"])?;
     next.issue(&dir, "new", &["skiff-store"])?;
     let [certificate, key, ca] = ["peer.crt", "peer.key", "ours.crt"].map(|file| dir.arg(file));
     let tls = ["--peer-cert-file", &certificate, "--peer-key-file", &key, "--peer-trusted-ca-file", &ca];
-    let server = Plan::new(&dir, "one", &tls)?.start().await?;
+    let server = ServerSpec::new(&dir, "one", &tls)?.start().await?;
     let asks = |authority: &'static str| {
         let addr = server.plan.peer.clone();
         let dir = &dir;
@@ -237,13 +241,14 @@ async fn changed_files() -> anyhow::Result<()> {
                 .map_err(anyhow::Error::from)
         }
     };
-    ensure!(asks("ours").await.is_err(), "of another authority");
+    ensure!(asks("ours").await.is_err(), "a certificate from another CA was accepted");
     std::fs::write(&certificate, "half of it")?;
-    until("it says that this is no certificate", || async { Ok(server.said().contains("cannot be taken up")) }).await?;
+    until("it logs that the certificate is invalid", || async { Ok(server.output().contains("cannot be loaded")) })
+        .await?;
     for (from, to) in [("new.crt", &certificate), ("new.key", &key), ("next.crt", &ca)] {
         std::fs::copy(dir.arg(from), to)?;
     }
-    until("the other authority is taken", || async { Ok(asks("next").await.is_ok()) }).await?;
+    until("the new CA is trusted", || async { Ok(asks("next").await.is_ok()) }).await?;
     server.terminate().await?;
     Ok(())
 }
@@ -251,27 +256,27 @@ async fn changed_files() -> anyhow::Result<()> {
 async fn beyond_loopback() -> anyhow::Result<()> {
     let dir = Dir::new()?;
     let port = |addr: String| addr.rsplit(':').next().unwrap_or_default().to_owned();
-    let everywhere = || Ok::<_, anyhow::Error>(format!("0.0.0.0:{}", port(free()?)));
+    let everywhere = || Ok::<_, anyhow::Error>(format!("0.0.0.0:{}", port(free_address()?)));
     for whose in ["clients", "peers"] {
-        let mut plan = Plan::new(&dir, whose, &[])?;
+        let mut plan = ServerSpec::new(&dir, whose, &[])?;
         let addr = if whose == "clients" { &mut plan.client } else { &mut plan.peer };
         *addr = everywhere()?;
         let addr = addr.clone();
         let mut refused = plan.spawn()?;
-        ensure!(refused.ends().await?.code() == Some(1));
+        ensure!(refused.stopped().await?.code() == Some(1));
         holds(
-            &refused.said(),
-            &[&addr, "is not on loopback", &format!("give certificates for {whose}, or --insecure")],
+            &refused.output(),
+            &[&addr, "is not on loopback", &format!("configure certificates for {whose}, or use --insecure")],
         )?;
         ensure!(!plan.data.exists(), "nothing was made");
     }
     // With --insecure it needs an address that others can dial.
-    let mut plan = Plan::new(&dir, "insecure", &["--insecure"])?;
+    let mut plan = ServerSpec::new(&dir, "insecure", &["--insecure"])?;
     let dialled = plan.peer.clone();
     plan.peer = format!("0.0.0.0:{}", port(dialled.clone()));
     let mut refused = plan.spawn()?;
-    ensure!(refused.ends().await?.code() == Some(1));
-    holds(&refused.said(), &[&plan.peer, "--advertise-peer"])?;
+    ensure!(refused.stopped().await?.code() == Some(1));
+    holds(&refused.output(), &[&plan.peer, "--advertise-peer"])?;
     plan.more.extend(["--advertise-peer".into(), dialled.clone()]);
     let server = plan.start().await?;
     holds(&ctl(server.endpoint(), &["member", "list"]).await?, &[&format!("http://{dialled}")])?;

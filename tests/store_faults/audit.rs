@@ -1,31 +1,34 @@
-//! Every answer against the history: revisions number the writes, so the history is one order of all of them, and each answer
-//! says where in it it belongs. Cheaper than the checker of registers, and about all keys together; but it takes the revisions'
-//! word for the order.
+//! Consistency checker that compares every recorded store response with the revision history that a watcher observed.
+//!
+//! Revisions order all writes, and each response includes its position in that order. This is cheaper than the
+//! linearizability checker and covers all keys together, but it trusts the revisions.
 
 use crate::history::{Done, Kind, Operation, Outcome};
-use crate::leasing::Life;
-use crate::watching::{Change, Observations, Pair, Scope};
+use crate::leasing::LeaseRecord;
+use crate::watchers::{Change, Observations, Pair, WatchScope};
 use anyhow::{Context as _, bail, ensure};
 use std::collections::{BTreeMap, HashMap};
 
-/// The changes of all keys from revision 2 on, as one watcher was told them.
+/// All changes from revision 2 on, as one watcher received them.
 pub struct Log {
     changes: Vec<Change>,
-    /// By key: (revision, what was there from then on).
+    /// By key: each revision and the value from then on.
     keys: BTreeMap<String, Vec<(u64, Option<Pair>)>>,
 }
 
 impl Log {
+    /// Builds the log from watch events.
+    ///
     /// # Errors
-    /// A revision is missing, comes late, or comes twice.
-    pub fn new(told: &[(u64, Change)]) -> anyhow::Result<Log> {
+    /// Fails if a revision is missing, out of order or duplicated.
+    pub fn new(observed: &[(u64, Change)]) -> anyhow::Result<Log> {
         let mut log = Log { changes: Vec::new(), keys: BTreeMap::new() };
         let mut last = 1;
-        for (_, change) in told {
+        for (_, change) in observed {
             let Change { revision, key, pair, .. } = change;
             let same = *revision == last
                 && !log.changes.iter().rev().take_while(|c| c.revision == last).any(|c| c.key == *key);
-            ensure!(same || *revision == last + 1, "a watcher was told revision {revision} of {key} after {last}");
+            ensure!(same || *revision == last + 1, "a watcher received revision {revision} of {key} after {last}");
             last = *revision;
             let of_key = log.keys.entry(key.clone()).or_default();
             let before = of_key.last().and_then(|(_, pair)| *pair);
@@ -45,7 +48,7 @@ impl Log {
         self.changes.last().map_or(1, |c| c.revision)
     }
 
-    /// What was there at a revision: (value, mod revision).
+    /// The value and mod revision of a key at a revision.
     fn at(&self, key: &str, revision: u64) -> Option<(u64, u64)> {
         let of_key = self.keys.get(key)?;
         let until = of_key.partition_point(|(r, _)| *r <= revision);
@@ -63,48 +66,48 @@ impl Log {
         last.filter_map(|(key, r, pair)| pair.map(|p| (key.clone(), *r, p))).collect()
     }
 
-    /// A watcher was told exactly this: no gap, nothing twice, in order.
-    pub fn check_told(&self, scope: Scope, told: &Observations) -> anyhow::Result<()> {
-        if let Some(wrong) = &told.wrong {
+    /// Checks that a watcher received exactly these changes, in order, with no gaps or duplicates.
+    pub fn check_watch(&self, scope: WatchScope, observed: &Observations) -> anyhow::Result<()> {
+        if let Some(wrong) = &observed.violation {
             bail!("{wrong}");
         }
         let meant: Vec<_> = self.changes.iter().filter(|c| c.key.as_str() >= scope.from).collect();
         for (i, meant) in meant.iter().enumerate() {
-            let Some((_, got)) = told.changes.get(i) else { bail!("a watcher was never told {meant:?}") };
+            let Some((_, got)) = observed.changes.get(i) else { bail!("a watcher never received {meant:?}") };
             let before = scope.before.then(|| self.value_at(&meant.key, meant.revision - 1));
             let same = (got.revision, &got.key, got.pair) == (meant.revision, &meant.key, meant.pair);
             ensure!(
                 same && got.before == before,
-                "a watcher was told {got:?} where the history has {meant:?} after {before:?}"
+                "a watcher received {got:?} where the history has {meant:?} after {before:?}"
             );
         }
         ensure!(
-            told.changes.len() == meant.len(),
-            "a watcher was told more than there is: {:?}",
-            told.changes.get(meant.len())
+            observed.changes.len() == meant.len(),
+            "a watcher received extra events: {:?}",
+            observed.changes.get(meant.len())
         );
         Ok(())
     }
 
-    /// Every answer fits the history, in the order of real time.
+    /// Checks that every response is consistent with the history and with real-time order.
     pub fn check_operations(&self, operations: &[Operation]) -> anyhow::Result<()> {
         let floors = Floors::new(operations);
         self.check_writes(operations, &floors)?;
         for operation in operations {
             let Outcome::Done(done) = &operation.outcome else { continue };
-            let what = || format!("asked of {}: {operation:?}", operation.member);
+            let what = || format!("request to {}: {operation:?}", operation.member);
             ensure!(done.revision <= self.last(), "{}: the history ends at {}", what(), self.last());
             if !operation.is_serializable() {
                 let floor = floors.at(operation.call);
-                ensure!(done.revision >= floor, "{}: revision {floor} had been told before it was called", what());
+                ensure!(done.revision >= floor, "{}: revision {floor} was observed before the call", what());
                 ensure!(!done.changed || done.revision > floor, "{}: revision {floor} was another's already", what());
             }
-            self.check_answer(operation, done).with_context(what)?;
+            self.check_response(operation, done).with_context(what)?;
         }
         Ok(())
     }
 
-    fn check_answer(&self, operation: &Operation, done: &Done) -> anyhow::Result<()> {
+    fn check_response(&self, operation: &Operation, done: &Done) -> anyhow::Result<()> {
         let before = if done.changed { done.revision - 1 } else { done.revision };
         for (key, found) in operation.keys().iter().zip(&done.found) {
             let meant = self.at(key, done.revision);
@@ -129,8 +132,8 @@ impl Log {
         Ok(())
     }
 
-    /// Each write that was acknowledged is in the history at its revision, and nothing else is there but writes of unknown
-    /// outcome, once each.
+    /// Every acknowledged write is in the history at its revision. The only other entries are writes with unknown
+    /// outcome, each at most once.
     fn check_writes(&self, operations: &[Operation], floors: &Floors) -> anyhow::Result<()> {
         let writers: HashMap<u64, &Operation> = operations.iter().filter_map(|o| Some((o.value()?, o))).collect();
         let mut deletions: HashMap<(&str, u64), usize> = HashMap::new();
@@ -141,7 +144,7 @@ impl Log {
                 *deletions.entry((&change.key, change.revision)).or_default() += 1;
                 continue;
             };
-            let Some(writer) = writers.get(&pair.value) else { bail!("nobody wrote {change:?}") };
+            let Some(writer) = writers.get(&pair.value) else { bail!("no client wrote {change:?}") };
             ensure!(writer.keys().contains(&change.key.as_str()), "{change:?} was written by {writer:?}");
             let first = *written.entry(pair.value).or_insert(change.revision);
             ensure!(
@@ -155,10 +158,10 @@ impl Log {
                     let floor = floors.at(writer.call);
                     ensure!(
                         change.revision > floor,
-                        "{change:?} was written before it was asked for (after {floor}): {writer:?}"
+                        "{change:?} was written before it was requested (after {floor}): {writer:?}"
                     );
                 }
-                _ => bail!("{change:?} is in the history, but was answered so: {writer:?}"),
+                _ => bail!("{change:?} is in the history, but its response was: {writer:?}"),
             }
         }
         for operation in operations {
@@ -181,23 +184,23 @@ impl Log {
         }
         for ((key, revision), _) in deletions {
             let left = maybe_deleted.get_mut(key).filter(|left| **left > 0);
-            let left = left.with_context(|| format!("nobody deleted {key} at {revision}"))?;
+            let left = left.with_context(|| format!("no client deleted {key} at {revision}"))?;
             *left -= 1;
         }
         Ok(())
     }
 
-    /// No lease ended before the time that its client was promised.
-    pub fn check_leases(&self, lives: &[Life], told: &[(Scope, Observations)]) -> anyhow::Result<()> {
+    /// Checks that no lease expired before its granted TTL.
+    pub fn check_leases(&self, lives: &[LeaseRecord], observed: &[(WatchScope, Observations)]) -> anyhow::Result<()> {
         let mut ended: HashMap<&str, u64> = HashMap::new();
-        for (at, change) in told.iter().flat_map(|(_, told)| &told.changes) {
+        for (at, change) in observed.iter().flat_map(|(_, observed)| &observed.changes) {
             if change.pair.is_none() && change.key.starts_with("l/") {
                 let first = ended.entry(&change.key).or_insert(*at);
                 *first = (*first).min(*at);
             }
         }
         for life in lives {
-            let Some(at) = ended.get(life.key.as_str()) else { bail!("the key of a lease is there still: {life:?}") };
+            let Some(at) = ended.get(life.key.as_str()) else { bail!("a lease's key still exists: {life:?}") };
             let asked = life.revoked.is_some_and(|asked| asked <= *at);
             ensure!(asked || *at >= life.until, "a lease ended {} ms early: {life:?}", (life.until - at) / 1_000_000);
         }
@@ -205,16 +208,16 @@ impl Log {
     }
 }
 
-/// The highest revision that somebody had been told at a time.
+/// The highest revision that any client had seen at each time.
 struct Floors(Vec<(u64, u64)>);
 
 impl Floors {
     fn new(operations: &[Operation]) -> Floors {
-        let told = |o: &Operation| match &o.outcome {
+        let observed = |o: &Operation| match &o.outcome {
             Outcome::Done(done) => Some((o.end, done.revision)),
             _ => None,
         };
-        let mut all: Vec<_> = operations.iter().filter_map(told).collect();
+        let mut all: Vec<_> = operations.iter().filter_map(observed).collect();
         all.sort_unstable();
         let mut highest = 0;
         for (_, revision) in &mut all {
@@ -230,15 +233,16 @@ impl Floors {
     }
 }
 
-/// A history of a few writes, and answers of which one does not fit.
-pub fn tells_what_does_not_fit() -> anyhow::Result<()> {
+/// Self-test: a short history with one inconsistent response must be detected.
+pub fn detects_inconsistent_responses() -> anyhow::Result<()> {
     let change = |revision: u64, key: &str, value: u64, version: i64, create: u64| {
         let pair = Some(Pair { value, create, version, lease: 0 });
         (revision, Change { revision, key: key.into(), pair, before: None })
     };
     let gone = |revision: u64, key: &str| (revision, Change { revision, key: key.into(), pair: None, before: None });
-    let told = vec![change(2, "r/0", 1, 1, 2), change(3, "r/0", 2, 2, 2), gone(4, "r/0"), change(5, "r/0", 3, 1, 5)];
-    let log = Log::new(&told)?;
+    let observed =
+        vec![change(2, "r/0", 1, 1, 2), change(3, "r/0", 2, 2, 2), gone(4, "r/0"), change(5, "r/0", 3, 1, 5)];
+    let log = Log::new(&observed)?;
     let done = |revision: u64, found: &[Option<(u64, u64)>], changed: bool| {
         Outcome::Done(Done { revision, found: found.to_vec(), before: None, changed })
     };
@@ -264,7 +268,7 @@ pub fn tells_what_does_not_fit() -> anyhow::Result<()> {
         ("a stale read", operation(61, 70, get, done(2, &[Some((1, 2))], false))),
         ("a lost write", operation(61, 70, Kind::Put { value: 9 }, done(6, &[], true))),
         ("a write in another's revision", operation(0, 70, Kind::Put { value: 9 }, done(3, &[], true))),
-        ("a read of what was not there", operation(0, 70, get, done(4, &[Some((2, 3))], false))),
+        ("a read of a nonexistent value", operation(0, 70, get, done(4, &[Some((2, 3))], false))),
         (
             "a swap that should not have happened",
             operation(61, 70, Kind::Swap { expected: Some(1), value: 3 }, done(5, &[], true)),
@@ -272,26 +276,26 @@ pub fn tells_what_does_not_fit() -> anyhow::Result<()> {
     ];
     for (what, operation) in wrong {
         let all: Vec<_> = good.iter().cloned().chain([operation]).collect();
-        ensure!(log.check_operations(&all).is_err(), "{what} was not found");
+        ensure!(log.check_operations(&all).is_err(), "{what} was not detected");
     }
     let refused = good.iter().cloned().map(|o| match o.outcome {
-        Outcome::Unknown => Operation { outcome: Outcome::Refused, ..o },
+        Outcome::Unknown => Operation { outcome: Outcome::Rejected, ..o },
         _ => o,
     });
     ensure!(
         log.check_operations(&refused.collect::<Vec<_>>()).is_err(),
-        "a refused write that took effect was not found"
+        "a rejected write that took effect was not detected"
     );
     for (what, missing) in [("a gap", 1), ("a missing deletion", 2)] {
-        let mut told = told.clone();
-        told.remove(missing);
-        ensure!(Log::new(&told).is_err(), "{what} was not found");
+        let mut observed = observed.clone();
+        observed.remove(missing);
+        ensure!(Log::new(&observed).is_err(), "{what} was not detected");
     }
-    let again = [told.clone(), vec![told[3].clone()]].concat();
-    ensure!(Log::new(&again).is_err(), "an event told twice was not found");
-    let life = |until, revoked| [Life { key: "l/1".into(), until, revoked, kept_alive: 0 }];
+    let again = [observed.clone(), vec![observed[3].clone()]].concat();
+    ensure!(Log::new(&again).is_err(), "a duplicate event was not detected");
+    let life = |until, revoked| [LeaseRecord { key: "l/1".into(), until, revoked, kept_alive: 0 }];
     let ended = Observations { changes: vec![(100, gone(6, "l/1").1)], ..Default::default() };
-    let ended = [(Scope { from: "", before: false }, ended)];
+    let ended = [(WatchScope { from: "", before: false }, ended)];
     log.check_leases(&life(100, None), &ended)?;
     log.check_leases(&life(900, Some(50)), &ended)?;
     ensure!(log.check_leases(&life(101, None), &ended).is_err(), "a lease that ended early was not found");

@@ -1,8 +1,8 @@
-//! The calls that clients make, with a limit on the time of each.
+//! Client calls for the fault tests, each with a timeout.
 
 use crate::cluster::CLIENT_PORT;
 use crate::history::{BOTH, Done, Kind};
-use crate::linear::State;
+use crate::linearizability::State;
 use anyhow::Context as _;
 use bytes::Bytes;
 use skiff_proto::etcd::etcdserverpb as pb;
@@ -13,39 +13,39 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// A client that was not answered by then does not know what happened.
-pub const PATIENCE: Duration = Duration::from_millis(1500);
+/// After this timeout, the outcome of a call is unknown.
+pub const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// A connection to a member, made when it is used.
+/// A lazy connection to a member.
 pub fn channel(address: Ipv4Addr) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}:{CLIENT_PORT}"))?;
     Ok(endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true).connect_lazy())
 }
 
-/// The answer, or a status that says it did not come in time.
+/// Runs a call and converts a timeout to an error status.
 pub async fn within<T>(
     max: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(max, call).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+        Ok(response) => response.map(tonic::Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded("no response before the deadline")),
     }
 }
 
-/// Whether an error says that nothing was done and nothing will be.
-pub fn is_refusal(status: &Status) -> bool {
-    let told = status.message();
-    (status.code() == Code::ResourceExhausted && told.starts_with("etcdserver: mvcc: database space exceeded"))
-        || (status.code() == Code::Unavailable && told == "etcdserver: no leader")
+/// Whether an error guarantees that the operation was not and will not be applied.
+pub fn is_rejection(status: &Status) -> bool {
+    let message = status.message();
+    (status.code() == Code::ResourceExhausted && message.starts_with("etcdserver: mvcc: database space exceeded"))
+        || (status.code() == Code::Unavailable && message == "etcdserver: no leader")
         || never_sent(status)
 }
 
-/// Whether nobody was there to be asked.
+/// Whether the request failed before a connection was established.
 pub fn never_sent(status: &Status) -> bool {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(status);
     while let Some(error) = cause {
-        // What hyper and tonic say of a connection that could not be made has no type of its own that could be asked for.
+        // hyper and tonic have no distinct error type for connection failures.
         if error.to_string().contains("tcp connect error") {
             return true;
         }
@@ -54,7 +54,7 @@ pub fn never_sent(status: &Status) -> bool {
     false
 }
 
-/// A value's number, and bytes that make it large.
+/// Encodes a value number with padding.
 pub fn encode(value: u64, padding: usize) -> Bytes {
     let mut text = format!("{value}:").into_bytes();
     text.resize(text.len() + padding, b'.');
@@ -78,53 +78,57 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// What a client knows when it swaps: the value that it expects, and in which revision that was written.
+/// The expected value and mod revision for a compare-and-swap.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expected {
     pub value: State,
     pub mod_revision: u64,
 }
 
-/// Carries out one operation.
+/// Performs one operation.
 pub async fn perform(
     kv: &mut KvClient<Channel>,
     key: &str,
     kind: Kind,
     expected: Expected,
     padding: usize,
-    ask_before: bool,
+    want_previous: bool,
 ) -> Result<Done, Status> {
     let bytes = |key: &str| Bytes::copy_from_slice(key.as_bytes());
     match kind {
         Kind::Get { serializable } => {
             let request = pb::RangeRequest { key: bytes(key), serializable, ..Default::default() };
-            let answer = within(PATIENCE, kv.range(request)).await?;
-            Ok(Done { revision: revision(answer.header), found: vec![found(answer.kvs.first())], ..Default::default() })
+            let response = within(CALL_TIMEOUT, kv.range(request)).await?;
+            Ok(Done {
+                revision: revision(response.header),
+                found: vec![found(response.kvs.first())],
+                ..Default::default()
+            })
         }
         Kind::GetBoth { serializable } => {
             let request =
                 pb::RangeRequest { key: bytes("p/"), range_end: bytes("p0"), serializable, ..Default::default() };
-            let answer = within(PATIENCE, kv.range(request)).await?;
-            let of = |key: &str| found(answer.kvs.iter().find(|kv| kv.key == key.as_bytes()));
-            Ok(Done { revision: revision(answer.header), found: BOTH.map(of).to_vec(), ..Default::default() })
+            let response = within(CALL_TIMEOUT, kv.range(request)).await?;
+            let of = |key: &str| found(response.kvs.iter().find(|kv| kv.key == key.as_bytes()));
+            Ok(Done { revision: revision(response.header), found: BOTH.map(of).to_vec(), ..Default::default() })
         }
         Kind::Put { value } => {
             let request = pb::PutRequest {
                 key: bytes(key),
                 value: encode(value, padding),
-                prev_kv: ask_before,
+                prev_kv: want_previous,
                 ..Default::default()
             };
-            let answer = within(PATIENCE, kv.put(request)).await?;
-            let before = ask_before.then(|| answer.prev_kv.map(|kv| decode(&kv.value)));
-            Ok(Done { revision: revision(answer.header), before, changed: true, ..Default::default() })
+            let response = within(CALL_TIMEOUT, kv.put(request)).await?;
+            let before = want_previous.then(|| response.prev_kv.map(|kv| decode(&kv.value)));
+            Ok(Done { revision: revision(response.header), before, changed: true, ..Default::default() })
         }
         Kind::Delete => {
             let request = pb::DeleteRangeRequest { key: bytes(key), prev_kv: true, ..Default::default() };
-            let answer = within(PATIENCE, kv.delete_range(request)).await?;
-            let before = answer.prev_kvs.first().map(|kv| decode(&kv.value));
-            let changed = answer.deleted > 0;
-            Ok(Done { revision: revision(answer.header), before: Some(before), changed, ..Default::default() })
+            let response = within(CALL_TIMEOUT, kv.delete_range(request)).await?;
+            let before = response.prev_kvs.first().map(|kv| decode(&kv.value));
+            let changed = response.deleted > 0;
+            Ok(Done { revision: revision(response.header), before: Some(before), changed, ..Default::default() })
         }
         Kind::Swap { value, .. } => {
             let compare = pb::Compare {
@@ -141,39 +145,39 @@ pub async fn perform(
                 success: vec![op(pb::request_op::Request::RequestPut(put))],
                 failure: vec![op(pb::request_op::Request::RequestRange(get))],
             };
-            let answer = within(PATIENCE, kv.txn(request)).await?;
-            let range = answer.responses.first().and_then(|r| match &r.response {
+            let response = within(CALL_TIMEOUT, kv.txn(request)).await?;
+            let range = response.responses.first().and_then(|r| match &r.response {
                 Some(pb::response_op::Response::ResponseRange(range)) => Some(found(range.kvs.first())),
                 _ => None,
             });
-            let (revision, changed) = (revision(answer.header), answer.succeeded);
+            let (revision, changed) = (revision(response.header), response.succeeded);
             Ok(Done { revision, found: range.into_iter().collect(), before: None, changed })
         }
         Kind::PutBoth { value } => {
             let put =
                 |key: &str| pb::PutRequest { key: bytes(key), value: encode(value, padding), ..Default::default() };
             let success = BOTH.iter().map(|key| op(pb::request_op::Request::RequestPut(put(key)))).collect();
-            let answer = within(PATIENCE, kv.txn(pb::TxnRequest { success, ..Default::default() })).await?;
-            Ok(Done { revision: revision(answer.header), changed: true, ..Default::default() })
+            let response = within(CALL_TIMEOUT, kv.txn(pb::TxnRequest { success, ..Default::default() })).await?;
+            Ok(Done { revision: revision(response.header), changed: true, ..Default::default() })
         }
     }
 }
 
-/// One put, for scenarios that only want to know whether it was acknowledged.
+/// A single put, for scenarios that only need the acknowledgement.
 pub async fn put(channel: &Channel, key: &str, value: u64, max: Duration) -> Result<u64, Status> {
     let request = pb::PutRequest { key: key.to_owned().into(), value: encode(value, 16), ..Default::default() };
-    within(max, KvClient::new(channel.clone()).put(request)).await.map(|answer| revision(answer.header))
+    within(max, KvClient::new(channel.clone()).put(request)).await.map(|response| revision(response.header))
 }
 
-/// One read of a key: (value, revision of the answer).
+/// Reads a key and returns its value and the response revision.
 pub async fn get(channel: &Channel, key: &str, serializable: bool, max: Duration) -> Result<(State, u64), Status> {
     let request = pb::RangeRequest { key: key.to_owned().into(), serializable, ..Default::default() };
-    let answer = within(max, KvClient::new(channel.clone()).range(request)).await?;
-    Ok((answer.kvs.first().map(|kv| decode(&kv.value)), revision(answer.header)))
+    let response = within(max, KvClient::new(channel.clone()).range(request)).await?;
+    Ok((response.kvs.first().map(|kv| decode(&kv.value)), revision(response.header)))
 }
 
-/// What a member says of itself.
+/// A member's status.
 pub async fn status(channel: &Channel) -> anyhow::Result<pb::StatusResponse> {
     let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
-    within(PATIENCE, client.status(pb::StatusRequest {})).await.context("asking for a member's status")
+    within(CALL_TIMEOUT, client.status(pb::StatusRequest {})).await.context("requesting a member's status")
 }

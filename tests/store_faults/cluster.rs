@@ -1,4 +1,4 @@
-//! Real `skiff store serve` processes, each in a network namespace and on a disk of its own.
+//! A cluster of real `skiff store serve` processes, each with a separate network namespace and disk.
 
 use crate::disks::Disk;
 use crate::network;
@@ -14,23 +14,23 @@ use std::time::{Duration, Instant};
 const SKIFF: &str = env!("CARGO_BIN_EXE_skiff");
 pub const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// The most members; each has its disk from the start.
+/// Maximum number of members. Each slot's disk is created at the start.
 pub const SLOTS: usize = 5;
 /// A namespace without a member, for clients.
 pub const OUTSIDE: &str = "a1";
 
-/// The group of processes. Whatever was made for it goes with it; what a killed test leaves, the next one's start sweeps.
+/// The cluster's processes and resources, released on drop. The next test cleans up after a killed one.
 pub struct Cluster {
     pub host: Host,
     disks: BTreeMap<String, Disk>,
-    /// The members' folders, which another life of the same slot does not use again.
-    lives: BTreeMap<String, u32>,
-    /// Slots whose process shall run.
+    /// Generation counter per slot, so that a new member never reuses a data directory.
+    generations: BTreeMap<String, u32>,
+    /// Slots whose process should be running.
     pub running: BTreeSet<String>,
     dir: PathBuf,
-    /// Everything that went wrong by design is accounted for here: a process may have stopped for the sake of a full disk.
+    /// Members that are allowed to have exited because of an injected fault, such as a full disk.
     pub may_have_stopped: BTreeSet<String>,
-    /// These were asked to end.
+    /// Members that were sent SIGTERM.
     terminated: BTreeSet<String>,
 }
 
@@ -39,7 +39,7 @@ pub fn slot(number: usize) -> String {
 }
 
 impl Cluster {
-    /// Starts a group of `count` members together.
+    /// Starts a new cluster of `count` members.
     pub fn start(count: usize) -> anyhow::Result<Cluster> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let instance = format!("f{}{:x}", NEXT.fetch_add(1, Ordering::Relaxed) % 100, std::process::id());
@@ -61,9 +61,9 @@ impl Cluster {
         })?;
         host.prepare(OUTSIDE)?;
         let none = BTreeSet::new();
-        let lives = BTreeMap::new();
+        let generations = BTreeMap::new();
         let (running, terminated) = (none.clone(), none.clone());
-        let mut cluster = Cluster { host, disks, lives, running, dir, may_have_stopped: none, terminated };
+        let mut cluster = Cluster { host, disks, generations, running, dir, may_have_stopped: none, terminated };
         for name in (0..SLOTS).map(slot) {
             cluster.host.prepare(&name)?;
         }
@@ -89,11 +89,11 @@ impl Cluster {
     }
 
     fn spawn(&mut self, name: &str, how: &[&str]) -> anyhow::Result<()> {
-        let life = self.lives.entry(name.to_owned()).or_default();
-        let data = self.dir.join(name).join(format!("data-{life}"));
+        let generation = self.generations.entry(name.to_owned()).or_default();
+        let data = self.dir.join(name).join(format!("data-{generation}"));
         let (client, peer) = (format!("{}:{CLIENT_PORT}", self.address(name)?), self.peer(name)?);
         let mut argv: Vec<String> = [SKIFF, "store", "serve", "--insecure", "--name", name].map(str::to_owned).into();
-        // History is kept, so that every answer can be compared with it at the end; the tests compact it themselves.
+        // Retain all history so that every response can be checked at the end. The tests compact it themselves.
         let history = ["--history-revisions", "1000000000", "--history-bytes", "1000000000000"];
         let listen = ["--listen-client", &client, "--listen-peer", &peer, "--data-dir"];
         argv.extend(history.iter().chain(&listen).map(|w| (*w).to_owned()));
@@ -105,19 +105,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a new member that joins the group.
+    /// Starts a new member that joins the cluster.
     pub fn join(&mut self, name: &str) -> anyhow::Result<()> {
         let seeds: Vec<_> = self.running.iter().map(|n| self.peer(n)).collect::<anyhow::Result<_>>()?;
         self.spawn(name, &["--join", &seeds.join(",")])
     }
 
-    /// Ends a member's process for good, and its data.
+    /// Permanently stops a member and deletes its data.
     pub fn retire(&mut self, name: &str) -> anyhow::Result<()> {
         self.kill(name)?;
         self.running.remove(name);
-        let life = self.lives.entry(name.to_owned()).or_default();
-        let data = self.dir.join(name).join(format!("data-{life}"));
-        *life += 1;
+        let generation = self.generations.entry(name.to_owned()).or_default();
+        let data = self.dir.join(name).join(format!("data-{generation}"));
+        *generation += 1;
         std::fs::remove_dir_all(&data).with_context(|| format!("removing {}", data.display()))
     }
 
@@ -129,7 +129,8 @@ impl Cluster {
         Ok(self.host.status()?.nodes.iter().any(|n| n.name == name && n.pid.is_some()))
     }
 
-    /// A signal to a member's process; nothing if it has ended already, also in this very moment: a member that hears that it was removed ends by itself.
+    /// Signals a member's process, ignoring one that has exited. That can race, because a removed member exits by
+    /// itself.
     pub fn signal(&self, name: &str, signal: Signal) -> anyhow::Result<()> {
         if !self.is_alive(name)? {
             return Ok(());
@@ -140,12 +141,12 @@ impl Cluster {
         }
     }
 
-    /// SIGKILL, and its end waited for.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&self, name: &str) -> anyhow::Result<()> {
         self.signal(name, Signal::SIGKILL)
     }
 
-    /// SIGTERM: the member ends in an orderly way, when it can.
+    /// Sends SIGTERM for a graceful shutdown.
     pub fn terminate(&mut self, name: &str) -> anyhow::Result<()> {
         if self.is_alive(name)? {
             self.terminated.insert(name.to_owned());
@@ -154,30 +155,30 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a member's process again as it was, unless it runs or has left the group.
-    pub fn start_again(&self, name: &str) -> anyhow::Result<()> {
+    /// Restarts a member's process, unless it is running or was removed.
+    pub fn restart(&self, name: &str) -> anyhow::Result<()> {
         if !self.running.contains(name) || self.is_alive(name)? {
             return Ok(());
         }
         self.host.restart(name).map(drop)
     }
 
-    /// Mends links, disks and processes.
+    /// Repairs all links, disks and processes.
     pub fn heal(&self) -> anyhow::Result<()> {
         for name in &self.running {
             self.host.heal(name)?;
-            network::deafen(&self.host, name, &[])?;
-            // Without one there is nothing to remove.
+            network::drop_packets_from(&self.host, name, &[])?;
+            // This fails harmlessly if the link was not slowed.
             let _ = network::slow(&self.host, name, None);
             self.disk(name)?.free()?;
             self.signal(name, Signal::SIGCONT)?;
-            self.start_again(name)?;
+            self.restart(name)?;
         }
         Ok(())
     }
 
-    /// Every process that ended by itself must have had a reason that it says; and none may have met a broken invariant.
-    pub fn check_ends(&self) -> anyhow::Result<()> {
+    /// Checks that every process that exited by itself logged a reason, and that none hit a broken invariant.
+    pub fn check_exits(&self) -> anyhow::Result<()> {
         for name in &self.running {
             let log = std::fs::read_to_string(self.log(name)).unwrap_or_default();
             if let Some(bad) = log.lines().find(|l| l.contains("panicked at") || l.contains("broken invariant")) {
@@ -196,18 +197,18 @@ impl Cluster {
                 .rev()
                 .find(|l| l.contains("skiff:"))
                 .unwrap_or_else(|| log.lines().last().unwrap_or_default());
-            ensure!(self.may_have_stopped.contains(&node.name), "{} ended by itself ({ended}): {said}", node.name);
+            ensure!(self.may_have_stopped.contains(&node.name), "{} exited unexpectedly ({ended}): {said}", node.name);
             ensure!(
                 said.contains("No space left on device")
                     && said.contains(&format!("{}/", self.dir.join(&node.name).display())),
-                "{} stopped at a full disk, and should say that the disk is full and which file that was: {said}",
+                "{} stopped on a full disk and should report that, with the file name: {said}",
                 node.name
             );
         }
         Ok(())
     }
 
-    /// Copies the logs to where they stay.
+    /// Copies the logs to a directory that outlives the test.
     pub fn keep_logs(&self) -> PathBuf {
         let to = self.dir.with_extension("logs");
         let _ = std::fs::create_dir_all(&to);
@@ -224,16 +225,16 @@ impl Drop for Cluster {
     }
 }
 
-/// Looks until something holds.
+/// Polls until a condition holds.
 pub fn wait_until(
     what: &str,
     max: Duration,
     mut done: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
+    let start = Instant::now();
     while !done().with_context(|| format!("waiting until {what}"))? {
-        ensure!(begun.elapsed() < max, "after {} s still not: {what}", max.as_secs());
+        ensure!(start.elapsed() < max, "timed out after {} s waiting until {what}", max.as_secs());
         std::thread::sleep(Duration::from_millis(10));
     }
-    Ok(begun.elapsed())
+    Ok(start.elapsed())
 }

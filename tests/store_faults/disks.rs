@@ -1,7 +1,7 @@
-//! A small disk for each member: an ext4 file system in a file, which a test can fill and freeze without harm to anything else.
+//! A small disk for each member: a loop-mounted ext4 file system that tests can safely fill and freeze.
 //!
-//! The mounts are in this process' own mount namespace and the files are unlinked once they are mounted, so nothing is left of
-//! them when the processes are gone, however those ended.
+//! The mounts are in a private mount namespace and the image files are unlinked once mounted, so nothing remains after
+//! the processes exit.
 
 use anyhow::{Context as _, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// Room for the log's segments (16 MiB each) and snapshots of a round; what is not written takes none.
+/// Enough for one round's log segments (16 MiB each) and snapshots. The image is sparse.
 const DISK_BYTES: u64 = 1 << 30;
 const METADATA_BYTES: u64 = 8 << 20;
-/// The word for [`freeze_main`] on the command line.
+/// The subcommand that runs [`freeze_main`].
 pub const FREEZE: &str = "freeze-disk";
 
-/// Gives this process mounts of its own. Before any thread is started.
-pub fn own_mounts() -> anyhow::Result<()> {
+/// Moves this process to a private mount namespace. Must be called before any thread starts.
+pub fn unshare_mounts() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS).context("making a mount namespace")?;
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("making the mounts private")
@@ -37,17 +37,17 @@ impl Disk {
         std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
         File::create(&image)?.set_len(DISK_BYTES)?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-J", "size=4"]).arg(&image))?;
-        // With -o loop the device goes when the file system is unmounted.
+        // With -o loop, the loop device is released on unmount.
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&path))?;
         std::fs::remove_file(&image)?;
         Ok(Disk { path })
     }
 
-    /// Takes all the room there is.
+    /// Fills the disk.
     pub fn fill(&self) -> anyhow::Result<()> {
         let file = File::options().create(true).append(true).open(self.filler())?;
         let free = nix::sys::statvfs::statvfs(&self.path)?;
-        // Not all: the file system needs some blocks to say where these are.
+        // Leave some blocks for the file's metadata.
         let free = (free.blocks_available() * free.fragment_size()).saturating_sub(METADATA_BYTES);
         // SAFETY: a plain system call on a descriptor that is open. Where it fails, writing does the rest.
         unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, i64::try_from(free)?) };
@@ -58,10 +58,10 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Frees the space taken by [`Disk::fill`].
     pub fn free(&self) -> anyhow::Result<()> {
         match std::fs::remove_file(self.filler()) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e).context("removing what filled the disk"),
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e).context("removing the disk filler file"),
             _ => Ok(()),
         }
     }
@@ -70,18 +70,17 @@ impl Disk {
         self.path.join("filler")
     }
 
-    /// Nothing is written for a while: writers wait in the kernel. A process of its own does it, so that the disk thaws
-    /// whatever happens here.
+    /// Blocks all writes for a while. A separate process does it, so that the disk thaws even if this one dies.
     pub fn freeze(&self, time: Duration) -> anyhow::Result<Child> {
         let own = std::env::current_exe()?;
         let millis = time.as_millis().to_string();
-        Command::new(own).arg(FREEZE).arg(&self.path).arg(millis).spawn().context("starting what freezes a disk")
+        Command::new(own).arg(FREEZE).arg(&self.path).arg(millis).spawn().context("starting the disk freezer")
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Members have a view of their own of the mount; it ends with them.
+        // The members' copies of the mount are released when they exit.
         let _ = umount2(&self.path, MntFlags::MNT_DETACH);
     }
 }
@@ -95,7 +94,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
 const FIFREEZE: libc::c_ulong = 0xc004_5877;
 const FITHAW: libc::c_ulong = 0xc004_5878;
 
-/// The process that freezes a disk: freezes it, waits, thaws it.
+/// The freezer process: freezes the disk, waits and thaws it.
 pub fn freeze_main(path: &Path, millis: u64) -> anyhow::Result<()> {
     let dir = File::open(path).with_context(|| format!("opening {}", path.display()))?;
     let call = |request| {
@@ -104,7 +103,7 @@ pub fn freeze_main(path: &Path, millis: u64) -> anyhow::Result<()> {
         if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
     };
     match call(FIFREEZE) {
-        // It is frozen already, by one that began a little late; that one thaws it.
+        // An earlier freezer that started late still holds the disk and will thaw it.
         Err(e) if e.raw_os_error() == Some(libc::EBUSY) => return Ok(()),
         frozen => frozen.with_context(|| format!("freezing {}", path.display()))?,
     }

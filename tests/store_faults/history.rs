@@ -1,10 +1,10 @@
-//! What clients did and what they were told, with the times of both.
+//! The recorded history of client operations, with their results and times.
 
-use crate::linear::{Event, State, Step};
+use crate::linearizability::{Event, State, Step};
 use std::collections::HashMap;
 use std::time::Instant;
 
-/// The two keys that are only ever written together.
+/// Two keys that are always written together.
 pub const BOTH: [&str; 2] = ["p/a", "p/b"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub enum Kind {
     Put {
         value: u64,
     },
-    /// Puts `value` if `expected` is there.
+    /// Puts `value` if the current value is `expected`.
     Swap {
         expected: State,
         value: u64,
@@ -30,14 +30,14 @@ pub enum Kind {
     },
 }
 
-/// An answer.
+/// A successful response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Done {
-    /// The header's.
+    /// The revision in the response header.
     pub revision: u64,
-    /// What was there of the keys that were read: (value, mod revision).
+    /// The value and mod revision of each key that was read.
     pub found: Vec<Option<(u64, u64)>>,
-    /// What a write says it found; the outer None: it was not asked.
+    /// The previous value that a write returned. The outer `None` means that it was not requested.
     pub before: Option<State>,
     /// Whether something was changed.
     pub changed: bool,
@@ -46,8 +46,8 @@ pub struct Done {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done(Done),
-    /// It was not carried out, and never will be.
-    Refused,
+    /// The operation was not and will not be applied.
+    Rejected,
     Unknown,
 }
 
@@ -59,7 +59,7 @@ pub struct Operation {
     pub call: u64,
     pub end: u64,
     pub outcome: Outcome,
-    /// Who was asked, for messages.
+    /// The member that received the request, for error messages.
     pub member: String,
 }
 
@@ -96,11 +96,11 @@ impl Operation {
         matches!(self.kind, Kind::Get { serializable: true } | Kind::GetBoth { serializable: true })
     }
 
-    /// The same for the checker of registers; None if it has nothing to say of them.
+    /// The operation as a step for the linearizability checker, or `None` if it is irrelevant there.
     fn step(&self) -> Option<Step> {
         let found = |done: &Done| done.found.first().copied().flatten().map(|(value, _)| value);
         let step = match (&self.outcome, self.kind) {
-            (Outcome::Refused, _) | (_, Kind::PutBoth { .. } | Kind::GetBoth { .. }) => return None,
+            (Outcome::Rejected, _) | (_, Kind::PutBoth { .. } | Kind::GetBoth { .. }) => return None,
             (_, Kind::Get { serializable: true }) | (Outcome::Unknown, Kind::Get { .. }) => return None,
             (Outcome::Unknown, Kind::Put { value }) => Step::Write { value, before: None },
             (Outcome::Unknown, Kind::Delete) => Step::Delete { before: None },

@@ -1,8 +1,9 @@
-//! A member that joins over a slow link that breaks again and again: it gets the snapshot all the same, and hardly more than once.
+//! Tests a new store member joining over a slow link that repeatedly fails. The snapshot transfer must complete with
+//! little retransmission.
 
 use crate::cluster::{CLIENT_PORT, Cluster, OUTSIDE, slot, wait_until};
-use crate::network::{self, Slow};
-use crate::workload::write_much;
+use crate::network::{self, LinkLimit};
+use crate::workload::write_large_values;
 use crate::{client, members};
 use anyhow::{Context as _, ensure};
 use skiff_proto::etcd::etcdserverpb as pb;
@@ -11,16 +12,16 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MEGABYTES: u64 = 110;
-const LINK: Slow = Slow { kbit: 160_000, queue_ms: 50 };
-/// What is under way when a connection breaks, and the record that a killed receiver cuts its part back to.
-const LOST_A_BREAK: u64 = 5 << 20;
+const LINK: LinkLimit = LinkLimit { kbit: 160_000, queue_ms: 50 };
+/// Bytes lost per failure: data in flight, plus the partial record that a killed receiver truncates.
+const LOST_PER_FAILURE: u64 = 5 << 20;
 const WAIT: Duration = Duration::from_secs(20);
 
 pub fn over_a_link_that_breaks() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(1)?;
     let leader = members::wait_for_leader(&cluster)?;
-    // Versions of one key: history is kept, so all of them are in the snapshot.
-    write_much(&cluster, MEGABYTES)?;
+    // Write many versions of one key. History is retained, so all of them are in the snapshot.
+    write_large_values(&cluster, MEGABYTES)?;
     network::slow(&cluster.host, &leader, Some(LINK))?;
     let joins = slot(1);
     cluster.join(&joins)?;
@@ -34,14 +35,14 @@ pub fn over_a_link_that_breaks() -> anyhow::Result<()> {
         if part % 2 == 0 {
             cluster.kill(&joins)?;
         } else {
-            network::sever(&cluster.host, &joins, &[ours])?;
-            network::sever(&cluster.host, &leader, &[theirs])?;
+            network::reset_connections_from(&cluster.host, &joins, &[ours])?;
+            network::reset_connections_from(&cluster.host, &leader, &[theirs])?;
         }
         wait_until("the transfer is broken off", WAIT, || Ok(broken()? > before))?;
         breaks += 1;
-        network::sever(&cluster.host, &joins, &[])?;
-        network::sever(&cluster.host, &leader, &[])?;
-        cluster.start_again(&joins)?;
+        network::reset_connections_from(&cluster.host, &joins, &[])?;
+        network::reset_connections_from(&cluster.host, &leader, &[])?;
+        cluster.restart(&joins)?;
     }
     let applied = |name: &str| metric(&cluster, name, "skiff_store_applied_index");
     let there = || Ok(applied(&joins).unwrap_or(0) >= applied(&leader)?);
@@ -50,13 +51,13 @@ pub fn over_a_link_that_breaks() -> anyhow::Result<()> {
     let resumed = metric(&cluster, &leader, "skiff_store_snapshot_resumed_bytes_total")?;
     let (sent, done) = (sent()?, metric(&cluster, &leader, "skiff_store_snapshots_sent_total")?);
     println!(
-        "  {size} bytes of state; {sent} bytes sent in {breaks} broken attempts and {done} whole; {resumed} were there already"
+        "  {size} bytes of state; {sent} bytes sent in {breaks} interrupted attempts and {done} complete; {resumed} resumed"
     );
     ensure!(size > 100_000_000 && resumed > size / 5, "{size} bytes of state, {resumed} resumed");
-    ensure!(sent < size + size / 10 + breaks * LOST_A_BREAK, "{sent} bytes sent for a state of {size}");
-    cluster.check_ends()?;
+    ensure!(sent < size + size / 10 + breaks * LOST_PER_FAILURE, "{sent} bytes sent for a state of {size}");
+    cluster.check_exits()?;
     let _ = network::slow(&cluster.host, &leader, None);
-    // Both have the same.
+    // Both members have the same data.
     let request = || pb::RangeRequest { key: "w/much".into(), serializable: true, ..Default::default() };
     let read = |name: &str| -> anyhow::Result<_> {
         let address = cluster.address(name)?;
@@ -82,5 +83,5 @@ fn metric(cluster: &Cluster, name: &str, metric: &str) -> anyhow::Result<u64> {
         Ok(tokio::time::timeout(Duration::from_secs(5), ask).await??)
     })?;
     let value = text.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' '));
-    value.with_context(|| format!("{name} tells no {metric}"))?.trim().parse().context("its value")
+    value.with_context(|| format!("{name} does not report {metric}"))?.trim().parse().context("its value")
 }

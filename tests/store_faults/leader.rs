@@ -1,5 +1,4 @@
-//! What happens to a leader, many times: how long until another acknowledges writes, and that the old one never answers with
-//! what is old.
+//! Leader failure tests: failover time until writes are acknowledged again, and no stale reads from the old leader.
 
 use crate::client::{channel, get, put};
 use crate::cluster::{Cluster, OUTSIDE, wait_until};
@@ -16,20 +15,20 @@ use std::time::{Duration, Instant};
 const KEY: &str = "w/leader";
 const FROZEN_ROUNDS: usize = 10;
 const KILLED_ROUNDS: usize = 20;
-/// What a test insists on: more than the aim, because other work runs on the machine that runs tests. The figures stand beside
-/// it.
+/// The enforced limits. They exceed the targets because test machines are shared. Measured times are printed next to
+/// them.
 const FROZEN_MAX: Duration = Duration::from_millis(2500);
 const KILLED_MAX: Duration = Duration::from_millis(2500);
-/// A member that was started again votes for nobody for as long as it may have promised to its leader before (500 ms).
-const PROMISE_KEPT: Duration = Duration::from_millis(600);
-/// How long a leader without a majority is watched. Its lease of 350 ms is over long before.
+/// A restarted member does not vote while its lease promise to the previous leader may still be valid (500 ms).
+const VOTE_DELAY: Duration = Duration::from_millis(600);
+/// How long a leader without a quorum is observed. Its 350 ms lease expires well before that.
 const CUT_FOR: Duration = Duration::from_secs(2);
 
-/// Writes one after the other, to each member by a task of its own; knows the newest that was acknowledged.
+/// One sequential writer task per member. Tracks the newest acknowledged write.
 struct Writers {
     stop: Arc<AtomicBool>,
     newest: Arc<AtomicU64>,
-    /// When the first write was acknowledged that began after the mark, in nanoseconds of `began`.
+    /// The mark, and the acknowledgement time of the first write started after it, in nanoseconds since `began`.
     mark: Arc<AtomicU64>,
     first: Arc<AtomicU64>,
     began: Instant,
@@ -40,7 +39,7 @@ const NEVER: u64 = u64::MAX;
 
 impl Writers {
     fn start(cluster: &Cluster) -> anyhow::Result<Writers> {
-        let homes: Vec<_> = cluster.running.iter().map(|n| cluster.address(n)).collect::<anyhow::Result<_>>()?;
+        let addresses: Vec<_> = cluster.running.iter().map(|n| cluster.address(n)).collect::<anyhow::Result<_>>()?;
         let namespace = cluster.host.namespace(OUTSIDE)?;
         let number = |at| Arc::new(AtomicU64::new(at));
         let (stop, newest, mark, first, began) =
@@ -52,7 +51,8 @@ impl Writers {
             if let Ok(runtime) = runtime {
                 runtime.block_on(async {
                     let values = AtomicU64::new(1);
-                    futures_util::future::join_all(homes.iter().map(|home| shared.write(*home, &values))).await;
+                    futures_util::future::join_all(addresses.iter().map(|address| shared.write(*address, &values)))
+                        .await;
                 });
             }
         };
@@ -70,9 +70,9 @@ impl Writers {
         self.began.elapsed().as_nanos() as u64
     }
 
-    async fn write(&self, home: Ipv4Addr, values: &AtomicU64) {
+    async fn write(&self, address: Ipv4Addr, values: &AtomicU64) {
         while !self.stop.load(Ordering::Acquire) {
-            let Ok(channel) = channel(home) else { return };
+            let Ok(channel) = channel(address) else { return };
             while !self.stop.load(Ordering::Acquire) {
                 let begun = self.now();
                 let value = values.fetch_add(1, Ordering::Relaxed);
@@ -82,12 +82,12 @@ impl Writers {
                     self.first.fetch_min(self.now(), Ordering::AcqRel);
                 }
             }
-            // Nobody is there, or nobody answers.
+            // The member is down or not responding.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// From now on: the first write that begins.
+    /// Starts measuring the time to the next acknowledged write.
     fn mark(&self) -> u64 {
         self.first.store(NEVER, Ordering::Release);
         let now = self.now();
@@ -95,7 +95,7 @@ impl Writers {
         now
     }
 
-    /// How long it took from the mark until a write was acknowledged.
+    /// The time from the mark until a write was acknowledged.
     fn wait(&self, marked: u64, max: Duration) -> anyhow::Result<Duration> {
         wait_until("a write is acknowledged again", max, || Ok(self.first.load(Ordering::Acquire) != NEVER))?;
         Ok(Duration::from_nanos(self.first.load(Ordering::Acquire) - marked))
@@ -117,8 +117,8 @@ impl Drop for Writers {
 
 fn ready(cluster: &Cluster) -> anyhow::Result<String> {
     let leader = members::wait_for_leader(cluster)?;
-    wait_until("all members follow the leader and have what it has", Duration::from_secs(20), || {
-        let all = members::look(cluster)?;
+    wait_until("all members follow the leader and have caught up", Duration::from_secs(20), || {
+        let all = members::statuses(cluster)?;
         let newest = all.values().map(|s| s.raft_index).max().unwrap_or(0);
         let id = all.get(&leader).map(members::id);
         Ok(all.len() == cluster.running.len()
@@ -131,11 +131,11 @@ fn millis(times: &[Duration]) -> Vec<u128> {
     times.iter().map(Duration::as_millis).collect()
 }
 
-fn tell(what: &str, mut times: Vec<Duration>, aim: &str, max: Duration) -> anyhow::Result<()> {
+fn report(what: &str, mut times: Vec<Duration>, target: &str, max: Duration) -> anyhow::Result<()> {
     times.sort_unstable();
     let (p50, worst) = (times[times.len() / 2].as_millis(), times.last().map_or(0, Duration::as_millis));
     println!(
-        "  {what}: next acknowledged write after {p50} ms (p50), {worst} ms (worst of {}); aim: {aim}; all: {:?}",
+        "  {what}: next acknowledged write after {p50} ms (p50), {worst} ms (worst of {}); aim: {target}; all: {:?}",
         times.len(),
         millis(&times)
     );
@@ -143,8 +143,7 @@ fn tell(what: &str, mut times: Vec<Duration>, aim: &str, max: Duration) -> anyho
     Ok(())
 }
 
-/// A leader is stopped as by a debugger. Reads that are put before it meanwhile, which it finds when it goes on, must not be
-/// answered with what was true before.
+/// Freezes the leader with SIGSTOP. Reads that are sent to it meanwhile must not return stale data when it resumes.
 pub fn frozen() -> anyhow::Result<()> {
     let cluster = Cluster::start(3)?;
     let writers = Writers::start(&cluster)?;
@@ -163,7 +162,7 @@ pub fn frozen() -> anyhow::Result<()> {
                 tokio::spawn(async move { (floor, get(&channel, KEY, false, Duration::from_secs(3)).await) })
             });
             let reads: Vec<_> = reads.into_iter().collect();
-            // The kernel takes the connection and the requests; the process will find them.
+            // The kernel accepts the connection and buffers the requests for the stopped process.
             tokio::time::sleep(Duration::from_millis(50)).await;
             cluster.host.kill(&leader, Signal::SIGCONT)?;
             let mut answered = 0;
@@ -171,23 +170,23 @@ pub fn frozen() -> anyhow::Result<()> {
                 let (floor, Ok((_, revision))) = read.await? else { continue };
                 ensure!(
                     revision >= floor,
-                    "{leader} went on and answered revision {revision}; {floor} had been acknowledged"
+                    "{leader} resumed and returned revision {revision}; {floor} had been acknowledged"
                 );
                 answered += 1;
             }
             Ok(answered)
         })?;
     }
-    cluster.check_ends()?;
+    cluster.check_exits()?;
     println!(
-        "  of {} reads that waited for the frozen leaders, {answered} were answered, none with old data",
+        "  of {} reads that waited for the frozen leaders, {answered} were served, none stale",
         FROZEN_ROUNDS * 20
     );
-    tell("a frozen leader", times, "p99 under 700 ms", FROZEN_MAX)
+    report("a frozen leader", times, "p99 under 700 ms", FROZEN_MAX)
 }
 
-/// A leader is killed. Between rounds the one that was started again gets the right to vote back: until then the two that are
-/// left cannot elect, by design.
+/// Kills the leader repeatedly. Between rounds it waits until the restarted member may vote again, because by design
+/// the other two cannot elect a leader before that.
 pub fn killed() -> anyhow::Result<()> {
     let cluster = Cluster::start(3)?;
     let writers = Writers::start(&cluster)?;
@@ -197,22 +196,22 @@ pub fn killed() -> anyhow::Result<()> {
         let marked = writers.mark();
         cluster.kill(&leader)?;
         times.push(writers.wait(marked, Duration::from_secs(10)).with_context(|| format!("{leader} is killed"))?);
-        cluster.start_again(&leader)?;
-        std::thread::sleep(PROMISE_KEPT);
+        cluster.restart(&leader)?;
+        std::thread::sleep(VOTE_DELAY);
     }
-    cluster.check_ends()?;
-    tell("a killed leader", times, "p50 under 100 ms, p99 under 300 ms", KILLED_MAX)
+    cluster.check_exits()?;
+    report("a killed leader", times, "p50 under 100 ms, p99 under 300 ms", KILLED_MAX)
 }
 
-/// A leader is cut off, in both directions or in one. Whoever is beside it is not told that a write is done, nor what was true
-/// before.
+/// Partitions the leader in one or both directions. Clients on its side must get neither write acknowledgements nor
+/// stale reads.
 pub fn cut_off() -> anyhow::Result<()> {
     let cluster = Cluster::start(3)?;
     let writers = Writers::start(&cluster)?;
     for direction in [Direction::Both, Direction::In, Direction::Out] {
         let leader = ready(&cluster)?;
         cluster.host.cut(&leader, direction)?;
-        // A write from before could still have been acknowledged, and reads be answered for as long as this leader's lease is good.
+        // Earlier writes may still be acknowledged, and reads served, until the leader's lease expires.
         let marked = writers.mark();
         let took = writers
             .wait(marked, Duration::from_secs(10))
@@ -232,7 +231,7 @@ pub fn cut_off() -> anyhow::Result<()> {
                 if let Ok((_, revision)) = read {
                     ensure!(
                         revision >= floor,
-                        "{leader}, cut off, answered revision {revision}; {floor} had been acknowledged"
+                        "partitioned {leader} returned revision {revision}; {floor} had been acknowledged"
                     );
                     reads += 1;
                 }
@@ -244,13 +243,13 @@ pub fn cut_off() -> anyhow::Result<()> {
         cluster.host.heal(&leader)?;
         let answers = format!("{reads} linearizable reads, {serializable} serializable ones, {writes} writes");
         println!(
-            "  {leader} cut off ({direction:?}): the others wrote again after {} ms; it answered {answers}",
+            "  {leader} partitioned ({direction:?}): the others resumed writes after {} ms; it served {answers}",
             took.as_millis()
         );
         if direction == Direction::Both {
-            ensure!(reads + writes == 0, "{leader}, without a majority, answered {answers}");
+            ensure!(reads + writes == 0, "{leader} served {answers} without quorum");
         }
-        ensure!(serializable > 0, "{leader}, cut off, should still answer serializable reads");
+        ensure!(serializable > 0, "partitioned {leader} should still serve serializable reads");
     }
-    cluster.check_ends()
+    cluster.check_exits()
 }

@@ -1,4 +1,4 @@
-//! The group seen from outside: who leads, who belongs to it; and changes of that.
+//! Test utilities that query and change the store cluster's Raft leader and membership through its client API.
 
 use crate::client::{channel, status, within};
 use crate::cluster::{Cluster, OUTSIDE, wait_until};
@@ -9,9 +9,9 @@ use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long members are asked for what they say of themselves.
-const LOOK_MAX: Duration = Duration::from_millis(250);
-/// Within this every member of a mended group belongs to it and votes.
+/// Timeout for status requests.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
+/// Time for all members of a healed cluster to become voters.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Runs asynchronous work in a member's namespace, or [`OUTSIDE`].
@@ -26,14 +26,14 @@ pub fn run_in<T: Send>(
     })?
 }
 
-/// What every member that answers says of itself, by name.
-pub fn look(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, pb::StatusResponse>> {
+/// The status of every responding member, by name.
+pub fn statuses(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, pb::StatusResponse>> {
     let names: Vec<_> =
         cluster.running.iter().map(|n| Ok((n.clone(), cluster.address(n)?))).collect::<anyhow::Result<_>>()?;
     run_in(cluster, OUTSIDE, async || {
         let asked = names.into_iter().map(async |(name, address)| {
             let channel = channel(address).ok()?;
-            let answer = tokio::time::timeout(LOOK_MAX, status(&channel)).await.ok()?.ok()?;
+            let answer = tokio::time::timeout(STATUS_TIMEOUT, status(&channel)).await.ok()?.ok()?;
             Some((name, answer))
         });
         Ok(futures_util::future::join_all(asked).await.into_iter().flatten().collect())
@@ -44,9 +44,9 @@ pub fn id(status: &pb::StatusResponse) -> u64 {
     status.header.map_or(0, |h| h.member_id)
 }
 
-/// The name of the member that leads: of those that say they do, the one of the highest term.
+/// The leader's name: the member with the highest term among those that claim leadership.
 pub fn leader(cluster: &Cluster) -> Option<String> {
-    let all = look(cluster).ok()?;
+    let all = statuses(cluster).ok()?;
     let leads = all.into_iter().filter(|(_, s)| s.leader != 0 && s.leader == id(s));
     leads.max_by_key(|(_, s)| s.raft_term).map(|(name, _)| name)
 }
@@ -60,9 +60,9 @@ pub fn wait_for_leader(cluster: &Cluster) -> anyhow::Result<String> {
     found.context("a member leads")
 }
 
-/// Asks the leader to hand over to this member; whether it did.
+/// Requests a leadership transfer to this member and returns whether it succeeded.
 pub fn move_leader(cluster: &Cluster, to: &str) -> bool {
-    let Ok(all) = look(cluster) else { return false };
+    let Ok(all) = statuses(cluster) else { return false };
     let Some(target_id) = all.get(to).map(id) else { return false };
     let Some(leader) = all.iter().find(|(name, s)| s.leader == id(s) && *name != to).map(|(name, _)| name) else {
         return false;
@@ -75,7 +75,7 @@ pub fn move_leader(cluster: &Cluster, to: &str) -> bool {
     moved.unwrap_or(false)
 }
 
-/// The members that the group agrees on.
+/// The cluster's agreed member list.
 fn list(cluster: &Cluster) -> anyhow::Result<Vec<pb::Member>> {
     let addresses: Vec<_> = cluster.running.iter().map(|n| cluster.address(n)).collect::<anyhow::Result<_>>()?;
     run_in(cluster, OUTSIDE, async || {
@@ -86,16 +86,16 @@ fn list(cluster: &Cluster) -> anyhow::Result<Vec<pb::Member>> {
                 return Ok(answer.members);
             }
         }
-        anyhow::bail!("nobody says who belongs to the group")
+        anyhow::bail!("no member returned the member list")
     })
 }
 
-/// Removes a member from the group and ends it, if enough are left that answer; whether it was asked for.
+/// Removes and stops a member if enough responsive ones remain. Returns whether removal was requested.
 pub fn remove(cluster: &mut Cluster, name: &str, least: usize) -> anyhow::Result<bool> {
     let Ok(members) = list(cluster) else { return Ok(false) };
     let voters = members.iter().filter(|m| !m.is_learner).count();
     let Some(member) = members.iter().find(|m| m.name == name) else { return Ok(false) };
-    if voters <= least || member.is_learner || look(cluster)?.len() < cluster.running.len() {
+    if voters <= least || member.is_learner || statuses(cluster)?.len() < cluster.running.len() {
         return Ok(false);
     }
     let Some(other) = cluster.running.iter().find(|n| *n != name) else { return Ok(false) };
@@ -110,16 +110,16 @@ pub fn remove(cluster: &mut Cluster, name: &str, least: usize) -> anyhow::Result
     Ok(true)
 }
 
-/// Once everything is mended: waits until the processes that run are the members of the group and all vote. A process that was
-/// removed and not told so (the answer was lost) is ended.
+/// After healing, waits until the running processes are exactly the cluster's members and all are voters. Stops a
+/// removed member that missed its removal notice.
 pub fn settle(cluster: &mut Cluster) -> anyhow::Result<Duration> {
     let mut seen = String::new();
-    let begun = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let settled = wait_until("the members that run are those of the group, and vote", SETTLED_WITHIN, || {
         for name in cluster.running.clone() {
             if !cluster.is_alive(&name)? {
-                cluster.check_ends()?;
-                cluster.start_again(&name)?;
+                cluster.check_exits()?;
+                cluster.restart(&name)?;
             }
         }
         let Ok(members) = list(cluster) else { return Ok(false) };
@@ -129,7 +129,7 @@ pub fn settle(cluster: &mut Cluster) -> anyhow::Result<Duration> {
             .collect();
         let names: Vec<_> = members.iter().map(|m| m.name.clone()).collect();
         for name in cluster.running.clone() {
-            let gone_for_a_while = !names.contains(&name) && begun.elapsed() > Duration::from_secs(10);
+            let gone_for_a_while = !names.contains(&name) && start.elapsed() > Duration::from_secs(10);
             if gone_for_a_while {
                 cluster.retire(&name)?;
             }

@@ -1,9 +1,9 @@
-//! What goes wrong, at random under one seed: at most two things at once, each for a while.
+//! Fault injector: applies random faults from a seed, at most two at a time, each for a limited duration.
 
 use crate::cluster::{Cluster, SLOTS, slot};
 use crate::members;
-use crate::network::{self, Slow};
-use crate::workload::write_much;
+use crate::network::{self, LinkLimit};
+use crate::workload::write_large_values;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -12,19 +12,19 @@ use std::collections::BTreeMap;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-const AT_ONCE: usize = 2;
+const MAX_ACTIVE_FAULTS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Kill,
     KillAll,
-    /// SIGTERM: it hands its office over, if it has one.
+    /// SIGTERM. A leader transfers leadership before it exits.
     Terminate,
     Pause,
     Cut,
     CutOneWay,
-    /// Two members, of which one or both do not hear the other; both hear everyone else.
-    Deaf,
+    /// Drops packets between two members, in one or both directions. Both can still reach all other members.
+    PartialPartition,
     Slow,
     FullDisk,
     FrozenDisk,
@@ -33,23 +33,23 @@ pub enum Fault {
     Shrink,
 }
 
-/// What members a round begins with, and what may happen to them.
+/// The initial group size, fault mix and duration of a round.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct FaultPlan {
     pub members: usize,
-    /// Faults and how often each is chosen.
+    /// Faults and their weights.
     pub faults: &'static [(Fault, u32)],
     pub seconds: u64,
 }
 
-pub const EVERYTHING: &[(Fault, u32)] = &[
+pub const ALL_FAULTS: &[(Fault, u32)] = &[
     (Fault::Kill, 18),
     (Fault::KillAll, 3),
     (Fault::Terminate, 6),
     (Fault::Pause, 14),
     (Fault::Cut, 10),
     (Fault::CutOneWay, 12),
-    (Fault::Deaf, 10),
+    (Fault::PartialPartition, 10),
     (Fault::Slow, 6),
     (Fault::FullDisk, 6),
     (Fault::FrozenDisk, 8),
@@ -58,7 +58,7 @@ pub const EVERYTHING: &[(Fault, u32)] = &[
     (Fault::Shrink, 6),
 ];
 
-/// Mostly changes of membership, so that a group of one becomes one of five, and small again.
+/// Mostly membership changes, so that the group grows from one member to five and shrinks again.
 pub const MEMBERSHIP: &[(Fault, u32)] = &[
     (Fault::Grow, 40),
     (Fault::Shrink, 20),
@@ -69,25 +69,25 @@ pub const MEMBERSHIP: &[(Fault, u32)] = &[
     (Fault::FrozenDisk, 4),
 ];
 
-struct Active {
+struct ActiveFault {
     fault: Fault,
     victims: Vec<String>,
     until: Instant,
 }
 
-/// The faults of one round.
+/// Injects the faults of one round.
 pub struct Nemesis<'c> {
     cluster: &'c mut Cluster,
     rng: StdRng,
-    plan: Plan,
-    active: Vec<Active>,
+    plan: FaultPlan,
+    active: Vec<ActiveFault>,
     freezers: Vec<Child>,
     pub done: BTreeMap<Fault, usize>,
     pub largest: usize,
 }
 
 impl<'c> Nemesis<'c> {
-    pub fn new(cluster: &'c mut Cluster, plan: Plan, seed: u64) -> Nemesis<'c> {
+    pub fn new(cluster: &'c mut Cluster, plan: FaultPlan, seed: u64) -> Nemesis<'c> {
         let rng = StdRng::seed_from_u64(seed);
         Nemesis {
             cluster,
@@ -100,7 +100,7 @@ impl<'c> Nemesis<'c> {
         }
     }
 
-    /// Hurts the group for the time of the plan, and mends it.
+    /// Injects faults for the plan's duration, then undoes them.
     pub fn run(&mut self) -> anyhow::Result<()> {
         let end = Instant::now() + Duration::from_secs(self.plan.seconds);
         while Instant::now() < end {
@@ -108,31 +108,31 @@ impl<'c> Nemesis<'c> {
             for over in self.active.extract_if(.., |a| a.until <= now).collect::<Vec<_>>() {
                 self.undo(&over).with_context(|| format!("undoing {:?} of {:?}", over.fault, over.victims))?;
             }
-            if self.active.len() < AT_ONCE {
-                self.strike()?;
+            if self.active.len() < MAX_ACTIVE_FAULTS {
+                self.inject_fault()?;
             }
             let pause = Duration::from_millis(self.rng.random_range(20..400));
-            let next = self.active.iter().map(|a| a.until).min().filter(|_| self.active.len() == AT_ONCE);
+            let next = self.active.iter().map(|a| a.until).min().filter(|_| self.active.len() == MAX_ACTIVE_FAULTS);
             std::thread::sleep(next.map_or(pause, |at| at.saturating_duration_since(Instant::now())));
-            self.cluster.check_ends()?;
-            // Whoever stopped for want of room is started again once there is some.
+            self.cluster.check_exits()?;
+            // Restart members that stopped on a full disk, now that space is available.
             for name in self.cluster.may_have_stopped.clone() {
                 if !self.active.iter().any(|a| a.victims.contains(&name)) {
-                    self.cluster.start_again(&name)?;
+                    self.cluster.restart(&name)?;
                 }
             }
         }
         self.finish()
     }
 
-    /// Mends everything.
+    /// Undoes all active faults.
     fn finish(&mut self) -> anyhow::Result<()> {
         for mut freezer in self.freezers.drain(..) {
             let status = freezer.wait()?;
-            anyhow::ensure!(status.success(), "what froze a disk ended with {status}");
+            anyhow::ensure!(status.success(), "the disk freezer exited with {status}");
         }
         self.active.clear();
-        self.cluster.check_ends()?;
+        self.cluster.check_exits()?;
         self.cluster.heal()?;
         members::settle(self.cluster).map(drop)
     }
@@ -149,14 +149,14 @@ impl<'c> Nemesis<'c> {
         Fault::Kill
     }
 
-    /// A member to which nothing happens at the moment.
+    /// Picks a running member with no active fault.
     fn victim(&mut self) -> Option<String> {
         let busy = |name: &String| self.active.iter().any(|a| a.victims.contains(name));
         let free: Vec<_> = self.cluster.running.iter().filter(|n| !busy(n)).cloned().collect();
         (!free.is_empty()).then(|| free[self.rng.random_range(0..free.len())].clone())
     }
 
-    fn strike(&mut self) -> anyhow::Result<()> {
+    fn inject_fault(&mut self) -> anyhow::Result<()> {
         let fault = self.pick();
         let Some(mut name) = self.victim() else { return Ok(()) };
         let leader =
@@ -187,7 +187,7 @@ impl<'c> Nemesis<'c> {
                 let way = if self.rng.random_ratio(1, 2) { Direction::In } else { Direction::Out };
                 host.cut(&name, way)?;
             }
-            Fault::Deaf => {
+            Fault::PartialPartition => {
                 let others: Vec<_> = self.cluster.running.iter().filter(|n| **n != name).cloned().collect();
                 if others.is_empty() {
                     return Ok(());
@@ -197,20 +197,20 @@ impl<'c> Nemesis<'c> {
                     return Ok(());
                 }
                 let host = &self.cluster.host;
-                network::deafen(host, &name, &[self.cluster.address(&other)?])?;
+                network::drop_packets_from(host, &name, &[self.cluster.address(&other)?])?;
                 if self.rng.random_ratio(1, 2) {
-                    network::deafen(host, &other, &[self.cluster.address(&name)?])?;
+                    network::drop_packets_from(host, &other, &[self.cluster.address(&name)?])?;
                 }
                 victims.push(other);
             }
             Fault::Slow => {
                 let (kbit, queue_ms) = (self.rng.random_range(200..4000), self.rng.random_range(50..800));
-                network::slow(host, &name, Some(Slow { kbit, queue_ms }))?;
+                network::slow(host, &name, Some(LinkLimit { kbit, queue_ms }))?;
             }
             Fault::FullDisk => {
                 self.cluster.may_have_stopped.insert(name.clone());
                 self.cluster.disk(&name)?.fill()?;
-                write_much(self.cluster, 40)?;
+                write_large_values(self.cluster, 40)?;
             }
             Fault::FrozenDisk => {
                 millis = self.rng.random_range(50..1200);
@@ -239,33 +239,33 @@ impl<'c> Nemesis<'c> {
             }
         }
         *self.done.entry(fault).or_default() += 1;
-        self.active.push(Active { fault, victims, until: Instant::now() + Duration::from_millis(millis) });
+        self.active.push(ActiveFault { fault, victims, until: Instant::now() + Duration::from_millis(millis) });
         Ok(())
     }
 
-    fn undo(&mut self, over: &Active) -> anyhow::Result<()> {
+    fn undo(&mut self, over: &ActiveFault) -> anyhow::Result<()> {
         let name = &over.victims[0];
         match over.fault {
             Fault::Kill | Fault::KillAll | Fault::Terminate => {
                 for name in &over.victims {
-                    self.cluster.start_again(name)?;
+                    self.cluster.restart(name)?;
                 }
             }
             Fault::Pause => self.cluster.signal(name, Signal::SIGCONT)?,
             Fault::Cut | Fault::CutOneWay => self.cluster.host.heal(name)?,
-            Fault::Deaf => {
+            Fault::PartialPartition => {
                 for name in &over.victims {
-                    network::deafen(&self.cluster.host, name, &[])?;
+                    network::drop_packets_from(&self.cluster.host, name, &[])?;
                 }
             }
             Fault::Slow => network::slow(&self.cluster.host, name, None)?,
             Fault::FullDisk => {
                 self.cluster.disk(name)?.free()?;
-                self.cluster.start_again(name)?;
+                self.cluster.restart(name)?;
             }
             Fault::FrozenDisk | Fault::MoveLeader | Fault::Shrink => {}
-            // A member that could not join in time gave up.
-            Fault::Grow => self.cluster.start_again(name)?,
+            // A member that could not join in time has exited.
+            Fault::Grow => self.cluster.restart(name)?,
         }
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! What happens to the packets of a member beside being cut off altogether: it does not hear one other member, or its link is
-//! slow.
+//! Network faults other than full isolation: partial partitions, connection resets and slow links.
 
 use anyhow::{Context as _, ensure};
 use skiff_local::Host;
@@ -12,17 +11,17 @@ const CHAIN: &str = "input";
 /// NF_INET_LOCAL_IN.
 const LOCAL_IN: u32 = 1;
 
-/// A member hears nothing from these addresses; with none, it hears everyone.
-pub fn deafen(host: &Host, name: &str, to: &[Ipv4Addr]) -> anyhow::Result<()> {
-    refuse(host, name, to, &Expr::Verdict(Verdict::Drop))
+/// Drops all packets that the member receives from these addresses. An empty list removes the rules.
+pub fn drop_packets_from(host: &Host, name: &str, to: &[Ipv4Addr]) -> anyhow::Result<()> {
+    set_input_rules(host, name, to, &Expr::Verdict(Verdict::Drop))
 }
 
-/// The connections that these addresses have with a member are reset, and none can be made; with none, they can.
-pub fn sever(host: &Host, name: &str, from: &[Ipv4Addr]) -> anyhow::Result<()> {
-    refuse(host, name, from, &Expr::RejectTcp)
+/// Resets existing and new TCP connections from these addresses to the member. An empty list removes the rules.
+pub fn reset_connections_from(host: &Host, name: &str, from: &[Ipv4Addr]) -> anyhow::Result<()> {
+    set_input_rules(host, name, from, &Expr::RejectTcp)
 }
 
-fn refuse(host: &Host, name: &str, to: &[Ipv4Addr], how: &Expr) -> anyhow::Result<()> {
+fn set_input_rules(host: &Host, name: &str, to: &[Ipv4Addr], action: &Expr) -> anyhow::Result<()> {
     let change = || -> anyhow::Result<()> {
         let mut nft = Nft::open()?;
         nft.drop_table(Family::Ipv4, TABLE)?;
@@ -35,10 +34,10 @@ fn refuse(host: &Host, name: &str, to: &[Ipv4Addr], how: &Expr) -> anyhow::Resul
         batch.add_chain(&Chain { name: CHAIN.into(), hook: Some(hook) });
         for address in to {
             let mut rule = Expr::address_is(Load::Source, *address);
-            if *how == Expr::RejectTcp {
+            if *action == Expr::RejectTcp {
                 rule.extend([Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![6])]);
             }
-            rule.push(how.clone());
+            rule.push(action.clone());
             batch.add_rule(CHAIN, &rule);
         }
         Ok(nft.commit("make a member deaf to another", batch)?)
@@ -46,22 +45,22 @@ fn refuse(host: &Host, name: &str, to: &[Ipv4Addr], how: &Expr) -> anyhow::Resul
     host.run_in(name, change)?
 }
 
-/// How slow: kilobits a second, and how long a packet may wait in the queue before it is dropped.
+/// A link's rate in kbit/s, and how long a packet may be queued before it is dropped.
 #[derive(Clone, Copy, Debug)]
-pub struct Slow {
+pub struct LinkLimit {
     pub kbit: u32,
     pub queue_ms: u32,
 }
 
-/// What a member sends goes through a narrow pipe; with None, as fast as it can. The kernel's token bucket is in every build; a
-/// delay of its own (netem) is not, but a queue that fills up delays as well.
-pub fn slow(host: &Host, name: &str, slow: Option<Slow>) -> anyhow::Result<()> {
+/// Limits the member's egress bandwidth; `None` removes the limit. Uses the token bucket filter because every kernel
+/// build has it, unlike netem. A full queue also adds delay.
+pub fn slow(host: &Host, name: &str, slow: Option<LinkLimit>) -> anyhow::Result<()> {
     let command = || -> anyhow::Result<std::process::Output> {
         let mut tc = Command::new("tc");
         match slow {
-            Some(Slow { kbit, queue_ms }) => tc
+            Some(LinkLimit { kbit, queue_ms }) => tc
                 .args("qdisc replace dev eth0 root tbf burst".split(' '))
-                // What may go at once must be what goes in a tick of the kernel at least.
+                // The burst size must cover at least one kernel tick of traffic.
                 .arg(if kbit > 10_000 { "128kb" } else { "4kb" })
                 .arg("rate")
                 .arg(format!("{kbit}kbit"))

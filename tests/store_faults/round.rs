@@ -1,14 +1,15 @@
-//! A round: members, clients, faults under one seed; then everything is mended, and everything that was seen is judged.
+//! One fault injection round: runs members, clients and seeded faults, then heals the cluster and checks the recorded
+//! history.
 
 use crate::audit::Log;
 use crate::client::{channel, put, revision, within};
 use crate::cluster::{Cluster, OUTSIDE, wait_until};
 use crate::history::{Kind, Operation, Outcome, by_key};
 use crate::leasing::TTL_MAX_S;
-use crate::linear;
+use crate::linearizability;
 use crate::members::{self, run_in};
-use crate::nemesis::{Nemesis, Plan};
-use crate::watching::{Pair, pair};
+use crate::nemesis::{FaultPlan, Nemesis};
+use crate::watchers::{Pair, pair};
 use crate::workload::Clients;
 use anyhow::{Context as _, ensure};
 use skiff_proto::etcd::etcdserverpb as pb;
@@ -17,30 +18,30 @@ use skiff_proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::time::{Duration, Instant};
 
-/// Every member of a mended group acknowledges a write within this.
+/// After healing, every member must acknowledge a write within this time.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(15);
-/// A healthy group has ended a lease by then after its time is up: a new leader gives each its full time again.
+/// A healthy group must have expired all leases within this time. A new leader resets each lease to its full TTL.
 const LEASES_END_WITHIN: Duration = Duration::from_secs(2 * TTL_MAX_S + 3);
-/// All members have applied everything by then.
+/// All members must have applied all entries within this time.
 const EQUAL_WITHIN: Duration = Duration::from_secs(20);
 const LAST_KEY: &str = "z/last";
 
-/// Runs a round with faults at random.
-pub fn at_random(plan: Plan, seed: u64) -> anyhow::Result<()> {
-    let mut figures = String::new();
+/// Runs a round with random faults.
+pub fn run_random(plan: FaultPlan, seed: u64) -> anyhow::Result<()> {
+    let mut fault_summary = String::new();
     let script = |cluster: &mut Cluster, _: &Clients| {
         let mut nemesis = Nemesis::new(cluster, plan, seed);
         nemesis.run()?;
         let faults: usize = nemesis.done.values().sum();
-        figures = format!("{faults} faults {:?}, up to {} members", nemesis.done, nemesis.largest);
+        fault_summary = format!("{faults} faults {:?}, up to {} members", nemesis.done, nemesis.largest);
         Ok(())
     };
-    let told = run(plan.members, seed, script)?;
-    println!("  seed {seed}: {figures}; {told}");
+    let observations = run(plan.members, seed, script)?;
+    println!("  seed {seed}: {fault_summary}; {observations}");
     Ok(())
 }
 
-/// Runs a round whose faults are a script's, which also mends them. What was seen, in words.
+/// Runs a round in which `script` injects and undoes the faults. Returns a summary of the results.
 pub fn run(
     members: usize,
     seed: u64,
@@ -64,32 +65,32 @@ fn run_on(
         let _ = clients.finish(0);
         return Err(error);
     }
-    let progress = progress(cluster)?;
+    let progress = wait_for_progress(cluster)?;
     clients.stop();
     let leases = wait_until("every lease has ended", LEASES_END_WITHIN, || no_leases(cluster))?;
     let last = last_write(cluster)?;
     let shared = clients.shared.clone();
-    let told = clients.finish(last)?;
+    let observations = clients.finish(last)?;
     let operations = shared.operations.lock().unwrap_or_else(|e| e.into_inner());
-    let lives = shared.lives.lock().unwrap_or_else(|e| e.into_inner());
-    let (_, first) = told.first().context("there is a watcher")?;
+    let lives = shared.lease_records.lock().unwrap_or_else(|e| e.into_inner());
+    let (_, first) = observations.first().context("there is a watcher")?;
     let log = Log::new(&first.changes)?;
     ensure!(
         log.last() == last,
-        "a watcher was told changes up to {}, the last one is {last}: {:?}",
+        "a watcher received changes up to {}, the last one is {last}: {:?}",
         log.last(),
-        first.wrong
+        first.violation
     );
-    for (scope, told) in &told {
-        log.check_told(*scope, told).with_context(|| format!("watching {scope:?}"))?;
+    for (scope, observations) in &observations {
+        log.check_watch(*scope, observations).with_context(|| format!("watching {scope:?}"))?;
     }
-    are_equal(cluster, &log)?;
-    cluster.check_ends()?;
+    check_members_agree(cluster, &log)?;
+    cluster.check_exits()?;
     log.check_operations(&operations)?;
-    log.check_leases(&lives, &told)?;
-    let searched = linear::check_keys(&by_key(&operations))?;
-    let events: usize = told.iter().map(|(_, t)| t.changes.len()).sum();
-    let streams: usize = told.iter().map(|(_, t)| t.streams).sum();
+    log.check_leases(&lives, &observations)?;
+    let searched = linearizability::check_keys(&by_key(&operations))?;
+    let events: usize = observations.iter().map(|(_, t)| t.changes.len()).sum();
+    let streams: usize = observations.iter().map(|(_, t)| t.streams).sum();
     Ok(format!(
         "{}; {searched} of them searched for an order, {last} revisions; {events} events on {streams} streams; {} leases, kept alive {} times; \
          progress {} ms after healing, leases gone in {} ms",
@@ -105,16 +106,16 @@ fn counts(operations: &[Operation]) -> String {
     let count = |fits: &dyn Fn(&Operation) -> bool| operations.iter().filter(|o| fits(o)).count();
     let reads = count(&|o| matches!(o.kind, Kind::Get { .. } | Kind::GetBoth { .. }));
     let unknown = count(&|o| o.outcome == Outcome::Unknown);
-    let refused = count(&|o| o.outcome == Outcome::Refused);
-    format!("{} operations ({reads} reads, {unknown} of unknown outcome, {refused} refused)", operations.len())
+    let rejected = count(&|o| o.outcome == Outcome::Rejected);
+    format!("{} operations ({reads} reads, {unknown} of unknown outcome, {rejected} refused)", operations.len())
 }
 
-/// Every member acknowledges a write; how long that took.
-fn progress(cluster: &Cluster) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
+/// Waits until every member acknowledges a write, and returns the elapsed time.
+fn wait_for_progress(cluster: &Cluster) -> anyhow::Result<Duration> {
+    let started_at = Instant::now();
     for name in &cluster.running {
         let address = cluster.address(name)?;
-        let left = PROGRESS_WITHIN.saturating_sub(begun.elapsed());
+        let left = PROGRESS_WITHIN.saturating_sub(started_at.elapsed());
         run_in(cluster, OUTSIDE, async || {
             let until = Instant::now() + left;
             loop {
@@ -129,7 +130,7 @@ fn progress(cluster: &Cluster) -> anyhow::Result<Duration> {
             format!("{name} acknowledges no write {} s after everything was mended", PROGRESS_WITHIN.as_secs())
         })?;
     }
-    Ok(begun.elapsed())
+    Ok(started_at.elapsed())
 }
 
 fn no_leases(cluster: &Cluster) -> anyhow::Result<bool> {
@@ -141,13 +142,13 @@ fn no_leases(cluster: &Cluster) -> anyhow::Result<bool> {
         let max = Duration::from_secs(3);
         let Ok(keys) = within(max, KvClient::new(channel.clone()).range(range)).await else { return Ok(false) };
         let mut leases = LeaseClient::new(channel);
-        let asked = leases.lease_leases(pb::LeaseLeasesRequest {});
-        let Ok(leases) = within(max, asked).await.map(|a| a.leases) else { return Ok(false) };
+        let request = leases.lease_leases(pb::LeaseLeasesRequest {});
+        let Ok(leases) = within(max, request).await.map(|a| a.leases) else { return Ok(false) };
         Ok(keys.count == 0 && leases.is_empty())
     })
 }
 
-/// The write that is the last of all: (its revision).
+/// Performs the final write and returns its revision.
 fn last_write(cluster: &Cluster) -> anyhow::Result<u64> {
     let address = cluster.address(cluster.running.first().context("a member")?)?;
     run_in(cluster, OUTSIDE, async || Ok(put(&channel(address)?, LAST_KEY, 1, Duration::from_secs(5)).await?))
@@ -155,29 +156,29 @@ fn last_write(cluster: &Cluster) -> anyhow::Result<u64> {
 
 type Contents = (u32, Vec<(String, u64, Pair)>);
 
-/// All members have the same, and it is what the history comes to.
-fn are_equal(cluster: &Cluster, log: &Log) -> anyhow::Result<()> {
-    let meant = log.keys();
+/// Checks that all members hold the same data and that it matches the history.
+fn check_members_agree(cluster: &Cluster, log: &Log) -> anyhow::Result<()> {
+    let expected_keys = log.keys();
     let mut first: Option<(u32, i64)> = None;
     for name in &cluster.running {
         let mut seen = None;
         wait_until(&format!("{name} has applied everything"), EQUAL_WITHIN, || {
-            let status = members::look(cluster)?.remove(name);
+            let status = members::statuses(cluster)?.remove(name);
             Ok(status.is_some_and(|s| revision(s.header) >= log.last()))
         })?;
-        // Members that agree on what is compacted have the same digest.
+        // Members with the same compaction revision have the same hash.
         wait_until(&format!("{name} has compacted as the others"), EQUAL_WITHIN, || {
             let (compacted, contents) = contents(cluster, name, log.last())?;
             let alike = first.is_none_or(|(_, c)| c == compacted);
             seen = Some((compacted, contents));
             Ok(alike)
         })?;
-        let (compacted, (hash, keys)) = seen.context("it was asked")?;
+        let (compacted, (hash, keys)) = seen.context("no member was queried")?;
         let (expected, _) = *first.get_or_insert((hash, compacted));
         ensure!(hash == expected, "{name} has the digest {hash:x} at {}, others {expected:x}", log.last());
-        let differs = keys.iter().zip(&meant).find(|(a, b)| a != b);
+        let differs = keys.iter().zip(&expected_keys).find(|(a, b)| a != b);
         ensure!(
-            differs.is_none() && keys.len() == meant.len(),
+            differs.is_none() && keys.len() == expected_keys.len(),
             "{name} differs from the history: {differs:?}, {} keys",
             keys.len()
         );

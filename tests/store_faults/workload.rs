@@ -1,12 +1,13 @@
-//! The clients of a run: some beside the members, from where they lose them all with the network, some in the same namespace as
-//! a member, from where they reach that one even when nobody else does.
+//! The concurrent store clients that generate load during a fault injection run. Some clients run outside the members'
+//! network namespaces and lose access during a partition. Others share a member's namespace and can reach it even when
+//! it is isolated.
 
-use crate::client::{self, Expected, channel, is_refusal, within};
+use crate::client::{self, Expected, channel, is_rejection, within};
 use crate::cluster::{Cluster, OUTSIDE, SLOTS, slot};
 use crate::history::{Clock, Done, Kind, Operation, Outcome};
-use crate::leasing::{self, Life};
+use crate::leasing::{self, LeaseRecord};
 use crate::members;
-use crate::watching::{self, Observations, Scope};
+use crate::watchers::{self, Observations, WatchScope};
 use anyhow::Context as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use skiff_netlink::netns;
@@ -18,31 +19,31 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Registers; few, so that clients meet.
+/// The number of registers, small so that clients contend.
 const KEYS: u64 = 6;
 const CLIENTS_OUTSIDE: u64 = 8;
-const WATCHERS: [Scope; 4] = [
-    Scope { from: "\0", before: false },
-    Scope { from: "\0", before: true },
-    Scope { from: "p/", before: false },
-    Scope { from: "\0", before: false },
+const WATCHERS: [WatchScope; 4] = [
+    WatchScope { from: "\0", before: false },
+    WatchScope { from: "\0", before: true },
+    WatchScope { from: "p/", before: false },
+    WatchScope { from: "\0", before: false },
 ];
-/// Revisions of history that stay behind the slowest watcher when a client compacts.
+/// How many revisions compaction retains before the slowest watcher's position.
 const HISTORY: u64 = 300;
-/// A large write that is not acknowledged by then is not waited for.
-const WRITE_MUCH_MAX: Duration = Duration::from_millis(300);
+/// Timeout for each large write.
+const LARGE_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 pub struct Shared {
     pub clock: Clock,
     over: AtomicBool,
     values: AtomicU64,
-    /// Watchers end when they have been told this revision.
-    pub goal: AtomicU64,
-    /// How far each watcher has been told.
+    /// Watchers stop after they receive this revision.
+    pub final_revision: AtomicU64,
+    /// The last revision that each watcher received.
     pub watched: Vec<AtomicU64>,
     pub operations: Mutex<Vec<Operation>>,
-    pub lives: Mutex<Vec<Life>>,
+    pub lease_records: Mutex<Vec<LeaseRecord>>,
     pub compactions: AtomicU64,
     pub acknowledged: AtomicU64,
 }
@@ -57,8 +58,8 @@ impl Shared {
     }
 }
 
-/// What each watcher of a thread was told.
-pub type Watched = Vec<(Scope, Observations)>;
+/// The events received by each watcher of a thread.
+pub type Watched = Vec<(WatchScope, Observations)>;
 
 /// Running clients.
 pub struct Clients {
@@ -67,42 +68,42 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Starts them. All slots have clients: those of a slot without a member find nobody there.
+    /// Starts clients for all slots. Clients of an empty slot fail to connect.
     pub fn start(cluster: &Cluster, seed: u64) -> anyhow::Result<Clients> {
         let shared = Arc::new(Shared {
             clock: Clock::new(),
             over: AtomicBool::new(false),
             values: AtomicU64::new(1),
-            goal: AtomicU64::new(u64::MAX),
+            final_revision: AtomicU64::new(u64::MAX),
             watched: WATCHERS.iter().map(|_| AtomicU64::new(1)).collect(),
             operations: Mutex::default(),
-            lives: Mutex::default(),
+            lease_records: Mutex::default(),
             compactions: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
         });
-        let homes: Vec<_> = (0..SLOTS).map(|n| cluster.address(&slot(n))).collect::<anyhow::Result<_>>()?;
+        let addresses: Vec<_> = (0..SLOTS).map(|n| cluster.address(&slot(n))).collect::<anyhow::Result<_>>()?;
         let mut threads = Vec::new();
         for (n, name) in (0..SLOTS).map(slot).chain([OUTSIDE.to_owned()]).enumerate() {
             let namespace = cluster.host.namespace(&name)?;
             let (shared, seed) = (shared.clone(), seed.wrapping_mul(1000) + n as u64 * 100);
-            let homes = if name == OUTSIDE { homes.clone() } else { vec![homes[n]] };
+            let addresses = if name == OUTSIDE { addresses.clone() } else { vec![addresses[n]] };
             let work = move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-                anyhow::Ok(runtime.block_on(clients_of(shared, name == OUTSIDE, homes, seed)))
+                anyhow::Ok(runtime.block_on(clients_of(shared, name == OUTSIDE, addresses, seed)))
             };
             threads.push(std::thread::spawn(move || netns::inside_file(&namespace, work)?));
         }
         Ok(Clients { shared, threads })
     }
 
-    /// No further operations; watchers go on.
+    /// Stops new operations. Watchers continue.
     pub fn stop(&self) {
         self.shared.over.store(true, Ordering::Release);
     }
 
-    /// Waits until every watcher has been told everything up to `last`. What each was told.
-    pub fn finish(self, last: u64) -> anyhow::Result<Vec<(Scope, Observations)>> {
-        self.shared.goal.store(last, Ordering::Release);
+    /// Waits until every watcher has received all events up to `last`, and returns those events.
+    pub fn finish(self, last: u64) -> anyhow::Result<Vec<(WatchScope, Observations)>> {
+        self.shared.final_revision.store(last, Ordering::Release);
         let mut all = Vec::new();
         for thread in self.threads {
             all.extend(thread.join().ok().context("a client panicked")??);
@@ -111,21 +112,26 @@ impl Clients {
     }
 }
 
-async fn clients_of(shared: Arc<Shared>, outside: bool, homes: Vec<Ipv4Addr>, seed: u64) -> Vec<(Scope, Observations)> {
+async fn clients_of(
+    shared: Arc<Shared>,
+    outside: bool,
+    addresses: Vec<Ipv4Addr>,
+    seed: u64,
+) -> Vec<(WatchScope, Observations)> {
     let mut clients = Vec::new();
     for n in 0..if outside { CLIENTS_OUTSIDE } else { 1 } {
-        clients.push(tokio::spawn(registers(shared.clone(), homes.clone(), seed + n)));
+        clients.push(tokio::spawn(registers(shared.clone(), addresses.clone(), seed + n)));
     }
     if !outside {
         futures_util::future::join_all(clients).await;
         return Vec::new();
     }
     for n in 0..4 {
-        clients.push(tokio::spawn(leasing::client(shared.clone(), homes.clone(), seed + 20 + n)));
+        clients.push(tokio::spawn(leasing::client(shared.clone(), addresses.clone(), seed + 20 + n)));
     }
-    clients.push(tokio::spawn(compact(shared.clone(), homes.clone(), seed + 30)));
+    clients.push(tokio::spawn(compact(shared.clone(), addresses.clone(), seed + 30)));
     let watchers = WATCHERS.iter().enumerate().map(|(n, scope)| {
-        let watch = watching::watch(shared.clone(), n, *scope, homes.clone(), seed + 40 + n as u64);
+        let watch = watchers::watch(shared.clone(), n, *scope, addresses.clone(), seed + 40 + n as u64);
         async move { (*scope, watch.await) }
     });
     let told = futures_util::future::join_all(watchers).await;
@@ -133,12 +139,12 @@ async fn clients_of(shared: Arc<Shared>, outside: bool, homes: Vec<Ipv4Addr>, se
     told
 }
 
-/// A client of registers: stays with a member until that does not answer.
-async fn registers(shared: Arc<Shared>, homes: Vec<Ipv4Addr>, seed: u64) {
+/// A register client. It uses one member until that member stops responding.
+async fn registers(shared: Arc<Shared>, addresses: Vec<Ipv4Addr>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut known = [Expected::default(); KEYS as usize];
     while !shared.is_over() {
-        let home = homes[rng.random_range(0..homes.len())];
+        let home = addresses[rng.random_range(0..addresses.len())];
         let Ok(channel) = channel(home) else { return };
         let mut kv = KvClient::new(channel);
         let mut visits = rng.random_range(20..400);
@@ -156,9 +162,9 @@ async fn registers(shared: Arc<Shared>, homes: Vec<Ipv4Addr>, seed: u64) {
                 pick => Kind::GetBoth { serializable: pick > 97 },
             };
             let padding = if rng.random_ratio(1, 4) { 8000 } else { 60 };
-            let (key, ask_before) = (format!("r/{n}"), rng.random_ratio(1, 2));
+            let (key, request_previous) = (format!("r/{n}"), rng.random_ratio(1, 2));
             let call = shared.clock.now();
-            let result = client::perform(&mut kv, &key, kind, expected, padding, ask_before).await;
+            let result = client::perform(&mut kv, &key, kind, expected, padding, request_previous).await;
             let end = shared.clock.now();
             if result.as_ref().is_err_and(client::never_sent) {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(20..150))).await;
@@ -171,7 +177,7 @@ async fn registers(shared: Arc<Shared>, homes: Vec<Ipv4Addr>, seed: u64) {
                     shared.acknowledged.fetch_add(u64::from(done.changed), Ordering::Relaxed);
                     Outcome::Done(done)
                 }
-                Err(status) if is_refusal(&status) => Outcome::Refused,
+                Err(status) if is_rejection(&status) => Outcome::Rejected,
                 Err(_) => Outcome::Unknown,
             };
             let operation = Operation { key, kind, call, end, outcome, member: home.to_string() };
@@ -185,7 +191,7 @@ async fn registers(shared: Arc<Shared>, homes: Vec<Ipv4Addr>, seed: u64) {
     }
 }
 
-/// What the next swap of this key will expect.
+/// Records the state that the next compare-and-swap of this key will expect.
 fn remember(known: &mut Expected, kind: Kind, done: &Done) {
     let seen = |value, mod_revision| Expected { value, mod_revision };
     *known = match (kind, done.found.first()) {
@@ -197,31 +203,35 @@ fn remember(known: &mut Expected, kind: Kind, done: &Done) {
     };
 }
 
-/// Many large writes to a key of their own, so that logs need room.
-pub fn write_much(cluster: &Cluster, megabytes: u64) -> anyhow::Result<()> {
-    let homes: Vec<_> = cluster.running.iter().map(|n| cluster.address(n)).collect::<anyhow::Result<_>>()?;
+/// Sends many large writes to a separate key, to make the logs grow.
+pub fn write_large_values(cluster: &Cluster, megabytes: u64) -> anyhow::Result<()> {
+    let addresses: Vec<_> = cluster.running.iter().map(|n| cluster.address(n)).collect::<anyhow::Result<_>>()?;
     members::run_in(cluster, OUTSIDE, async || {
-        let homes = homes.into_iter().map(channel).collect::<anyhow::Result<Vec<_>>>()?;
+        let addresses = addresses.into_iter().map(channel).collect::<anyhow::Result<Vec<_>>>()?;
         for n in 0..megabytes {
             let value = client::encode(n, 1 << 20);
             let request = pb::PutRequest { key: "w/much".into(), value, ..Default::default() };
-            // Whether it is acknowledged is not the question.
-            let _ = within(WRITE_MUCH_MAX, KvClient::new(homes[n as usize % homes.len()].clone()).put(request)).await;
+            // The result of the write does not matter.
+            let _ = within(
+                LARGE_WRITE_TIMEOUT,
+                KvClient::new(addresses[n as usize % addresses.len()].clone()).put(request),
+            )
+            .await;
         }
         Ok(())
     })
 }
 
-/// Compacts now and then, behind what every watcher has been told.
-async fn compact(shared: Arc<Shared>, homes: Vec<Ipv4Addr>, seed: u64) {
+/// Compacts periodically, only at revisions that every watcher has received.
+async fn compact(shared: Arc<Shared>, addresses: Vec<Ipv4Addr>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !shared.is_over() {
         tokio::time::sleep(Duration::from_millis(rng.random_range(500..2000))).await;
         let slowest = shared.watched.iter().map(|w| w.load(Ordering::Acquire)).min().unwrap_or(0);
-        let Ok(channel) = channel(homes[rng.random_range(0..homes.len())]) else { continue };
+        let Ok(channel) = channel(addresses[rng.random_range(0..addresses.len())]) else { continue };
         let revision = slowest.saturating_sub(HISTORY) as i64;
         let request = pb::CompactionRequest { revision, physical: false };
-        if revision > 0 && within(client::PATIENCE, KvClient::new(channel).compact(request)).await.is_ok() {
+        if revision > 0 && within(client::CALL_TIMEOUT, KvClient::new(channel).compact(request)).await.is_ok() {
             shared.compactions.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -1,12 +1,13 @@
-//! Finds import cycles among the files of a crate. Files in a cycle cannot be read or tested separately.
+//! Lint that finds import cycles among the files of a crate. Files in a cycle cannot be read or tested separately.
 //!
-//! A file imports another through a `use` or a path that starts with `crate`, `super` or `self`. A re-export counts as an import of the defining file. Test-only code is ignored.
+//! A file imports another through a `use` or a path that starts with `crate`, `super` or `self`. A re-export counts as
+//! an import of the defining file. Test-only code is ignored.
 
 use super::source;
 use super::tree::{Modules, Tree};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// File by file, which others it imports.
+/// Maps each file to the files that it imports.
 pub type Imports = BTreeMap<String, BTreeSet<String>>;
 
 pub fn imports(tree: &Tree, modules: &Modules) -> Imports {
@@ -29,7 +30,7 @@ pub fn imports(tree: &Tree, modules: &Modules) -> Imports {
             .filter(|child| child.len() == module.len() + 1 && child.starts_with(module))
             .map(|child| child[module.len()].as_str())
             .collect();
-        // What a file passes on from its own modules, and does not use, is no need of it.
+        // A re-export from a child module is not a dependency unless the file also uses it.
         let own = (!children.is_empty()).then(|| without_declarations(code));
         let is_used = |path: &Vec<String>| match (&own, path.last()) {
             (Some(own), Some(name)) => source::words(own, name).next().is_some(),
@@ -42,7 +43,7 @@ pub fn imports(tree: &Tree, modules: &Modules) -> Imports {
     imports
 }
 
-/// The names that a file has by `use`, each with its path.
+/// Maps each name that a file imports with `use` to its path.
 fn imported_names(code: &str) -> BTreeMap<String, Vec<String>> {
     let mut found = Vec::new();
     for at in source::words(code, "use") {
@@ -51,7 +52,7 @@ fn imported_names(code: &str) -> BTreeMap<String, Vec<String>> {
     found.into_iter().filter_map(|path| Some((path.last()?.clone(), path))).collect()
 }
 
-/// The code without `use` and `mod`: what a file does, not what it joins.
+/// Returns the code without its `use` and `mod` declarations.
 fn without_declarations(code: &str) -> String {
     let mut kept = code.to_owned();
     for at in source::words(code, "use").chain(source::words(code, "mod")) {
@@ -66,7 +67,7 @@ fn without_declarations(code: &str) -> String {
     kept
 }
 
-/// The cycles, each as its files in order. Files that are in several cycles with each other are one.
+/// Returns the cycles, each as an ordered list of files. Overlapping cycles are merged.
 pub fn cycles(imports: &Imports) -> Vec<Vec<&str>> {
     let mut left: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
     let mut found = Vec::new();
@@ -100,12 +101,12 @@ fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
     false
 }
 
-/// The paths that begin with `crate`, `super`, `self` or a module of the file's own, a tree of `use` as one path for each leaf.
+/// Returns the paths that start with `crate`, `super`, `self` or a child module. A `use` tree yields one path per leaf.
 pub fn paths(code: &str, children: &[&str]) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for first in ["crate", "super", "self"].iter().chain(children) {
         for at in source::words(code, first) {
-            // `super::super::x` is read from its first word.
+            // `super::super::x` is parsed only from its first segment.
             if !code[..at].trim_end().ends_with("::") && code[at + first.len()..].trim_start().starts_with("::") {
                 branch(code, at, &mut Vec::new(), &mut found);
             }
@@ -114,7 +115,7 @@ pub fn paths(code: &str, children: &[&str]) -> Vec<Vec<String>> {
     found
 }
 
-/// Reads one branch of a tree of names from `at`, and answers where it ends.
+/// Parses one branch of a `use` tree from `at` and returns its end offset.
 fn branch(code: &str, at: usize, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> usize {
     let depth = prefix.len();
     let mut at = at;
@@ -146,7 +147,7 @@ fn leaves(code: &str, open: usize, prefix: &mut Vec<String>, found: &mut Vec<Vec
     let mut at = open + 1;
     while at < end {
         at = branch(code, at, prefix, found).max(at);
-        // What follows a leaf (a star, a new name) does not change which file it is in.
+        // A glob or an `as` alias after a leaf does not affect which file defines it.
         at = code[at..end].find(',').map_or(end, |comma| at + comma + 1);
         if code[at..end].trim().is_empty() {
             break;
@@ -155,18 +156,18 @@ fn leaves(code: &str, open: usize, prefix: &mut Vec<String>, found: &mut Vec<Vec
     (end + 1).min(code.len())
 }
 
-/// The modules of a crate, and what each has by `use`.
+/// A crate's modules and their imports.
 struct Crate<'a> {
     modules: &'a Modules,
     imported_names: BTreeMap<&'a [String], BTreeMap<String, Vec<String>>>,
 }
 
 impl Crate<'_> {
-    /// The file that has what a path in `module` leads to: that of the longest module in it, or the one from which that module passes the name on. None for what is
-    /// the folder's own, or another crate's.
+    /// Resolves a path in `module` to the defining file: that of the longest module prefix, following re-exports.
+    /// Returns `None` for an item of the directory module itself or of another crate.
     fn resolve(&self, module: &[String], path: &[String]) -> Option<String> {
         let (mut from, mut path) = (module.to_vec(), path.to_vec());
-        // A name is passed on a few times at most.
+        // Re-export chains are short.
         for _ in 0..8 {
             let full = full(&from, &path)?;
             let length = (0..=full.len()).rev().find(|length| self.modules.contains_key(&full[..*length]))?;
@@ -180,7 +181,7 @@ impl Crate<'_> {
     }
 }
 
-/// A path as it is from the crate's root; None where it does not go beyond `crate`.
+/// Makes a path relative to the crate root; `None` if it has nothing after `crate`.
 fn full(module: &[String], path: &[String]) -> Option<Vec<String>> {
     let mut rest = path;
     let mut full: Vec<String> = if rest.first()? == "crate" { Vec::new() } else { module.to_vec() };

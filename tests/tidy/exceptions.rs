@@ -1,22 +1,23 @@
-//! What is not yet as it should be, and what only looks so. The lists of cycles and of long functions may only shrink.
+//! Allowlist of known violations and false positives for the source convention (tidy) checks. The lists of cycles and
+//! long functions may only shrink.
 
 /// Known import cycles. A cycle may lose files, and must be removed from the list when it is gone.
 pub const CYCLES: &[&[&str]] = &[
     // One type whose methods are spread over several files, and whose fields have types from those files.
     &["agent/node/src/link/mod.rs", "agent/node/src/link/status.rs"],
-    &["controller/apiserver/src/reach/mod.rs", "controller/apiserver/src/reach/service.rs"],
+    &["controller/apiserver/src/dialer/mod.rs", "controller/apiserver/src/dialer/service.rs"],
     &[
-        "controller/reconcile/src/daemonset/fit.rs",
+        "controller/reconcile/src/daemonset/eligibility.rs",
         "controller/reconcile/src/daemonset/mod.rs",
         "controller/reconcile/src/daemonset/pod.rs",
-        "controller/reconcile/src/daemonset/post.rs",
+        "controller/reconcile/src/daemonset/node_slot.rs",
         "controller/reconcile/src/daemonset/status.rs",
     ],
     &["controller/scheduler/src/lib.rs", "controller/scheduler/src/pods.rs", "controller/scheduler/src/preempt.rs"],
     &["controller/store/src/kv/leases.rs", "controller/store/src/kv/mod.rs", "controller/store/src/kv/sweep.rs"],
     &["runtime/src/cgroup/layout.rs", "runtime/src/cgroup/mod.rs"],
     // Scaling a ReplicaSet and the rolling update strategy use each other's limits.
-    &["controller/reconcile/src/deployment/rolling.rs", "controller/reconcile/src/deployment/sets.rs"],
+    &["controller/reconcile/src/deployment/rolling.rs", "controller/reconcile/src/deployment/replica_sets.rs"],
     // Recursive data: schemas contain schemas, and CEL functions evaluate CEL values.
     &[
         "proto/api/src/schema/constraints/mod.rs",
@@ -36,7 +37,7 @@ pub const CYCLES: &[&[&str]] = &[
         "proto/api/src/cel/library/patterns.rs",
         "proto/api/src/cel/library/quantities.rs",
         "proto/api/src/cel/library/semver.rs",
-        "proto/api/src/cel/library/texts.rs",
+        "proto/api/src/cel/library/strings.rs",
         "proto/api/src/cel/library/urls.rs",
         "proto/api/src/cel/macros.rs",
         "proto/api/src/cel/meter.rs",
@@ -45,33 +46,35 @@ pub const CYCLES: &[&[&str]] = &[
     ],
 ];
 
-/// Fields that are named in the same way as those of Kubernetes' objects, but are of something else: where, and which (all, when none is named).
+/// Field accesses that look like Kubernetes fields but belong to other JSON, as (path prefix, fields). An empty field
+/// list exempts all fields.
 pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
-    ("controller/apiserver/src/aggregate/survey.rs", &["serverRelativeURL"]),
+    ("controller/apiserver/src/aggregate/discovery.rs", &["serverRelativeURL"]),
     ("cli/src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
-    ("controller/reconcile/src/outside/gateway", &[]),
+    ("controller/reconcile/src/external/gateway", &[]),
     ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
-    ("controller/reconcile/src/outside/acme.rs", &["tls.certificateRefs"]),
-    // Tables, as the API prints lists.
+    ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
+    // Table responses of the API.
     ("cli/src/commands/kube/get.rs", &["rows"]),
     ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
-    // Reviews, which webhooks are asked and answer with.
+    // Webhook review requests and responses.
     ("proto/api/src/admission/review.rs", &["patch"]),
     ("proto/api/src/custom/conversion.rs", &["result.status", "result.message"]),
     ("tests/bench/src/api/webhook.rs", &["request.uid"]),
-    // What CNI plugins read and answer.
+    // CNI plugin input and output.
     ("agent/network/src/cni/", &[]),
-    // The claims of tokens.
+    // JWT claims.
     ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
     ("controller/apiserver/src/auth/oidc/", &[]),
-    ("controller/apiserver/src/reach/kubeconfig.rs", &[]),
-    ("controller/apiserver/src/sub/token.rs", &["warnafter", "node", "node.uid"]),
-    ("proto/client/src/rest.rs", &["current-context", "cluster", "as-groups", "as-user-extra"]),
+    ("controller/apiserver/src/dialer/kubeconfig.rs", &[]),
+    ("controller/apiserver/src/subresources/token.rs", &["warnafter", "node", "node.uid"]),
+    ("proto/identity/src/kubeconfig.rs", &[]),
+    ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
     ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),
     ("runtime/src/image/distribution.rs", &["errors"]),
@@ -81,7 +84,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("cli/src/commands/kube/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.
     ("agent/node/src/kubelet/io.rs", &[]),
-    // Snapshots of volumes, whose kinds users define.
+    // Volume snapshots, which are custom resources.
     ("controller/csi/src/snapshots.rs", &[]),
     ("controller/csi/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),
     (
@@ -95,12 +98,12 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
             "status.snapshotHandle",
         ],
     ),
-    // What a kubelet tells of its node's use.
+    // The kubelet's resource usage summary.
     ("agent/node/src/kubelet/summary.rs", &[]),
-    // Requests of admission, and the steps of JSON patches.
+    // Admission requests and JSON Patch operations.
     ("proto/api/src/admission/conditions.rs", &["requestResource"]),
     ("proto/api/src/admission/mutating.rs", &["op"]),
-    // What the demo's own programs say to each other.
+    // Messages between the demo's programs.
     ("cli/src/commands/demo/traffic.rs", &[]),
     ("cli/src/workload/web.rs", &["dns"]),
 ];

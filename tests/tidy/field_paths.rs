@@ -1,17 +1,18 @@
-//! Which fields of Kubernetes' objects the sources name by words, as `str_at(pod, &["spec", "nodeName"])`, `pod["spec"]["nodeName"]` or
-//! `pod.pointer("/spec/nodeName")`. The compiler knows none of them, and one that is misspelt reads as absent: so each must be in the published schemas.
+//! Finds Kubernetes field paths written as strings, such as `str_at(pod, &["spec", "nodeName"])`,
+//! `pod["spec"]["nodeName"]` or `pod.pointer("/spec/nodeName")`. The compiler cannot check them and a misspelled field
+//! reads as absent, so each must exist in the published schemas.
 //!
-//! A path may begin at any type, for what it is read from may be any part of an object.
+//! A path may start at any type, because it may be applied to any part of an object.
 
 use super::source;
 use skiff_api::schema::{Schema, Shape, TypeDef};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// One step of a path; none where the source does not say which.
+/// One path segment; `None` if it is not a literal.
 pub type Step = Option<String>;
 
-/// The functions to which a path is given: they have a parameter for it.
+/// Returns the functions that take a field path parameter.
 pub fn readers(code: &str) -> BTreeSet<String> {
     let declared = source::words(code, "fn").filter_map(|at| source::name_at(code, at + 2));
     let takes_path = declared.filter(|(_, end)| {
@@ -21,7 +22,7 @@ pub fn readers(code: &str) -> BTreeSet<String> {
     takes_path.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// The paths that a source names, and the place of each. `code` is `text` without words.
+/// Returns the field paths in a source file, with their offsets. `code` is `text` with comments and literals blanked.
 pub fn named(text: &str, code: &str, readers: &BTreeSet<String>) -> Vec<(usize, Vec<Step>)> {
     let calls = readers.iter().flat_map(|reader| source::words(code, reader)).flat_map(|at| given(text, code, at));
     let mut found: Vec<_> = calls.chain(indexed(text, code)).chain(pointers(text, code)).collect();
@@ -30,7 +31,7 @@ pub fn named(text: &str, code: &str, readers: &BTreeSet<String>) -> Vec<(usize, 
     found
 }
 
-/// The lists of words that a call at this place is given.
+/// Returns the string lists passed to the call at `at`.
 fn given(text: &str, code: &str, at: usize) -> Vec<(usize, Vec<Step>)> {
     let Some((_, open)) = source::name_at(code, at) else { return Vec::new() };
     if !code[open..].starts_with('(') {
@@ -48,7 +49,7 @@ fn given(text: &str, code: &str, at: usize) -> Vec<(usize, Vec<Step>)> {
                 found.push((next, steps.map(literal).collect()));
                 next = close + 1;
             }
-            // What is given to another call is that one's.
+            // Skip the arguments of nested calls.
             b'(' | b'[' | b'{' => next = source::closing(code, next) + 1,
             _ => next += 1,
         }
@@ -80,7 +81,7 @@ fn indexed(text: &str, code: &str) -> Vec<(usize, Vec<Step>)> {
     found
 }
 
-/// JSON pointers (RFC 6901); the index of a list is no step.
+/// JSON pointers (RFC 6901); list indexes are skipped.
 fn pointers(text: &str, code: &str) -> Vec<(usize, Vec<Step>)> {
     let calls = ["pointer", "pointer_mut"].iter().flat_map(|name| source::words(code, name).map(|at| at + name.len()));
     let pointer = |open: usize| {
@@ -103,7 +104,7 @@ pub fn types(root: &Path) -> Vec<&'static TypeDef> {
     names.map(|name| Schema::by_name(name).unwrap_or_else(|| panic!("{name} is in the list of types"))).collect()
 }
 
-/// Whether a path leads somewhere from a type.
+/// Whether `path` exists in the type `from`.
 pub fn leads(from: &TypeDef, path: &[Step]) -> bool {
     let Some((first, rest)) = path.split_first() else { return true };
     let named = from.fields.iter().filter(|field| first.as_ref().is_none_or(|name| *name == field.name));

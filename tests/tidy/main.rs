@@ -1,4 +1,5 @@
-//! Checks the conventions that clippy cannot: crate edges, import cycles, module headers, line width, dead files and field names.
+//! Checks the conventions that clippy cannot: crate edges, import cycles, module headers, line width, dead files and
+//! field names.
 //!
 //! The lists in `exceptions.rs` may only shrink: an entry that no longer applies fails too.
 
@@ -38,7 +39,7 @@ fn files_of_a_crate_have_no_import_cycle() {
             });
             let lines: Vec<_> = lines.collect();
             faults.push(format!(
-                "a cycle of {} files: move what they share into a file of its own, or pass it as a parameter\n{}",
+                "a cycle of {} files: move the shared code into a separate file, or pass it as a parameter\n{}",
                 cycle.len(),
                 lines.join("\n")
             ));
@@ -106,7 +107,7 @@ fn every_named_field_is_in_the_published_schemas() {
     }
     for (_, (folder, paths)) in exceptions::NOT_KUBERNETES.iter().enumerate().filter(|(index, _)| !seen.contains(index))
     {
-        faults.push(format!("{folder} names none of {paths:?} any more: take it out of tests/tidy/exceptions.rs"));
+        faults.push(format!("{folder} no longer uses any of {paths:?}: remove it from tests/tidy/exceptions.rs"));
     }
     assert_no_faults(faults);
 }

@@ -1,11 +1,11 @@
-//! What the checker itself finds in small sources.
+//! Tests of the tidy checks on small sample sources.
 
 use super::{cycles, field_paths, has_module_header, source, tree};
 use std::collections::BTreeSet;
 
 #[test]
 fn blanks_comments_and_strings() {
-    // Each is as long as before; how many spaces are where is not repeated here.
+    // Blanking preserves length; the comparison ignores the exact spacing.
     let check = |text: &str, expect: &str| {
         let found = source::code(text);
         assert_eq!(found.len(), text.len(), "{text}");
@@ -76,7 +76,7 @@ fn resolves_reexports_to_the_defining_file() {
         assert_eq!(cycles::cycles(&imports), expect, "{files:?}");
     };
     let lib = ("src/lib.rs", "mod a; mod b;");
-    // What a folder passes on is needed of the file that has it.
+    // A re-export counts as an import of the defining file.
     check(
         &[
             lib,
@@ -86,7 +86,7 @@ fn resolves_reexports_to_the_defining_file() {
         ],
         &[&["src/a.rs", "src/b/c.rs"]],
     );
-    // What stands in `mod.rs` itself counts like any file.
+    // Code in `mod.rs` counts like that of any other file.
     check(
         &[lib, ("src/a.rs", "use crate::b::B;"), ("src/b/mod.rs", "pub struct B; fn f() { crate::a::g() }")],
         &[&["src/a.rs", "src/b/mod.rs"]],

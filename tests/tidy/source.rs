@@ -1,11 +1,12 @@
-//! One source file as the checks read it: the same text with comments, strings and characters blanked, so that a brace in a sentence is no brace.
+//! Minimal Rust lexer for the tidy checks. It blanks comments, strings and character literals, so that braces in them
+//! are ignored.
 //!
-//! This is no parser of Rust. It knows what tells code from words, where brackets end, what is compiled for tests only, and how paths are
-//! written; the checks need no more, and stay quick and free of dependencies.
+//! It only recognizes literals, matching brackets, test-only code and paths. The checks need no more, and stay fast and
+//! free of dependencies.
 
 use std::ops::Range;
 
-/// The text with everything that is not code replaced by spaces. As long as the original, byte for byte, with the same lines.
+/// Replaces comments and literals with spaces, preserving byte offsets and line numbers.
 pub fn code(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = bytes.to_vec();
@@ -43,11 +44,11 @@ pub fn code(text: &str) -> String {
         }
         at = end;
     }
-    // Only whole literals and comments were blanked, and their bounds are ASCII.
-    String::from_utf8(out).expect("what is left of a text is a text")
+    // Only complete literals and comments were blanked, and their delimiters are ASCII.
+    String::from_utf8(out).expect("blanking preserves valid UTF-8")
 }
 
-/// `code` without what is compiled for tests only.
+/// Returns `code` without its test-only items.
 pub fn without_tests(code: &str) -> String {
     const MARK: &str = "#[cfg(test)]";
     let mut out = code.to_owned();
@@ -61,7 +62,7 @@ pub fn without_tests(code: &str) -> String {
     out
 }
 
-/// Where the bracket that opens at `open` is closed, as the index of the closing one; the end of the text if it never is.
+/// Returns the index of the bracket that closes the one at `open`, or the end of the text if there is none.
 pub fn closing(code: &str, open: usize) -> usize {
     let mut depth = 0usize;
     for (at, byte) in code.bytes().enumerate().skip(open) {
@@ -79,7 +80,7 @@ pub fn closing(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Each place where `word` stands by itself, neither within a longer word nor after `r#`.
+/// Returns the offsets of `word` as a complete token, neither inside a longer identifier nor after `r#`.
 pub fn words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     code.match_indices(word).map(|(at, _)| at).filter(move |&at| {
         let bytes = code.as_bytes();
@@ -88,14 +89,14 @@ pub fn words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 
     })
 }
 
-/// The name that begins at or after `at`, if nothing but space is before it, and where it ends.
+/// Returns the identifier at `at`, skipping leading whitespace, and its end offset.
 pub fn name_at(code: &str, at: usize) -> Option<(&str, usize)> {
     let start = at + (code[at..].len() - code[at..].trim_start().len());
     let length = code[start..].bytes().take_while(|&byte| is_word(byte)).count();
     (length > 0).then(|| (&code[start..start + length], start + length))
 }
 
-/// The line of a place, counted from 1.
+/// Returns the 1-based line number of an offset.
 pub fn line(text: &str, at: usize) -> usize {
     text[..at].bytes().filter(|&byte| byte == b'\n').count() + 1
 }
@@ -165,7 +166,7 @@ fn string_end(bytes: &[u8], mut at: usize) -> usize {
     bytes.len()
 }
 
-/// `r"..."`, `r#"..."#`: the end of it, if it is one.
+/// Returns the end of the raw string (`r"..."`, `r#"..."#`) at `start`, if there is one.
 fn raw_string_end(bytes: &[u8], start: usize) -> Option<usize> {
     let hashes = bytes[start + 1..].iter().take_while(|&&byte| byte == b'#').count();
     let open = start + 1 + hashes;
@@ -182,7 +183,7 @@ fn raw_string_end(bytes: &[u8], start: usize) -> Option<usize> {
     Some(bytes.len())
 }
 
-/// A character, unless the quote begins a lifetime or a label.
+/// Returns the end of a character literal; `None` if the quote starts a lifetime or a label.
 fn character_end(bytes: &[u8], start: usize) -> Option<usize> {
     if bytes.get(start + 1) == Some(&b'\\') {
         let rest = bytes.get(start + 3..)?;

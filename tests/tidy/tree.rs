@@ -1,4 +1,4 @@
-//! What there is to check: the packages of the workspace, their files, and which file is which module.
+//! The workspace's packages, source files and module tree, as input to the tidy checks.
 
 use super::source;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,10 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub struct File {
-    /// From the root of the workspace.
+    /// Relative to the workspace root.
     pub path: String,
     pub text: String,
-    /// `text` without words, see [`source::code`].
+    /// `text` with comments and literals blanked; see [`source::code`].
     pub code: String,
 }
 
@@ -19,12 +19,12 @@ pub struct Package {
     pub manifest: String,
 }
 
-/// A program or library: its root file's modules, by their paths without `crate`, with the file of each. The root has the empty path.
+/// The modules of a binary or library, keyed by path without `crate`. The root module has the empty path.
 pub type Modules = BTreeMap<Vec<String>, Module>;
 
 pub struct Module {
     pub file: String,
-    /// Compiled for tests only, by itself or with a module around it.
+    /// Whether this module or an ancestor is test-only.
     pub test: bool,
 }
 
@@ -55,7 +55,8 @@ impl Tree {
         for path in paths {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if path.is_dir() {
-                // Builds, and what tools keep for themselves. A folder of builds that was there before cargo bears no mark of it.
+                // Skip build output and hidden directories. A `target` directory that cargo did not create has no
+                // `CACHEDIR.TAG`.
                 if !name.starts_with('.') && name != "target" && !path.join("CACHEDIR.TAG").exists() {
                     self.walk(&path);
                 }
@@ -73,7 +74,7 @@ impl Tree {
         path.strip_prefix(&self.root).unwrap_or(path).display().to_string()
     }
 
-    /// The root files that cargo finds by their places, of one package.
+    /// Returns the crate root files that cargo auto-discovers in a package.
     pub fn roots(&self, package: &Package) -> Vec<String> {
         let folder = self.relative(&package.folder);
         let inside = |path: &str| -> Option<String> {
@@ -104,7 +105,7 @@ impl Tree {
         modules.filter(|module| module.test).map(|module| module.file).collect()
     }
 
-    /// The modules that are reached from a root file by `mod`.
+    /// Returns the modules reachable from a root file through `mod` declarations.
     pub fn modules(&self, root: &str) -> Modules {
         let mut found = Modules::new();
         self.reach(root, Vec::new(), false, &mut found);
@@ -131,7 +132,7 @@ impl Tree {
     }
 }
 
-/// `mod name;` of a file, with the path that an attribute gives and the place of the word `mod`.
+/// Returns each `mod name;` declaration in a file, with its `#[path]` value and the offset of `mod`.
 pub fn declared(text: &str, code: &str) -> Vec<(String, Option<String>, usize)> {
     let mut found = Vec::new();
     for at in source::words(code, "mod") {
@@ -139,7 +140,7 @@ pub fn declared(text: &str, code: &str) -> Vec<(String, Option<String>, usize)> 
         if !code[end..].trim_start().starts_with(';') {
             continue;
         }
-        // The attribute is of this item if no other item ends between.
+        // The attribute belongs to this item if no other item ends in between.
         let before = &code[..at];
         let start = before.rfind([';', '{', '}']).map_or(0, |at| at + 1);
         let given = code[start..at].find("#[path").map(|found| &text[start + found..at]);
@@ -149,7 +150,7 @@ pub fn declared(text: &str, code: &str) -> Vec<(String, Option<String>, usize)> 
     found
 }
 
-/// Where the language looks for the file of a module.
+/// Returns the paths at which rustc looks for a module's file.
 fn candidates(path: &str, is_root: bool, name: &str, given: Option<&str>) -> Vec<String> {
     let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
     if let Some(given) = given {

@@ -1,6 +1,7 @@
-//! The Container Device Interface: files in which a vendor says what a container needs for the device `VENDOR/CLASS=NAME`. Source: the CDI specification, 1.0.
+//! Container Device Interface (CDI 1.0): resolves a device name `VENDOR/CLASS=NAME` to container edits.
 //!
-//! They are read when a container starts, for drivers write them a moment before. A device with edits that are not made here is refused, not given by half.
+//! Spec files are read at container start, because drivers write them just before. A device that needs unsupported
+//! edits is rejected rather than partly applied.
 
 use crate::error::DeviceError;
 use crate::pb::Allocation;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// What is added to a container.
+/// Additions to a container's configuration.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Edits {
@@ -21,25 +22,25 @@ pub struct Edits {
     pub device_nodes: Vec<DeviceNode>,
     pub mounts: Vec<Mount>,
     pub additional_gids: Vec<u32>,
-    /// `hooks`, `intelRdt`, `netDevices`, and what later versions bring.
+    /// `hooks`, `intelRdt`, `netDevices`, and fields from later versions.
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
 }
 
-/// A device file of the node, with the owner and mode that it has there.
+/// A host device file, with its host owner and mode.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeviceNode {
     pub path: String,
     host_path: Option<String>,
-    /// Of the letters r, w and m; empty for all.
+    /// A subset of `rwm`; empty means all.
     pub permissions: String,
     uid: Option<u32>,
     gid: Option<u32>,
     file_mode: Option<u32>,
 }
 
-/// A file or directory of the node.
+/// A bind mount from the host.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Mount {
@@ -54,7 +55,7 @@ pub struct Mount {
 struct Spec {
     kind: String,
     devices: Vec<Device>,
-    /// For a container with any of its devices.
+    /// Applied to every container that uses any of the spec's devices.
     container_edits: Edits,
 }
 
@@ -65,8 +66,8 @@ struct Device {
     container_edits: Edits,
 }
 
-/// The devices that a device plugin names; older ones do so by annotations.
-pub fn named(allocation: &Allocation) -> impl Iterator<Item = String> {
+/// The CDI device names in an allocation. Older plugins list them in annotations.
+pub fn device_names(allocation: &Allocation) -> impl Iterator<Item = String> {
     let lists = allocation.annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
     allocation
         .cdi_devices
@@ -75,7 +76,8 @@ pub fn named(allocation: &Allocation) -> impl Iterator<Item = String> {
         .chain(lists.flat_map(|(_, list)| list.split(',').map(String::from)))
 }
 
-/// The edits for these devices, in order. A later directory counts before an earlier one; a broken file spoils only its own devices.
+/// Returns the edits for these devices, in order. Later directories take precedence. An invalid file affects only its
+/// own devices.
 pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceError> {
     let (mut specs, mut broken) = (Vec::new(), String::new());
     for (rank, dir) in dirs.iter().enumerate() {
@@ -83,16 +85,16 @@ pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceE
         for file in files.filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")) {
             match read(&file) {
                 Ok(spec) => specs.push((rank, spec)),
-                Err(why) => broken = format!("; {} cannot be read: {why:.200}", file.display()),
+                Err(error) => broken = format!("; {} cannot be read: {error:.200}", file.display()),
             }
         }
     }
-    Ok(choose(&specs, names).map_err(|why| format!("{why} (looked in {dirs:?}{broken})"))?)
+    Ok(choose(&specs, names).map_err(|error| format!("{error} (looked in {dirs:?}{broken})"))?)
 }
 
 fn read(file: &Path) -> Result<Spec, String> {
     if !file.metadata().is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX) {
-        return Err(format!("it is no file of at most {FILE_BYTES_MAX} bytes"));
+        return Err(format!("not a regular file of at most {FILE_BYTES_MAX} bytes"));
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     serde_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())
@@ -109,14 +111,14 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
         found.sort_by_key(|(rank, ..)| *rank);
         let (rank, at, device) = found.pop().ok_or_else(|| format!("unresolvable CDI device {name:.200}"))?;
         if found.last().is_some_and(|(other, ..)| *other == rank) {
-            return Err(format!("the CDI device {name} is in two files of one directory; remove one"));
+            return Err(format!("CDI device {name} is defined in two files in the same directory; remove one"));
         }
         for edits in
             used.insert(at).then_some(&specs[at].1.container_edits).into_iter().chain([&device.container_edits])
         {
             if let Some(what) = edits.unsupported() {
                 return Err(format!(
-                    "the CDI device {name} needs {what}, which this node does not support; it has env, deviceNodes, bind mounts and additionalGids"
+                    "CDI device {name} needs {what}, which this node does not support; only env, deviceNodes, bind mounts and additionalGids are supported"
                 ));
             }
             all.push(edits.clone());
@@ -126,18 +128,18 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
 }
 
 impl DeviceNode {
-    /// Its file on the node, if that is what is asked for.
+    /// Returns the host path, or an error if its owner or mode differs from the spec.
     pub fn source(&self) -> Result<PathBuf, DeviceError> {
         let path = self.host_path.as_ref().unwrap_or(&self.path);
         let found = std::fs::metadata(path).map_err(|error| format!("the CDI device node {path}: {error}"))?;
-        let asked = [
+        let requested = [
             (self.uid, found.uid()),
             (self.gid, found.gid()),
             (self.file_mode.map(|mode| mode & 0o777), found.mode() & 0o777),
         ];
-        if asked.iter().any(|(asked, is)| asked.is_some_and(|asked| asked != *is)) {
+        if requested.iter().any(|(requested, is)| requested.is_some_and(|requested| requested != *is)) {
             return Err(format!(
-                "the CDI device node {path} is to have another uid, gid or fileMode than on the node; give it those there"
+                "CDI device node {path} specifies a uid, gid or fileMode that differs from the host file; change the host file to match"
             ).into());
         }
         Ok(path.into())
@@ -151,7 +153,7 @@ impl Edits {
             .iter()
             .find(|(_, value)| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty()));
         let mount = self.mounts.iter().find(|mount| !matches!(mount.r#type.as_str(), "" | "bind" | "none"));
-        field.map(|(name, _)| name.clone()).or_else(|| Some(format!("a mount of the type {}", mount?.r#type)))
+        field.map(|(name, _)| name.clone()).or_else(|| Some(format!("a mount of type {}", mount?.r#type)))
     }
 }
 
@@ -160,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_file_is_as_the_node_has_it() {
+    fn device_node_must_match_host_file() {
         for (file_mode, is_given) in [(None, true), (Some(0o20666), true), (Some(0o600), false)] {
             assert_eq!(
                 DeviceNode { path: "/dev/null".into(), file_mode, ..DeviceNode::default() }.source().is_ok(),
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn names_become_edits() {
+    fn resolves_device_names_to_edits() {
         let specs = [
             (1, "{kind: x/g, devices: [{name: '2', containerEdits: {env: [newer]}}]}"),
             (0, "{kind: x/g, containerEdits: {env: [all], hooks: []}, devices: [{name: '0', containerEdits: {env: [zero]}}, {name: '1'}, {name: '2'}, {name: '3'}]}"),

@@ -1,4 +1,4 @@
-//! The node's handle on its plugins: it follows what each offers, and gives devices to containers.
+//! Device manager: tracks the devices that each plugin advertises and allocates them to containers.
 
 use crate::error::DeviceError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,72 +11,72 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
-use crate::ledger::{Holder, Holding, Ledger};
+use crate::ledger::{DeviceAssignment, DeviceOwner, Ledger};
 use crate::pb::{Allocation, Device};
 use crate::plugin::Plugin;
 use crate::registration;
 
-/// How long a connection for registering may last.
-const REGISTERS_WITHIN: Duration = Duration::from_secs(60);
-/// After a connection could not be taken: descriptors may have run out.
-const ACCEPT_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum lifetime of a registration connection.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay after a failed accept, for example when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What there is of a resource.
+/// The devices advertised for one resource.
 #[derive(Clone, Default)]
-pub struct Offer {
-    /// How many its plugin told of last.
+pub struct AdvertisedDevices {
+    /// The number of devices in the plugin's latest list.
     pub count: usize,
-    /// None while the plugin is away.
+    /// Empty while the plugin is disconnected.
     pub healthy: BTreeSet<String>,
     plugin: Option<Plugin>,
-    /// Counts registrations: only the last one speaks for the resource.
+    /// Counts registrations. Only the latest one may update the resource.
     generation: u64,
-    /// Held from choosing devices until they are in the ledger.
+    /// Held from device selection until the ledger is updated.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Cheap to clone.
+/// The node's device manager. Cheap to clone.
 #[derive(Clone)]
-pub struct Devices {
+pub struct DeviceManager {
     file: PathBuf,
     ledger: Arc<Mutex<Ledger>>,
-    offers: watch::Sender<BTreeMap<String, Offer>>,
+    offers: watch::Sender<BTreeMap<String, AdvertisedDevices>>,
 }
 
-impl Devices {
-    /// `file`: where it is kept who has what.
-    pub fn open(file: PathBuf, boot_id: String) -> Devices {
+impl DeviceManager {
+    /// `file` stores the device assignments.
+    pub fn open(file: PathBuf, boot_id: String) -> DeviceManager {
         let ledger = Ledger::load(&file, boot_id);
-        let offers = ledger.resources.iter().map(|name| (name.clone(), Offer::default())).collect();
-        Devices { file, ledger: Arc::new(Mutex::new(ledger)), offers: watch::Sender::new(offers) }
+        let offers = ledger.resources.iter().map(|name| (name.clone(), AdvertisedDevices::default())).collect();
+        DeviceManager { file, ledger: Arc::new(Mutex::new(ledger)), offers: watch::Sender::new(offers) }
     }
 
-    /// By resource.
-    pub fn offers(&self) -> watch::Receiver<BTreeMap<String, Offer>> {
+    /// Watches the advertised devices, by resource name.
+    pub fn offers(&self) -> watch::Receiver<BTreeMap<String, AdvertisedDevices>> {
         self.offers.subscribe()
     }
 
-    /// Takes registrations in this directory from now on.
+    /// Starts accepting plugin registrations in this directory.
     pub fn listen(&self, dir: &Path) -> io::Result<()> {
         let (listener, devices, dir) = (bind(dir)?, self.clone(), dir.to_owned());
         tokio::spawn(async move {
             loop {
                 let Ok((socket, _)) = listener.accept().await else {
-                    tokio::time::sleep(ACCEPT_AGAIN).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 let (devices, dir) = (devices.clone(), dir.clone());
-                let answer = registration::answer(socket, move |request| {
+                let serve = registration::serve(socket, move |request| {
                     devices.register(request.resource_name, dir.join(request.endpoint))
                 });
-                tokio::spawn(tokio::time::timeout(REGISTERS_WITHIN, answer));
+                tokio::spawn(tokio::time::timeout(REGISTRATION_TIMEOUT, serve));
             }
         });
         Ok(())
     }
 
     fn register(&self, resource: String, socket: PathBuf) {
-        self.note(|ledger| ledger.resources.insert(resource.clone()));
+        self.update_ledger(|ledger| ledger.resources.insert(resource.clone()));
         let mut generation = 0;
         self.offers.send_modify(|offers| {
             let offer = offers.entry(resource.clone()).or_default();
@@ -85,22 +85,23 @@ impl Devices {
         });
         let (devices, mut offers) = (self.clone(), self.offers());
         tokio::spawn(async move {
-            let is_replaced =
-                |all: &BTreeMap<String, Offer>| all.get(&resource).is_some_and(|it| it.generation != generation);
-            let why = tokio::select! {
-                why = devices.follow(&resource, generation, &socket) => why,
+            let is_replaced = |all: &BTreeMap<String, AdvertisedDevices>| {
+                all.get(&resource).is_some_and(|it| it.generation != generation)
+            };
+            let reason = tokio::select! {
+                reason = devices.follow(&resource, generation, &socket) => reason,
                 _ = offers.wait_for(is_replaced) => return,
             };
-            tracing::warn!("{resource} is given to nobody until it is registered again: {why}");
+            tracing::warn!("{resource} cannot be allocated until its plugin registers again: {reason}");
             devices.change(&resource, generation, |offer| (offer.plugin, offer.healthy) = (None, BTreeSet::new()));
         });
     }
 
-    /// Says why it ended.
+    /// Follows the plugin's device list, and returns the reason when the stream closes.
     async fn follow(&self, resource: &str, generation: u64, socket: &Path) -> String {
         let (plugin, mut lists) = match Plugin::dial(socket).await {
             Ok(dialled) => dialled,
-            Err(why) => return why,
+            Err(reason) => return reason,
         };
         while let Ok(Some(list)) = lists.message().await {
             let all: BTreeMap<_, _> = list.devices.into_iter().map(|Device { id, health }| (id, health)).collect();
@@ -109,10 +110,10 @@ impl Devices {
                 offer.healthy = all.into_iter().filter(|(_, health)| health == "Healthy").map(|(id, _)| id).collect();
             });
         }
-        "its plugin has gone".into()
+        "its plugin disconnected".into()
     }
 
-    fn change(&self, resource: &str, generation: u64, change: impl FnOnce(&mut Offer)) {
+    fn change(&self, resource: &str, generation: u64, change: impl FnOnce(&mut AdvertisedDevices)) {
         self.offers.send_modify(|offers| {
             if let Some(offer) = offers.get_mut(resource).filter(|offer| offer.generation == generation) {
                 change(offer);
@@ -120,13 +121,19 @@ impl Devices {
         });
     }
 
-    /// What a container needs before each of its starts, always for the same devices. None for a resource that is no plugin's.
-    pub async fn give(&self, holder: &Holder, resource: &str, count: usize) -> Result<Option<Allocation>, DeviceError> {
+    /// Returns the allocation to apply before each container start; the devices stay the same across restarts. `None`
+    /// if no plugin provides the resource.
+    pub async fn allocate(
+        &self,
+        holder: &DeviceOwner,
+        resource: &str,
+        count: usize,
+    ) -> Result<Option<Allocation>, DeviceError> {
         let offer = || self.offers.borrow().get(resource).cloned();
-        let Some(Offer { turn, .. }) = offer() else { return Ok(None) };
+        let Some(AdvertisedDevices { turn, .. }) = offer() else { return Ok(None) };
         let _turn = turn.lock().await;
-        let Offer { plugin, healthy, .. } = offer().unwrap_or_default();
-        let plugin = || plugin.clone().ok_or("its plugin is not registered; see that it runs on this node");
+        let AdvertisedDevices { plugin, healthy, .. } = offer().unwrap_or_default();
+        let plugin = || plugin.clone().ok_or("its plugin is not registered; check that it is running on this node");
         let held = self.ledger().holdings.iter().find(|one| one.holder == *holder && one.resource == resource).cloned();
         let holding = match held {
             Some(holding) => holding,
@@ -134,14 +141,21 @@ impl Devices {
                 let (mut plugin, candidates) = (plugin()?, self.ledger().candidates(&holder.pod, resource, &healthy));
                 let available = candidates.inherited.len() + candidates.free.len();
                 if available < count {
-                    return Err(
-                        format!("too few are healthy and free. Requested: {count}, Available: {available}").into()
-                    );
+                    return Err(format!(
+                        "not enough healthy, free devices. Requested: {count}, Available: {available}"
+                    )
+                    .into());
                 }
                 let preferred = plugin.preferred(&candidates, count).await?;
                 let ids = candidates.choose(count, &preferred);
                 let (allocation, pre_start) = (plugin.allocate(ids.clone()).await?, plugin.options.pre_start_required);
-                self.hold(Holding { holder: holder.clone(), resource: resource.into(), ids, allocation, pre_start })?
+                self.save_assignment(DeviceAssignment {
+                    holder: holder.clone(),
+                    resource: resource.into(),
+                    ids,
+                    allocation,
+                    pre_start,
+                })?
             }
         };
         if holding.pre_start {
@@ -150,8 +164,8 @@ impl Devices {
         Ok(Some(holding.allocation))
     }
 
-    /// What the next agent would not know of is not given.
-    fn hold(&self, holding: Holding) -> Result<Holding, String> {
+    /// Persists an assignment. Fails if it cannot be saved, because a restarted agent would not know about it.
+    fn save_assignment(&self, holding: DeviceAssignment) -> Result<DeviceAssignment, String> {
         let mut ledger = self.ledger();
         ledger.holdings.push(holding.clone());
         if let Err(error) = ledger.save(&self.file) {
@@ -161,13 +175,13 @@ impl Devices {
         Ok(holding)
     }
 
-    /// Takes their devices back from the pods of which `is_over` says so.
-    pub fn take_back(&self, is_over: impl Fn(&str) -> bool) {
-        self.note(|ledger| ledger.holdings.extract_if(.., |one| is_over(&one.holder.pod)).count() > 0);
+    /// Releases the devices of pods for which `is_over` returns true.
+    pub fn release(&self, is_over: impl Fn(&str) -> bool) {
+        self.update_ledger(|ledger| ledger.holdings.extract_if(.., |one| is_over(&one.holder.pod)).count() > 0);
     }
 
-    /// Changes the ledger; `change` says whether it did.
-    fn note(&self, change: impl FnOnce(&mut Ledger) -> bool) {
+    /// Updates the ledger and saves it if `change` returns true.
+    fn update_ledger(&self, change: impl FnOnce(&mut Ledger) -> bool) {
         let mut ledger = self.ledger();
         if change(&mut ledger)
             && let Err(error) = ledger.save(&self.file)
@@ -181,11 +195,11 @@ impl Devices {
     }
 }
 
-/// All sockets of the directory go: by that plugins know that they are to register again.
+/// Removes all sockets in the directory, which signals plugins to register again.
 fn bind(dir: &Path) -> io::Result<UnixListener> {
     let own = dir.join("kubelet.sock");
     if std::os::unix::net::UnixStream::connect(&own).is_ok() {
-        return Err(io::Error::other("another node or a kubelet listens there"));
+        return Err(io::Error::other("another node or a kubelet is listening on this socket"));
     }
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {

@@ -1,4 +1,5 @@
-//! Which container has which device. No two that run at the same time have the same one, whatever a plugin prefers.
+//! Persistent record of which device plugin devices are assigned to which containers. Containers that run concurrently
+//! never share a device, regardless of plugin preferences.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -8,47 +9,48 @@ use serde::{Deserialize, Serialize};
 
 use crate::pb::Allocation;
 
-/// A container, through all its restarts.
+/// Identifies a container across restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+pub struct DeviceOwner {
     /// Its pod's UID.
     pub pod: String,
     pub container: String,
-    /// It ends before the next of its pod begins, which takes its devices over: the scheduler has counted them once.
+    /// An init container exits before the next container starts, which reuses its devices. The scheduler counts them
+    /// once.
     pub is_init: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Holding {
-    pub holder: Holder,
+pub struct DeviceAssignment {
+    pub holder: DeviceOwner,
     pub resource: String,
     pub ids: Vec<String>,
     pub allocation: Allocation,
-    /// Its plugin wants to hear of every start.
+    /// The plugin requires `PreStartContainer` before every start.
     pub pre_start: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Ledger {
     boot_id: String,
-    /// All that a plugin has ever offered here: who asks for one waits for its plugin.
+    /// Every resource ever advertised on this node. A container that requests one waits for its plugin.
     pub resources: BTreeSet<String>,
-    pub holdings: Vec<Holding>,
+    pub holdings: Vec<DeviceAssignment>,
 }
 
-/// What a container can have.
+/// The devices available to a container.
 pub struct Candidates {
-    /// Its pod has them already, and they come first.
+    /// Devices that the pod already has. They are chosen first.
     pub inherited: Vec<String>,
     pub free: Vec<String>,
 }
 
 impl Ledger {
-    /// As it was saved. After a boot nobody has anything: devices may be other files now.
+    /// Loads the saved ledger. A reboot clears all assignments, because device files may have changed.
     pub fn load(file: &Path, boot_id: String) -> Ledger {
-        let kept = std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        let kept: Ledger = kept.unwrap_or_default();
-        if kept.boot_id == boot_id { kept } else { Ledger { boot_id, holdings: Vec::new(), ..kept } }
+        let saved = std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let saved: Ledger = saved.unwrap_or_default();
+        if saved.boot_id == boot_id { saved } else { Ledger { boot_id, holdings: Vec::new(), ..saved } }
     }
 
     pub fn save(&self, file: &Path) -> io::Result<()> {
@@ -57,7 +59,7 @@ impl Ledger {
         out.write_all(&serde_json::to_vec(self)?)?;
         out.sync_all()?;
         std::fs::rename(fresh, file)?;
-        // A resource that a power cut took would be no plugin's, and who asks for it would start without.
+        // If a power failure lost a resource name, containers that request it would start without devices.
         std::fs::File::open(file.parent().unwrap_or(file))?.sync_all()
     }
 
@@ -74,7 +76,7 @@ impl Ledger {
 }
 
 impl Candidates {
-    /// So many, as far as there are; of what the plugin prefers counts what is free.
+    /// Picks up to `count` devices, honouring the plugin's preferences among the free ones.
     pub fn choose(self, count: usize, preferred: &BTreeSet<String>) -> Vec<String> {
         let (first, then): (Vec<_>, Vec<_>) = self.free.into_iter().partition(|id| preferred.contains(id));
         self.inherited.into_iter().chain(first).chain(then).take(count).collect()
@@ -86,11 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gets_which() {
+    fn chooses_inherited_then_preferred_then_free_devices() {
         let ids = |letters: &str| letters.chars().map(String::from).collect::<BTreeSet<_>>();
         let check = |held: &[(&str, bool, &str)], preferred: &str, expect: &str| {
-            let holding = |&(pod, is_init, letters): &(&str, bool, &str)| Holding {
-                holder: Holder { pod: pod.into(), container: String::new(), is_init },
+            let holding = |&(pod, is_init, letters): &(&str, bool, &str)| DeviceAssignment {
+                holder: DeviceOwner { pod: pod.into(), container: String::new(), is_init },
                 resource: "r".into(),
                 ids: ids(letters).into_iter().collect(),
                 allocation: Allocation::default(),

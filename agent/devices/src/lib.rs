@@ -1,16 +1,17 @@
-//! Device plugins and drivers: programs that tell a node of its hardware, and what a container needs to use a piece of it.
+//! Device plugin and DRA driver support: discovers a node's devices and allocates them to containers.
 //!
 //! ```text
-//!   registration  a plugin names its resource and its socket
-//!   plugin        what it is asked there
-//!   ledger        which container has which device: decides, and outlives the agent
-//!   devices       the node's handle on all of that
-//!   prepared      which pod has which ResourceClaim: decides, and outlives the agent
-//!   claims        what their drivers are asked
-//!   cdi           what the names that plugins and drivers answer with mean for a container
+//!   registration  a plugin registers its resource and socket
+//!   plugin        gRPC client for a device plugin
+//!   ledger        device assignments per container; persisted across agent restarts
+//!   devices       the node's device manager
+//!   prepared      prepared ResourceClaims per pod; persisted across agent restarts
+//!   claims        calls to DRA drivers
+//!   cdi           resolves CDI device names to container edits
 //! ```
 //!
-//! Source: Kubernetes documentation, "Device Plugins" and "Dynamic Resource Allocation". Deliberately absent: containers.
+//! Source: Kubernetes documentation, "Device Plugins" and "Dynamic Resource Allocation". This crate does not manage
+//! containers.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -24,7 +25,7 @@ mod plugin;
 mod prepared;
 mod registration;
 
-pub use claims::Claims;
-pub use devices::{Devices, Offer};
+pub use claims::ClaimManager;
+pub use devices::{AdvertisedDevices, DeviceManager};
 pub use error::DeviceError;
-pub use ledger::Holder;
+pub use ledger::DeviceOwner;

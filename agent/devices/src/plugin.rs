@@ -1,4 +1,4 @@
-//! What a plugin is asked. It is somebody else's program: every call ends in time, and no answer is trusted to be whole.
+//! gRPC client for a device plugin. Plugins are untrusted: every call has a timeout, and responses may be incomplete.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,10 +11,10 @@ use crate::ledger::Candidates;
 use crate::pb::device_plugin_client::DevicePluginClient;
 use crate::pb::{Allocation, Choice, Choices, DeviceList, Empty, Ids, IdsOfContainers, Options};
 
-/// For each call; what plugins are told that they have before a container's start.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Some register a moment before they listen.
-const DIAL_AGAIN: Duration = Duration::from_millis(100);
+/// Per-call timeout, equal to the documented limit for `PreStartContainer`.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Some plugins register just before they start listening.
+const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub struct Plugin {
@@ -22,16 +22,19 @@ pub struct Plugin {
     pub options: Options,
 }
 
-async fn ask<T>(what: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
-    match tokio::time::timeout(PATIENCE, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+async fn call_with_timeout<T>(
+    what: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(format!("its plugin failed at {what}: {:.500}", status.message())),
-        Err(_) => Err(format!("its plugin did not answer {what} within {PATIENCE:?}")),
+        Err(_) => Err(format!("its plugin did not respond to {what} within {CALL_TIMEOUT:?}")),
     }
 }
 
 impl Plugin {
-    /// The plugin, and its devices from now on.
+    /// Connects to the plugin and opens its device list stream.
     pub async fn dial(socket: &Path) -> Result<(Plugin, Streaming<DeviceList>), String> {
         let endpoint =
             Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(|error| error.to_string())?;
@@ -39,13 +42,13 @@ impl Plugin {
             loop {
                 match endpoint.connect().await {
                     Ok(channel) => return Ok(Response::new(channel)),
-                    Err(_) => tokio::time::sleep(DIAL_AGAIN).await,
+                    Err(_) => tokio::time::sleep(DIAL_RETRY_DELAY).await,
                 }
             }
         };
-        let mut client = DevicePluginClient::new(ask("at its socket", dial).await?);
-        let options = ask("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
-        // The answer begins with the first list, which may take as long as the hardware does.
+        let mut client = DevicePluginClient::new(call_with_timeout("at its socket", dial).await?);
+        let options = call_with_timeout("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
+        // No timeout: the response starts with the first list, which depends on hardware discovery.
         let lists = client.list_and_watch(Empty {}).await;
         let lists = lists.map_err(|status| format!("its plugin failed at ListAndWatch: {:.500}", status.message()))?;
         Ok((Plugin { client, options }, lists.into_inner()))
@@ -58,15 +61,22 @@ impl Plugin {
         let available = [of.inherited.as_slice(), &of.free].concat();
         let choice = Choice { available, must_include: of.inherited.clone(), size: count as i32 };
         let call = self.client.get_preferred_allocation(Choices { containers: vec![choice] });
-        Ok(ask("GetPreferredAllocation", call).await?.containers.into_iter().flat_map(|one| one.ids).collect())
+        Ok(call_with_timeout("GetPreferredAllocation", call)
+            .await?
+            .containers
+            .into_iter()
+            .flat_map(|one| one.ids)
+            .collect())
     }
 
     pub async fn allocate(&mut self, ids: Vec<String>) -> Result<Allocation, String> {
-        let answer = ask("Allocate", self.client.allocate(IdsOfContainers { containers: vec![Ids { ids }] })).await?;
-        Ok(answer.containers.into_iter().next().ok_or("its plugin answered Allocate with nothing")?)
+        let response =
+            call_with_timeout("Allocate", self.client.allocate(IdsOfContainers { containers: vec![Ids { ids }] }))
+                .await?;
+        Ok(response.containers.into_iter().next().ok_or("its plugin returned an empty Allocate response")?)
     }
 
     pub async fn pre_start(&mut self, ids: Vec<String>) -> Result<(), String> {
-        ask("PreStartContainer", self.client.pre_start_container(Ids { ids })).await.map(|_| ())
+        call_with_timeout("PreStartContainer", self.client.pre_start_container(Ids { ids })).await.map(|_| ())
     }
 }

@@ -1,32 +1,34 @@
-//! Which claims may be prepared for which pod. A record is on the disk before a driver hears of it, and goes when the driver has let go.
+//! Persistent records of the ResourceClaims prepared for each pod. A record is written before the driver is called, and
+//! removed after the driver has unprepared it.
 
 use crate::pb::dra::{Claim, Device};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skiff_api::devices::{DeviceId, held, is_reserved};
+use skiff_api::devices::{DeviceId, allocated_devices, is_reserved};
 use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// One driver's part in one claim of one pod.
+/// The part of one pod's claim that belongs to one driver.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
-    /// Its uid, and what it calls the claim.
+pub struct PreparedClaim {
+    /// The pod's UID, and the claim's name in the pod spec.
     pub pod: String,
     pub entry: String,
     pub driver: String,
     pub claim: Claim,
     pub held: BTreeSet<DeviceId>,
-    /// What the driver answered.
+    /// The devices that the driver returned.
     pub devices: Vec<Device>,
 }
 
-impl Record {
-    /// One for each driver that has devices in the claim. A pod that names its node has passed no scheduler: the reservation is its right to them.
-    pub fn all(pod: &str, entry: &str, claim: &Value) -> Result<Vec<Record>, String> {
+impl PreparedClaim {
+    /// Returns one record per driver with devices in the claim. The reservation is checked because a pod with
+    /// `nodeName` bypasses the scheduler.
+    pub fn all(pod: &str, entry: &str, claim: &Value) -> Result<Vec<PreparedClaim>, String> {
         if !is_reserved(claim, pod) {
             return Err("it is not reserved for this pod; the scheduler allocates devices, so use a nodeSelector in place of nodeName".into());
         }
@@ -35,7 +37,7 @@ impl Record {
             .iter()
             .map(|one| meta::str_at(one, &["driver"]))
             .collect();
-        let record = |driver: &str| Record {
+        let record = |driver: &str| PreparedClaim {
             pod: pod.into(),
             entry: entry.into(),
             driver: driver.into(),
@@ -44,27 +46,28 @@ impl Record {
                 uid: meta::uid(claim).into(),
                 name: meta::name(claim).into(),
             },
-            held: held(allocation).filter(|id| id[0] == driver).collect(),
+            held: allocated_devices(allocation).filter(|id| id[0] == driver).collect(),
             devices: Vec::new(),
         };
         Ok(drivers.into_iter().map(record).collect())
     }
 
-    /// To the driver they are one.
-    pub fn shares(&self, other: &Record) -> bool {
+    /// Whether both records have the same claim and driver.
+    pub fn shares(&self, other: &PreparedClaim) -> bool {
         self.claim.uid == other.claim.uid && self.driver == other.driver
     }
 
-    pub fn is(&self, other: &Record) -> bool {
+    pub fn is(&self, other: &PreparedClaim) -> bool {
         self.shares(other) && self.pod == other.pod && self.entry == other.entry
     }
 
-    /// The devices of a pod that was deleted by force are free for the cluster while it still runs here.
-    pub fn waits_for(&self, other: &Record) -> bool {
+    /// Whether `other` must be released first. The cluster considers a force-deleted pod's devices free while the pod
+    /// still runs here.
+    pub fn waits_for(&self, other: &PreparedClaim) -> bool {
         if self.shares(other) { self.held != other.held } else { !self.held.is_disjoint(&other.held) }
     }
 
-    /// The names in CDI of its devices for one request; of all, for the empty name.
+    /// The CDI device names for one request, or for all requests if `request` is empty.
     pub fn names(&self, request: &str) -> impl Iterator<Item = &String> {
         let is_for = move |device: &&Device| {
             let mut names = device.request_names.iter();
@@ -76,14 +79,14 @@ impl Record {
     }
 }
 
-pub fn load(file: &Path) -> io::Result<Vec<Record>> {
+pub fn load(file: &Path) -> io::Result<Vec<PreparedClaim>> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
 }
 
-pub fn save(file: &Path, all: &[Record]) -> io::Result<()> {
+pub fn save(file: &Path, all: &[PreparedClaim]) -> io::Result<()> {
     let fresh = file.with_extension("new");
     let mut out = File::create(&fresh)?;
     out.write_all(&serde_json::to_vec(all)?)?;
@@ -98,10 +101,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_device_is_prepared_for_one_claim_at_a_time() {
+    fn device_is_prepared_for_one_claim_at_a_time() {
         let record = |pod: &str, claim: &str, device: &str| {
             let status = json!({"reservedFor": [{"uid": "p"}], "allocation": {"devices": {"results": [{"driver": "d", "device": device}]}}});
-            Record::all(pod, "e", &json!({"metadata": {"uid": claim}, "status": status}))
+            PreparedClaim::all(pod, "e", &json!({"metadata": {"uid": claim}, "status": status}))
         };
         assert!(record("stranger", "c", "a").is_err());
         let there = record("p", "c", "a").unwrap();

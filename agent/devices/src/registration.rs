@@ -1,7 +1,7 @@
-//! The one call that plugins make, answered in as little HTTP/2 as that takes (RFC 9113).
+//! Device plugin `Register` endpoint, implemented as a minimal HTTP/2 server (RFC 9113).
 //!
-//! Plugins name the socket's path as the `:authority` of their request. That is no host name, and our HTTP/2 library refuses it before anybody could look. With a
-//! single call to answer, no header needs to be read at all.
+//! Plugins send the socket path as `:authority`, which the HTTP/2 library rejects as an invalid host name. With a
+//! single method to serve, headers need not be parsed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use crate::pb::RegisterRequest;
 
 const PREFACE_BYTES: usize = 24;
-/// Of one connection: its first window, which is never widened. A request has a hundred.
+/// Limit per connection: the initial flow-control window, which is never increased. A request is about 100 bytes.
 const BYTES_MAX: usize = 65_535;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -23,8 +23,8 @@ const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// Answers until the connection ends; `register` gets each request that is in order.
-pub async fn answer(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io::Result<()> {
+/// Serves the connection until it closes, calling `register` for each valid request.
+pub async fn serve(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io::Result<()> {
     let (from, mut to) = socket.into_split();
     let mut from = BufReader::new(from).take(BYTES_MAX as u64);
     to.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
@@ -47,28 +47,28 @@ pub async fn answer(socket: UnixStream, register: impl Fn(RegisterRequest)) -> i
     }
 }
 
-/// A gRPC message follows five bytes that say how long it is.
+/// A gRPC message has a five-byte prefix that includes its length.
 fn request(body: &[u8]) -> Result<RegisterRequest, &'static str> {
     let request =
-        body.get(5..).and_then(|bytes| RegisterRequest::decode(bytes).ok()).ok_or("this is no RegisterRequest")?;
+        body.get(5..).and_then(|bytes| RegisterRequest::decode(bytes).ok()).ok_or("invalid RegisterRequest")?;
     let is_word = |text: &str, most: usize| {
         let ends_well = text.trim_matches(['-', '_', '.']) == text && (1..=most).contains(&text.len());
         ends_well && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
     };
     let (domain, name) = request.resource_name.split_once('/').unwrap_or_default();
     if request.version != "v1beta1" {
-        Err("this node speaks the version v1beta1 only")
+        Err("this node supports only version v1beta1")
     } else if !is_word(domain, 253) || !is_word(name, 63) || domain.ends_with("kubernetes.io") {
-        Err("the resource must be called DOMAIN/NAME, with a domain of its vendor's")
+        Err("the resource name must be DOMAIN/NAME, with a vendor domain")
     } else if request.endpoint.is_empty() || request.endpoint.contains('/') {
-        Err("the endpoint must be the name of a socket beside kubelet.sock")
+        Err("the endpoint must be the name of a socket in the same directory as kubelet.sock")
     } else {
         Ok(request)
     }
 }
 
 fn response(stream: u32, result: Result<(), &str>) -> Vec<u8> {
-    // Literals of less than 127 bytes that no table keeps (RFC 7541, 6.2.2).
+    // Literal headers without indexing, each under 127 bytes (RFC 7541, 6.2.2).
     let headers = |flags: u8, fields: &[(&str, &str)]| {
         let field = |(name, value): &(&str, &str)| {
             [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
@@ -78,7 +78,7 @@ fn response(stream: u32, result: Result<(), &str>) -> Vec<u8> {
     let head = headers(0, &[(":status", "200"), ("content-type", "application/grpc")]);
     match result {
         Ok(()) => [head, frame(DATA, 0, stream, &[0; 5]), headers(END_STREAM, &[("grpc-status", "0")])].concat(),
-        Err(why) => [head, headers(END_STREAM, &[("grpc-status", "3"), ("grpc-message", why)])].concat(),
+        Err(reason) => [head, headers(END_STREAM, &[("grpc-status", "3"), ("grpc-message", reason)])].concat(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Measures what a change of one service costs the zone of a cluster of 5,000 of them: `cargo run --release -p skiff-dns --example zone`
+//! Benchmarks one Service update in a zone of 5,000 Services: `cargo run --release -p skiff-dns --example zone`
 
 use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
@@ -15,7 +15,7 @@ pub fn main() {
             "ports": [{"name": "http", "port": 80 + turn}]});
         let service: Service = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap_or_default();
         let began = Instant::now();
-        // Whoever answers holds the zone as it was.
+        // Simulates a server task that holds the previous snapshot.
         let _held = zone.clone();
         zone.set(&format!("n{}", number % 50), &format!("s{number}"), Some(&service), &[]);
         began.elapsed()

@@ -1,12 +1,12 @@
-//! From a question's bytes to an answer, or to the decision to ask upstream.
+//! DNS query handling: builds a response from the zone, or decides to forward upstream.
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::CNAME;
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use crate::zone::{Found, TTL_S, Zone};
+use crate::zone::{Lookup, TTL_S, Zone};
 
-/// The largest UDP answer: what passes every path without fragments (DNS flag day 2020).
+/// The largest UDP response that avoids fragmentation on all paths (DNS flag day 2020).
 pub const UDP_BYTES_MAX: u16 = 1232;
 const UDP_BYTES_PLAIN: u16 = 512;
 /// The TC flag in the third byte of a message.
@@ -14,32 +14,32 @@ const TRUNCATED: u8 = 0x02;
 /// A compressed name, type, class, TTL and length.
 const RECORD_BYTES_MIN: usize = 12;
 
-/// What to do with a question.
+/// The action to take for a query.
 #[derive(Debug)]
 pub enum Reply {
-    /// Say this.
+    /// Send this response.
     Answer(Box<Message>),
-    /// The zone does not know the name: hand the question on.
+    /// The name is outside the zone; forward the query.
     Forward,
-    /// The beginning of an answer: the name is an alias of one that only upstream knows.
+    /// A partial response: the name is a CNAME whose target must be resolved upstream.
     Chase { so_far: Box<Message>, target: Name, kind: RecordType },
-    /// Not a question; say nothing.
+    /// Not a query; send nothing.
     Ignore,
 }
 
-/// Decides one question. `turn` rotates the records of an answer, so that clients which take the first spread over all.
+/// Handles one query. `turn` rotates the records, to balance clients that use only the first.
 pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
-    let asked = match Message::from_vec(question) {
-        Ok(asked) => asked,
-        Err(_) => return refuse_bytes(question),
+    let request = match Message::from_vec(question) {
+        Ok(request) => request,
+        Err(_) => return reject_malformed(question),
     };
-    if asked.metadata.message_type != MessageType::Query {
+    if request.metadata.message_type != MessageType::Query {
         return Reply::Ignore;
     }
-    let mut reply = reply_to(&asked);
-    let code = match (asked.metadata.op_code, asked.queries.as_slice()) {
+    let mut reply = reply_to(&request);
+    let code = match (request.metadata.op_code, request.queries.as_slice()) {
         // RFC 6891, 6.1.3.
-        _ if asked.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
+        _ if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
         (OpCode::Query, [query]) if matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) => {
             ResponseCode::Refused
         }
@@ -52,23 +52,24 @@ pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
     Reply::Answer(Box::new(reply))
 }
 
-/// An answer without content but for a code: nobody upstream could be asked, for example.
+/// An empty response with an error code, for example when no upstream is reachable.
 pub fn failure(question: &[u8], code: ResponseCode) -> Option<Message> {
-    let asked = Message::from_vec(question).ok()?;
-    let mut reply = reply_to(&asked);
+    let request = Message::from_vec(question).ok()?;
+    let mut reply = reply_to(&request);
     reply.metadata.response_code = code;
     Some(reply)
 }
 
 /// The bytes of a response, cut to the client's UDP size or to the largest TCP message.
 ///
-/// Additional records go first, without the TC flag (RFC 2181, 9). After that the response keeps as many answers as fit, for resolvers that never retry over TCP.
+/// Additional records go first, without the TC flag (RFC 2181, 9). After that the response keeps as many answers as
+/// fit, for resolvers that never retry over TCP.
 pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
     let most = usize::from(udp_bytes.unwrap_or(u16::MAX));
     // The encoder itself truncates at the largest message, and sets the flag.
-    let is_whole = |bytes: &[u8], message: &Message| message.metadata.truncation || bytes[2] & TRUNCATED == 0;
+    let is_untruncated = |bytes: &[u8], message: &Message| message.metadata.truncation || bytes[2] & TRUNCATED == 0;
     let fitting =
-        |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= most && is_whole(bytes, message));
+        |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= most && is_untruncated(bytes, message));
     if let Some(bytes) = fitting(message) {
         return Some(bytes);
     }
@@ -90,25 +91,25 @@ pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
     with(count)
 }
 
-/// The same for a question that came over UDP, which is read again only where the answer is long.
+/// Like [`encode`] for a UDP query. The query is parsed again only if the response is long.
 pub fn datagram(message: &Message, question: &[u8]) -> Option<Vec<u8>> {
     let short = message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(UDP_BYTES_PLAIN));
     short.or_else(|| encode(message, Some(udp_bytes(question))))
 }
 
-/// How much the asker takes over UDP.
+/// The largest UDP response that the client accepts.
 pub fn udp_bytes(question: &[u8]) -> u16 {
-    let offered = Message::from_vec(question).ok().and_then(|asked| asked.edns).map(|edns| edns.max_payload());
+    let offered = Message::from_vec(question).ok().and_then(|request| request.edns).map(|edns| edns.max_payload());
     offered.unwrap_or(UDP_BYTES_PLAIN).clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX)
 }
 
-pub(crate) fn reply_to(asked: &Message) -> Message {
-    let mut reply = Message::response(asked.metadata.id, asked.metadata.op_code);
-    reply.metadata.recursion_desired = asked.metadata.recursion_desired;
-    reply.metadata.checking_disabled = asked.metadata.checking_disabled;
+pub(crate) fn reply_to(request: &Message) -> Message {
+    let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
+    reply.metadata.recursion_desired = request.metadata.recursion_desired;
+    reply.metadata.checking_disabled = request.metadata.checking_disabled;
     reply.metadata.recursion_available = true;
-    reply.add_queries(asked.queries.iter().cloned());
-    if let Some(offered) = &asked.edns {
+    reply.add_queries(request.queries.iter().cloned());
+    if let Some(offered) = &request.edns {
         let mut edns = Edns::new();
         // RFC 3225, 3.
         edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(offered.flags().dnssec_ok);
@@ -117,8 +118,8 @@ pub(crate) fn reply_to(asked: &Message) -> Message {
     reply
 }
 
-/// What cannot be read is answered only as far as its id (RFC 1035, 4.1.1).
-fn refuse_bytes(question: &[u8]) -> Reply {
+/// Responds to a malformed query with FORMERR and its ID only (RFC 1035, 4.1.1).
+fn reject_malformed(question: &[u8]) -> Reply {
     match question {
         [a, b, flags, ..] if flags & 0x80 == 0 => {
             let id = u16::from_be_bytes([*a, *b]);
@@ -131,11 +132,11 @@ fn refuse_bytes(question: &[u8]) -> Reply {
 fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply {
     let (name, kind) = (query.name(), query.query_type());
     let found = zone.find(name, kind);
-    reply.metadata.authoritative = !matches!(found, Found::Elsewhere);
+    reply.metadata.authoritative = !matches!(found, Lookup::OutOfZone);
     match found {
-        Found::Elsewhere => return Reply::Forward,
-        Found::Records(records) => add(zone, &mut reply, name, records, turn),
-        Found::Alias { targets, records } => {
+        Lookup::OutOfZone => return Reply::Forward,
+        Lookup::Records(records) => add(zone, &mut reply, name, records, turn),
+        Lookup::Alias { targets, records } => {
             let mut target = name.clone();
             for next in targets {
                 reply.add_answer(Record::from_rdata(target, TTL_S, RData::CNAME(CNAME(next.clone()))));
@@ -144,17 +145,17 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
             match records {
                 Some(records) if records.is_empty() => {
                     // The code describes the last name of the chain (RFC 6604, 3).
-                    let exists = zone.find(&target, kind) != Found::NoName;
-                    say_no(zone, &mut reply, if exists { ResponseCode::NoError } else { ResponseCode::NXDomain });
+                    let exists = zone.find(&target, kind) != Lookup::NoName;
+                    set_negative(zone, &mut reply, if exists { ResponseCode::NoError } else { ResponseCode::NXDomain });
                 }
                 Some(records) => add(zone, &mut reply, &target, records, turn),
                 None => return Reply::Chase { so_far: Box::new(reply), target, kind },
             }
         }
-        Found::Loop => reply.metadata.response_code = ResponseCode::ServFail,
-        Found::NoData | Found::NoName if zone.is_loading => reply.metadata.response_code = ResponseCode::ServFail,
-        Found::NoData => say_no(zone, &mut reply, ResponseCode::NoError),
-        Found::NoName => say_no(zone, &mut reply, ResponseCode::NXDomain),
+        Lookup::Loop => reply.metadata.response_code = ResponseCode::ServFail,
+        Lookup::NoData | Lookup::NoName if zone.is_loading => reply.metadata.response_code = ResponseCode::ServFail,
+        Lookup::NoData => set_negative(zone, &mut reply, ResponseCode::NoError),
+        Lookup::NoName => set_negative(zone, &mut reply, ResponseCode::NXDomain),
     }
     Reply::Answer(Box::new(reply))
 }
@@ -177,8 +178,8 @@ fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, t
     }
 }
 
-/// "No" carries the zone's start of authority, whose last number says how long to remember it (RFC 2308).
-fn say_no(zone: &Zone, reply: &mut Message, code: ResponseCode) {
+/// A negative response carries the zone's SOA record, whose minimum field is the negative caching TTL (RFC 2308).
+fn set_negative(zone: &Zone, reply: &mut Message, code: ResponseCode) {
     reply.metadata.response_code = code;
     if let (Some(owner), authority) = zone.start_of_authority() {
         reply.add_authority(Record::from_rdata(owner, TTL_S, authority));
@@ -213,7 +214,7 @@ mod tests {
         message.to_vec().unwrap()
     }
 
-    fn said(name: &str, kind: RecordType, turn: usize) -> Message {
+    fn respond(name: &str, kind: RecordType, turn: usize) -> Message {
         match answer(&zone(), &question(name, kind), turn) {
             Reply::Answer(message) => *message,
             other => panic!("{name}: {other:?}"),
@@ -221,12 +222,12 @@ mod tests {
     }
 
     #[test]
-    fn no_is_said_in_two_ways_both_with_authority() {
+    fn nodata_and_nxdomain_include_soa() {
         for (name, kind, code) in [
             ("web.d.svc.cluster.local.", RecordType::AAAA, ResponseCode::NoError),
             ("nope.d.svc.cluster.local.", RecordType::A, ResponseCode::NXDomain),
         ] {
-            let message = said(name, kind, 0);
+            let message = respond(name, kind, 0);
             assert_eq!(
                 (message.metadata.response_code, message.answers.len(), message.authorities.len()),
                 (code, 0, 1)
@@ -236,15 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn a_port_brings_its_address_along() {
-        let message = said("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
+    fn srv_response_includes_target_address() {
+        let message = respond("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
         assert_eq!((message.answers.len(), message.additionals.len()), (1, 1));
     }
 
     #[test]
-    fn long_answers_are_cut_over_udp_and_turn() {
-        let (one, two) =
-            (said("many.d.svc.cluster.local.", RecordType::A, 0), said("many.d.svc.cluster.local.", RecordType::A, 1));
+    fn long_udp_responses_are_truncated_and_rotated() {
+        let (one, two) = (
+            respond("many.d.svc.cluster.local.", RecordType::A, 0),
+            respond("many.d.svc.cluster.local.", RecordType::A, 1),
+        );
         assert_ne!(one.answers[0], two.answers[0]);
         assert_eq!(one.answers.len(), 200);
         assert!(encode(&one, None).unwrap().len() > 1232);
@@ -253,9 +256,9 @@ mod tests {
         assert_eq!(cut.answers, one.answers[..29]);
     }
 
-    /// Whatever comes in a packet, the agent goes on: it is one process for all pods of its node.
+    /// The agent serves all pods on the node, so no packet may crash it.
     #[test]
-    fn no_packet_ends_the_agent() {
+    fn malformed_packets_do_not_panic() {
         use rand::{RngExt, SeedableRng, rngs::StdRng};
         let zone = zone();
         let seeds = [
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_question_of_ours() {
+    fn forwards_external_names_and_rejects_invalid_queries() {
         let zone = zone();
         assert!(matches!(answer(&zone, &question("example.com.", RecordType::A), 0), Reply::Forward));
         assert!(matches!(answer(&zone, &question("away.d.svc.cluster.local.", RecordType::A), 0), Reply::Chase { .. }));
@@ -305,7 +308,7 @@ mod tests {
 
     #[test]
     fn additional_records_are_dropped_without_truncation() {
-        let whole = said("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
+        let whole = respond("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
         let most = encode(&whole, None).unwrap().len() as u16 - 1;
         let cut = Message::from_vec(&encode(&whole, Some(most)).unwrap()).unwrap();
         assert_eq!((cut.metadata.truncation, cut.answers.len(), cut.additionals.len()), (false, 1, 0));
@@ -313,7 +316,7 @@ mod tests {
 
     #[test]
     fn oversized_tcp_response_is_truncated() {
-        let mut huge = said("many.d.svc.cluster.local.", RecordType::A, 0);
+        let mut huge = respond("many.d.svc.cluster.local.", RecordType::A, 0);
         huge.answers = vec![huge.answers[0].clone(); 5000];
         let cut = Message::from_vec(&encode(&huge, None).unwrap()).unwrap();
         assert!(cut.metadata.truncation && cut.answers.len() > 1000, "{}", cut.answers.len());
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn alias_to_nothing_is_a_negative_answer() {
+    fn dangling_cname_returns_negative_response() {
         for (target, code) in [("web", ResponseCode::NoError), ("gone", ResponseCode::NXDomain)] {
             let alias = format!(
                 r#"{{"metadata":{{}},"spec":{{"type":"ExternalName","externalName":"{target}.d.svc.cluster.local"}}}}"#

@@ -1,11 +1,12 @@
-//! Cluster DNS, answered on each node from watched state.
+//! Cluster DNS, served on each node from watched state.
 //!
-//! Every node has the cluster DNS address on its own loopback, so a pod's question never leaves the node, passes no translation
-//! (the cause of five-second stalls elsewhere), and is answered from memory.
+//! Every node has the cluster DNS address on its loopback interface. A pod's query stays on the node, bypasses NAT (the
+//! cause of five-second stalls elsewhere), and is served from memory.
 //!
-//! - [`zone::Zone`] is what the cluster's names mean, built from Services and EndpointSlices. Pure.
-//! - [`answer::answer`] turns a question into an answer or into "ask upstream". Pure.
-//! - [`Server`] listens on UDP and TCP; for all other names `resolver` chooses whom [`upstream`] asks, and `cache` keeps what they said.
+//! - [`zone::Zone`] holds the cluster's records, built from Services and EndpointSlices. Pure.
+//! - [`answer::answer`] turns a query into a response or a decision to forward. Pure.
+//! - [`Server`] listens on UDP and TCP. For external names, `resolver` selects an [`upstream`] and `cache` stores its
+//!   responses.
 //!
 //! Names follow the Kubernetes DNS-Based Service Discovery specification, version 1.1.0.
 
@@ -14,8 +15,8 @@
 pub mod answer;
 mod cache;
 mod datagrams;
-mod repeated;
 mod resolver;
+mod response_cache;
 mod server;
 mod service;
 pub mod upstream;

@@ -1,4 +1,5 @@
-//! Names that are not the cluster's: who is asked for which, those first that answered last time, and none that asks us in turn.
+//! Forwarding resolver for external names: selects upstreams by domain, prefers healthy ones and detects forwarding
+//! loops.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,12 +20,12 @@ skiff_types::message_error! {
     InvalidUpstream
 }
 
-/// For so long one that failed is asked last, and one that leads back here not at all.
-const SHUNNED_FOR: Duration = Duration::from_secs(30);
-/// At once; they are in no client's share.
+/// How long a failed upstream is tried last, and a looping one is skipped.
+const FAILURE_PENALTY: Duration = Duration::from_secs(30);
+/// Maximum concurrent prefetches. They do not count against any client's limit.
 const PREFETCHES_MAX: usize = 16;
 
-/// A resolver, and the domain that it is asked for. Of several domains that hold a name, the longest decides.
+/// An upstream resolver and the domain that it serves. The longest matching domain wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Upstream {
     domain: Name,
@@ -36,8 +37,8 @@ impl Upstream {
         self.address
     }
 
-    /// Whether it is for every name for which no other is.
-    pub fn is_general(&self) -> bool {
+    /// Whether this is a default upstream, used when no other domain matches.
+    pub fn is_default(&self) -> bool {
         self.domain.is_root()
     }
 }
@@ -57,7 +58,7 @@ impl std::str::FromStr for Upstream {
         let address = address.parse().or(address.parse().map(|ip| SocketAddr::new(ip, 53))).ok();
         let found = fqdn(domain).zip(address).map(|(domain, address)| Upstream { domain, address });
         Ok(found.ok_or_else(|| {
-            format!("{text:?} is no resolver: write 192.0.2.1, 192.0.2.1:5353 or corp.example=192.0.2.1")
+            format!("invalid resolver {text:?}: use 192.0.2.1, 192.0.2.1:5353 or corp.example=192.0.2.1")
         })?)
     }
 }
@@ -68,22 +69,22 @@ impl std::fmt::Display for Upstream {
     }
 }
 
-struct Trouble {
+struct UpstreamFailure {
     since: Instant,
-    /// None while it answers, if only that it knows nothing: that may be the fault of a name.
-    why: Option<String>,
-    /// A name that only this resolver was told: if we are asked for it, it asks us.
-    bait: Name,
-    leads_back: bool,
+    /// `None` if the upstream responds, even with an error, which may be specific to one name.
+    reason: Option<String>,
+    /// A probe name sent only to this upstream. Receiving a query for it proves a loop.
+    probe_name: Name,
+    is_loop: bool,
 }
 
-/// See the module.
+/// Forwards queries to upstreams and caches the responses.
 pub(crate) struct Resolver {
     upstreams: Vec<Upstream>,
     cache: Mutex<Cache>,
     prefetches: Arc<Semaphore>,
-    /// By the place in `upstreams`.
-    troubles: Mutex<HashMap<usize, Trouble>>,
+    /// Keyed by index in `upstreams`.
+    failures: Mutex<HashMap<usize, UpstreamFailure>>,
 }
 
 impl Resolver {
@@ -92,7 +93,7 @@ impl Resolver {
             upstreams,
             cache: Mutex::default(),
             prefetches: Semaphore::new(PREFETCHES_MAX).into(),
-            troubles: Mutex::default(),
+            failures: Mutex::default(),
         })
     }
 
@@ -100,34 +101,35 @@ impl Resolver {
         &self.upstreams
     }
 
-    /// What can be said without asking anybody.
-    pub fn known(self: &Arc<Self>, question: &Question) -> Option<Message> {
-        if let Some((at, trouble)) = self.troubles().iter_mut().find(|(_, trouble)| trouble.bait == question.name) {
-            let (address, why) = (self.upstreams[*at].address, "it asks cluster DNS in turn, which is a loop");
-            (trouble.leads_back, trouble.why) = (true, Some(why.into()));
-            tracing::error!("the resolver {address} is left out: {why}; name another with --dns-upstream");
+    /// Returns a response that needs no upstream query, if there is one.
+    pub fn cached(self: &Arc<Self>, question: &Question) -> Option<Message> {
+        if let Some((at, failure)) = self.failures().iter_mut().find(|(_, failure)| failure.probe_name == question.name)
+        {
+            let (address, reason) = (self.upstreams[*at].address, "it forwards back to cluster DNS, creating a loop");
+            (failure.is_loop, failure.reason) = (true, Some(reason.into()));
+            tracing::error!("skipping resolver {address}: {reason}; specify another with --dns-upstream");
             return Some(Message::query());
         }
-        let (answer, ends_soon) =
+        let (answer, expires_soon) =
             self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(question, Instant::now())?;
-        if ends_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
+        if expires_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
             let (resolver, question) = (self.clone(), question.clone());
             tokio::spawn(async move { drop((resolver.fetch(question).await, turn)) });
         }
         Some(answer)
     }
 
-    /// Asks in turn until one knows.
+    /// Tries the upstreams in order until one succeeds.
     pub async fn fetch(&self, question: Question) -> Option<Message> {
         for at in self.order(&question.name) {
-            match upstream::ask(self.upstreams[at].address, &message(&question)).await {
+            match upstream::query(self.upstreams[at].address, &message(&question)).await {
                 Ok(answer)
                     if matches!(answer.metadata.response_code, ResponseCode::ServFail | ResponseCode::Refused) =>
                 {
                     self.failed(at, None);
                 }
                 Ok(answer) => {
-                    self.troubles().retain(|of, trouble| *of != at || trouble.leads_back);
+                    self.failures().retain(|of, failure| *of != at || failure.is_loop);
                     self.cache.lock().unwrap_or_else(PoisonError::into_inner).put(question, &answer, Instant::now());
                     return Some(answer);
                 }
@@ -137,12 +139,12 @@ impl Resolver {
         None
     }
 
-    /// Which resolvers failed when they were asked last, and how.
-    pub fn complaints(&self) -> Vec<String> {
-        self.troubles()
+    /// Describes the upstreams whose last query failed.
+    pub fn upstream_errors(&self) -> Vec<String> {
+        self.failures()
             .iter()
-            .filter_map(|(at, trouble)| {
-                Some(format!("the resolver {} fails: {}", self.upstreams[*at].address, trouble.why.as_ref()?))
+            .filter_map(|(at, failure)| {
+                Some(format!("resolver {} is failing: {}", self.upstreams[*at].address, failure.reason.as_ref()?))
             })
             .collect()
     }
@@ -150,32 +152,32 @@ impl Resolver {
     fn order(&self, name: &Name) -> Vec<usize> {
         let fit =
             |at: &usize| Some(&self.upstreams[*at].domain).filter(|domain| domain.zone_of(name)).map(Name::num_labels);
-        let (all, troubles) = (0..self.upstreams.len(), self.troubles());
+        let (all, failures) = (0..self.upstreams.len(), self.failures());
         let longest = all.clone().filter_map(|at| fit(&at)).max().unwrap_or(0);
-        let is_asked =
-            |at: &usize| fit(at) == Some(longest) && troubles.get(at).is_none_or(|trouble| !trouble.leads_back);
-        let mut order: Vec<_> = all.filter(is_asked).collect();
-        order.sort_by_key(|at| troubles.get(at).is_some_and(|trouble| trouble.why.is_some()));
+        let is_eligible =
+            |at: &usize| fit(at) == Some(longest) && failures.get(at).is_none_or(|failure| !failure.is_loop);
+        let mut order: Vec<_> = all.filter(is_eligible).collect();
+        order.sort_by_key(|at| failures.get(at).is_some_and(|failure| failure.reason.is_some()));
         order
     }
 
-    /// A loop shows as failures first; only then is it looked for, so that an idle node asks nothing.
-    fn failed(&self, at: usize, why: Option<String>) {
+    /// Records a failure and sends a loop probe. Probing only after a failure means that an idle node sends no queries.
+    fn failed(&self, at: usize, reason: Option<String>) {
         let Upstream { domain, address } = self.upstreams[at].clone();
-        let Ok(bait) = domain.prepend_label(format!("loop-{:016x}", rand::random::<u64>())) else { return };
-        let mut troubles = self.troubles();
-        let trouble = troubles.entry(at).or_insert_with(|| {
-            let question = message(&Question::plain(&bait, RecordType::TXT));
-            tokio::spawn(async move { upstream::ask(address, &question).await });
-            Trouble { since: Instant::now(), why: None, bait, leads_back: false }
+        let Ok(probe_name) = domain.prepend_label(format!("loop-{:016x}", rand::random::<u64>())) else { return };
+        let mut failures = self.failures();
+        let failure = failures.entry(at).or_insert_with(|| {
+            let question = message(&Question::plain(&probe_name, RecordType::TXT));
+            tokio::spawn(async move { upstream::query(address, &question).await });
+            UpstreamFailure { since: Instant::now(), reason: None, probe_name, is_loop: false }
         });
-        trouble.why = trouble.why.take().or(why);
+        failure.reason = failure.reason.take().or(reason);
     }
 
-    fn troubles(&self) -> MutexGuard<'_, HashMap<usize, Trouble>> {
-        let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
-        troubles.retain(|_, trouble| trouble.since.elapsed() < SHUNNED_FOR);
-        troubles
+    fn failures(&self) -> MutexGuard<'_, HashMap<usize, UpstreamFailure>> {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|_, failure| failure.since.elapsed() < FAILURE_PENALTY);
+        failures
     }
 }
 

@@ -1,5 +1,5 @@
-//! Listening on UDP and TCP. What the zone knows is answered at once, in the reading task; only questions for upstream become tasks, and of those
-//! and of TCP connections there are bounded numbers.
+//! DNS server for UDP and TCP. Zone queries are served inline and only forwarded queries spawn tasks. Forwards and TCP
+//! connections are limited.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -17,22 +17,22 @@ use tokio::time::timeout;
 
 use crate::answer::{self, Reply};
 use crate::cache::Question;
-use crate::datagrams::{self, Inbox};
-use crate::repeated::Repeated;
+use crate::datagrams::{self, RecvBatch};
 use crate::resolver::{Resolver, Upstream};
+use crate::response_cache::ResponseCache;
 use crate::upstream;
 use crate::zone::Zone;
 use skiff_daemon::limiter::Limiter;
 
-/// Questions waiting for upstream at once; beyond them a client is told to try later rather than left waiting.
+/// Maximum concurrent upstream queries. Further queries fail immediately instead of waiting.
 const FORWARDS_MAX: usize = 512;
 const CONNECTIONS_MAX: usize = 256;
-/// Of these, what one client has at most: its neighbours' names are found while it floods.
-const FORWARDS_OF_ONE_MAX: usize = 64;
-const CONNECTIONS_OF_ONE_MAX: usize = 32;
-/// Ports drawn before it is said that none is free.
+/// Per-client limits, so that one flooding client cannot starve the others.
+const FORWARDS_PER_CLIENT_MAX: usize = 64;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 32;
+/// Number of ephemeral ports to try before giving up.
 const ANY_PORT_TRIES: usize = 16;
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running DNS server; it stops when dropped.
 pub struct Server {
@@ -50,15 +50,16 @@ struct Shared {
     turn: AtomicUsize,
     forwards: Arc<Semaphore>,
     connections: Arc<Semaphore>,
-    forward_shares: Limiter,
-    connection_shares: Limiter,
+    forward_limiter: Limiter,
+    connection_limiter: Limiter,
 }
 
 impl Server {
-    /// Answers on each address, UDP and TCP, from the zone as it is at each question. With no upstreams other names get SERVFAIL at once.
+    /// Serves the current zone on each address over UDP and TCP. Without upstreams, external names get SERVFAIL
+    /// immediately.
     ///
     /// # Errors
-    /// An address is not this machine's, or is taken.
+    /// An address is not local or is already in use.
     pub async fn start(
         listen: Vec<SocketAddr>,
         upstreams: Vec<Upstream>,
@@ -85,8 +86,8 @@ impl Server {
             turn: AtomicUsize::new(0),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            forward_shares: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_OF_ONE_MAX),
-            connection_shares: Limiter::new("DNS connections", usize::MAX, CONNECTIONS_OF_ONE_MAX),
+            forward_limiter: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_PER_CLIENT_MAX),
+            connection_limiter: Limiter::new("DNS connections", usize::MAX, CONNECTIONS_PER_CLIENT_MAX),
         });
         let mut tasks = JoinSet::new();
         let mut addresses = Vec::new();
@@ -98,7 +99,8 @@ impl Server {
         Server { resolver, draining, _tasks: tasks, addresses }
     }
 
-    /// Forwards to these resolvers from now on, and empties the cache. Returns false, doing nothing, if they are the current ones.
+    /// Forwards to these resolvers from now on, and empties the cache. Returns false, doing nothing, if they are the
+    /// current ones.
     pub fn set_upstreams(&self, upstreams: &[Upstream]) -> bool {
         let differ = self.resolver.borrow().upstreams() != upstreams;
         if differ {
@@ -113,37 +115,37 @@ impl Server {
         self.draining.closed().await;
     }
 
-    /// Which resolvers failed when they were asked last, within half a minute, and how.
-    pub fn complaints(&self) -> Vec<String> {
-        self.resolver.borrow().complaints()
+    /// Describes the upstreams whose last query failed within the past 30 seconds.
+    pub fn upstream_errors(&self) -> Vec<String> {
+        self.resolver.borrow().upstream_errors()
     }
 
-    /// Where it listens.
+    /// The listen addresses.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 }
 
-/// Sockets of both kinds at one address. Asked for any port (0), the same one for both.
+/// Binds UDP and TCP on one address. With port 0, both get the same ephemeral port.
 async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
     let mut tries = if address.port() == 0 { ANY_PORT_TRIES } else { 1 };
     loop {
         tries -= 1;
         let udp =
-            UdpSocket::bind(address).await.with_context(|| format!("listen for DNS questions on {address} (UDP)"))?;
+            UdpSocket::bind(address).await.with_context(|| format!("listen for DNS queries on {address} (UDP)"))?;
         let chosen = udp.local_addr().context("find the DNS server's address")?;
         match TcpListener::bind(chosen).await {
             Ok(tcp) => return Ok((udp, tcp)),
-            // What is free for UDP may be in use for TCP.
+            // A port that is free for UDP may be in use for TCP.
             Err(error) if tries > 0 && error.kind() == ErrorKind::AddrInUse => {}
-            Err(error) => return Err(error).with_context(|| format!("listen for DNS questions on {chosen} (TCP)")),
+            Err(error) => return Err(error).with_context(|| format!("listen for DNS queries on {chosen} (TCP)")),
         }
     }
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
-    let (mut inbox, mut repeated, mut answers) = (Inbox::default(), Repeated::default(), Vec::new());
-    let mut drain = pin!(shared.drain_begun());
+    let (mut inbox, mut response_cache, mut answers) = (RecvBatch::default(), ResponseCache::default(), Vec::new());
+    let mut drain = pin!(shared.drain_started());
     loop {
         let received = tokio::select! {
             biased;
@@ -152,15 +154,15 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
         };
         let questions = match received {
             Ok(questions) => questions,
-            // An ICMP error of an earlier answer; the socket goes on.
+            // An ICMP error for an earlier response. The socket is still usable.
             Err(error) => {
-                tracing::debug!(%error, "a DNS client went away");
+                tracing::debug!(%error, "DNS client is unreachable");
                 continue;
             }
         };
         let zone = shared.zone();
         for (question, from) in questions {
-            if let Some(bytes) = repeated.answer(&zone, question) {
+            if let Some(bytes) = response_cache.answer(&zone, question) {
                 answers.push((bytes.to_vec(), from));
                 continue;
             }
@@ -168,7 +170,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
                 Reply::Ignore => {}
                 Reply::Answer(message) => {
                     if let Some(bytes) = answer::datagram(&message, question) {
-                        repeated.keep(question, &message, &bytes);
+                        response_cache.insert(question, &message, &bytes);
                         answers.push((bytes, from));
                     }
                 }
@@ -192,16 +194,16 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
         let Ok(permit) = shared.connections.clone().acquire_owned().await else { return };
         let accepted = tokio::select! {
             biased;
-            () = shared.drain_begun() => return,
+            () = shared.drain_started() => return,
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, from)) => {
-                // Dropped at once: whoever has so many open already can wait for one of them.
-                let Some(share) = shared.connection_shares.try_acquire(from.ip()) else { continue };
+                // Close the connection immediately if the client is at its limit.
+                let Some(share) = shared.connection_limiter.try_acquire(from.ip()) else { continue };
                 let shared = shared.clone();
                 tokio::spawn(async move {
-                    converse(stream, from.ip(), &shared).await;
+                    serve_connection(stream, from.ip(), &shared).await;
                     drop((permit, share));
                 });
             }
@@ -213,22 +215,22 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn converse(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
-    while let Ok(Ok(question)) = timeout(IDLE, upstream::read_framed(&mut stream)).await {
+async fn serve_connection(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
+    while let Ok(Ok(question)) = timeout(IDLE_TIMEOUT, upstream::read_framed(&mut stream)).await {
         let bytes = match shared.decide(&shared.zone(), &question) {
             Reply::Ignore => return,
             Reply::Answer(message) => answer::encode(&message, None),
             reply => shared.finish(reply, &question, from, true).await,
         };
         let Some(bytes) = bytes else { return };
-        if !matches!(timeout(IDLE, upstream::write_framed(&mut stream, &bytes)).await, Ok(Ok(()))) {
+        if !matches!(timeout(IDLE_TIMEOUT, upstream::write_framed(&mut stream, &bytes)).await, Ok(Ok(()))) {
             return;
         }
     }
 }
 
 impl Shared {
-    async fn drain_begun(&self) {
+    async fn drain_started(&self) {
         drop(self.draining.clone().wait_for(|is| *is).await);
     }
 
@@ -240,37 +242,37 @@ impl Shared {
         answer::answer(zone, question, self.turn.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// What needs upstream.
+    /// Completes a reply that needs an upstream query.
     async fn finish(&self, reply: Reply, question: &[u8], from: IpAddr, tcp: bool) -> Option<Vec<u8>> {
         let most = (!tcp).then(|| answer::udp_bytes(question));
-        let asked = Message::from_vec(question).ok()?;
-        let signed = asked.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
-        let (mut reply, wanted) = match (reply, asked.queries.first()?) {
-            (Reply::Forward, query) => (answer::reply_to(&asked), Question::plain(query.name(), query.query_type())),
-            // The end of an alias that leads out of the cluster: the pods' resolvers do not follow it themselves.
+        let request = Message::from_vec(question).ok()?;
+        let signed = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+        let (mut reply, wanted) = match (reply, request.queries.first()?) {
+            (Reply::Forward, query) => (answer::reply_to(&request), Question::plain(query.name(), query.query_type())),
+            // Resolve an external CNAME target here, because the pods' stub resolvers do not follow it.
             (Reply::Chase { so_far, target, kind }, _) => (*so_far, Question::plain(&target, kind)),
             (Reply::Answer(message), _) => return answer::encode(&message, most),
             (Reply::Ignore, _) => return None,
         };
         let Some(found) =
-            self.find(Question { signed, unchecked: asked.metadata.checking_disabled, ..wanted }, from).await
+            self.find(Question { signed, unchecked: request.metadata.checking_disabled, ..wanted }, from).await
         else {
             return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
         };
         reply.metadata.response_code = found.metadata.response_code;
-        // RFC 6840, 5.8; nobody has signed an alias of ours.
+        // RFC 6840, 5.8. CNAMEs from the cluster zone are unsigned.
         reply.metadata.authentic_data =
-            found.metadata.authentic_data && (signed || asked.metadata.authentic_data) && reply.answers.is_empty();
+            found.metadata.authentic_data && (signed || request.metadata.authentic_data) && reply.answers.is_empty();
         reply.add_answers(found.answers).add_authorities(found.authorities).add_additionals(found.additionals);
         answer::encode(&reply, most)
     }
 
     async fn find(&self, question: Question, from: IpAddr) -> Option<Message> {
         let resolver = self.resolver.borrow().clone();
-        if let Some(known) = resolver.known(&question) {
+        if let Some(known) = resolver.cached(&question) {
             return Some(known);
         }
-        let _room = (self.forward_shares.try_acquire(from)?, self.forwards.try_acquire().ok()?);
+        let _permits = (self.forward_limiter.try_acquire(from)?, self.forwards.try_acquire().ok()?);
         resolver.fetch(question).await
     }
 }

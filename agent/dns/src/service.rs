@@ -1,6 +1,6 @@
-//! The names of one Service: its own, its endpoints' and its ports'.
+//! DNS records for one Service, its endpoints and its ports.
 //!
-//! Endpoints and ports are stored as two lists, and records are built for each query: their product, the SRV records, is never stored.
+//! Endpoints and ports are stored as two lists. Their product, the SRV records, is built per query and never stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -49,7 +49,7 @@ pub struct ServiceNames {
 }
 
 impl ServiceNames {
-    /// The names of a service, which is called `own` as a whole. None at all when its object gives none that DNS can have.
+    /// Builds the records of the Service whose full name is `own`. Empty if the Service has no valid DNS data.
     pub fn new(own: &str, service: &Service, slices: &[Arc<EndpointSlice>]) -> ServiceNames {
         let mut names = ServiceNames { own: own.to_ascii_lowercase(), ..ServiceNames::default() };
         let Some(spec) = &service.spec else { return names };
@@ -77,7 +77,7 @@ impl ServiceNames {
     }
 
     /// Cluster DNS itself, which has no Service.
-    pub fn of_dns(own: &str, ip: IpAddr) -> ServiceNames {
+    pub fn for_cluster_dns(own: &str, ip: IpAddr) -> ServiceNames {
         let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
             .map(|(name, protocol)| Port::new(Some(name), Some(protocol), DNS_PORT));
         let ports = ports.into_iter().flatten().collect();
@@ -89,7 +89,8 @@ impl ServiceNames {
         self.alias.is_none() && self.cluster_ips.is_empty() && self.slices.is_empty()
     }
 
-    /// The records of a type, or the alias, of the name that stands beneath the service's own (empty: that itself). None if there is no such name.
+    /// The records of one type, or the CNAME, for a name below the Service's (empty for the Service itself). `None` if
+    /// the name does not exist.
     pub fn get(&self, beneath: &str, kind: RecordType) -> Option<Vec<RData>> {
         if let Some(target) = &self.alias {
             return beneath.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
@@ -130,8 +131,8 @@ impl ServiceNames {
         self.cluster_ips.iter().copied().chain(endpoints)
     }
 
-    /// What an address is called here, and whether that is only the dashed address of a pod behind a cluster IP.
-    pub fn called(&self, ip: IpAddr) -> Option<(Name, bool)> {
+    /// The reverse name of an address, and whether it is only the dashed address of a pod behind a cluster IP.
+    pub fn reverse_name(&self, ip: IpAddr) -> Option<(Name, bool)> {
         if self.cluster_ips.contains(&ip) {
             return Some((fqdn(&self.own)?, false));
         }
@@ -180,20 +181,20 @@ impl Slice {
     }
 }
 
-/// The address that a label such as `10-42-0-5` or `fd42--5` spells.
+/// Parses a dashed address label such as `10-42-0-5` or `fd42--5`.
 pub fn undashed(label: &str) -> Option<IpAddr> {
     let label = Some(label).filter(|label| !label.contains('.'))?;
     label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
-/// An address as a label, which neither begins nor ends with a dash.
+/// Formats an address as a label with no leading or trailing dash.
 fn dashed(ip: IpAddr) -> String {
     let label = ip.to_string().replace(['.', ':'], "-");
     let zero = |is_needed| if is_needed { "0" } else { "" };
     format!("{}{label}{}", zero(label.starts_with('-')), zero(label.ends_with('-')))
 }
 
-/// Whether DNS names an endpoint: those that are ready, which includes the unready ones of a service that publishes them.
+/// Whether an endpoint gets DNS records: it must be ready, which `publishNotReadyAddresses` implies.
 fn is_published(endpoint: &Endpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
 }

@@ -1,4 +1,4 @@
-//! All other names: which resolvers this machine uses, and asking them.
+//! Upstream DNS client, and discovery of the host's resolvers.
 
 use std::fs;
 use std::io;
@@ -10,22 +10,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// For one resolver; a stub resolver in a pod gives up after five seconds, and should hear of the second one before that.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout per upstream. A pod's stub resolver gives up after five seconds, so a second upstream must fit within that.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const DNS_PORT: u16 = 53;
-/// systemd-resolved keeps the real resolvers here when `/etc/resolv.conf` names only its own stub.
-const BEHIND_THE_STUB: &str = "/run/systemd/resolve/resolv.conf";
+/// systemd-resolved lists the real resolvers here when `/etc/resolv.conf` contains only its stub.
+const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// The address of systemd-resolved's stub.
 const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), DNS_PORT);
 
 /// The resolvers of this machine, except `own` (the cluster DNS address). Empty when there are none.
 pub fn host_upstreams(own: Option<IpAddr>) -> Vec<SocketAddr> {
     let read = |path| nameservers(&fs::read_to_string(path).unwrap_or_default(), own);
-    choose(read("/etc/resolv.conf"), || read(BEHIND_THE_STUB))
+    choose(read("/etc/resolv.conf"), || read(RESOLVED_CONF))
 }
 
-/// Loopback resolvers such as dnsmasq are usable, since this server runs in the host's network namespace. Only systemd-resolved's stub is
-/// replaced by the resolvers behind it: a node of `skiff up` has a namespace of its own, where the stub does not listen.
+/// Loopback resolvers such as dnsmasq are usable, since this server runs in the host's network namespace. Only
+/// systemd-resolved's stub is replaced by the resolvers behind it: a node of `skiff up` has a namespace of its own,
+/// where the stub does not listen.
 fn choose(configured: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut chosen: Vec<_> = configured.iter().copied().filter(|address| *address != STUB).collect();
     if chosen.is_empty() {
@@ -49,13 +50,13 @@ fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
     found
 }
 
-/// Asks one resolver; again over TCP where its answer is cut short.
-pub(crate) async fn ask(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
-    let answer = timeout(ANSWER_WITHIN, over_udp(upstream, question)).await??;
-    if answer.metadata.truncation { timeout(ANSWER_WITHIN, over_tcp(upstream, question)).await? } else { Ok(answer) }
+/// Queries one upstream, retrying over TCP if the response is truncated.
+pub(crate) async fn query(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
+    let answer = timeout(QUERY_TIMEOUT, over_udp(upstream, question)).await??;
+    if answer.metadata.truncation { timeout(QUERY_TIMEOUT, over_tcp(upstream, question)).await? } else { Ok(answer) }
 }
 
-/// What was received, if it answers this question: its id is drawn by lot, so that a stranger's answer is not believed.
+/// Parses a response and checks that it matches the query. The random ID protects against spoofing.
 fn accept(question: &Message, received: &[u8]) -> Option<Message> {
     let answer =
         Message::from_vec(received).ok().filter(|answer| answer.metadata.message_type == MessageType::Response)?;
@@ -80,8 +81,9 @@ async fn over_tcp(upstream: SocketAddr, question: &Message) -> io::Result<Messag
     let mut stream = TcpStream::connect(upstream).await?;
     write_framed(&mut stream, &question.to_vec().map_err(io::Error::other)?).await?;
     let answer = read_framed(&mut stream).await?;
-    accept(question, &answer)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{upstream} answered something else")))
+    accept(question, &answer).ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{upstream} sent a response that does not match the query"))
+    })
 }
 
 /// A message on a stream is preceded by its length in two bytes (RFC 1035, 4.2.2).

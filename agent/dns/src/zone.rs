@@ -1,6 +1,6 @@
-//! What the cluster's names mean at one moment.
+//! Immutable snapshot of the cluster's DNS zone.
 //!
-//! A zone is a value: a copy shares with it what did not change, and a service that changes costs its own names.
+//! Clones share unchanged data, so updating a Service costs only that Service's records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,74 +14,74 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::service::{RECORDS_MAX, ServiceNames, fqdn, undashed};
 
-/// Seconds for which an answer may be kept; the specification suggests few, because endpoints change.
+/// Record TTL in seconds. The specification recommends a short one because endpoints change.
 pub const TTL_S: u32 = 5;
 /// The version of the specification that the zone's names follow (its section 2.2).
 const SCHEMA_VERSION: &str = "1.1.0";
-/// Aliases of aliases that are followed within the zone; resolvers elsewhere follow 8 to 16.
+/// Maximum CNAME chain length within the zone. Other resolvers follow 8 to 16.
 pub const ALIASES_MAX: usize = 8;
-/// Where charts and programs look for cluster DNS: namespace and service.
+/// The conventional namespace and name of the cluster DNS Service.
 const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 
 /// Namespace and name of a service.
 type Key = (String, String);
 
-/// All names of a cluster.
+/// All DNS records of a cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Zone {
     /// In lower case, without the final dot.
     domain: String,
     start_of_authority: RData,
-    /// Those that have a name.
+    /// Only Services that have records.
     services: OrdMap<Key, Arc<ServiceNames>>,
-    /// Which services have a name for an address.
-    named_by: OrdSet<(IpAddr, Arc<Key>)>,
+    /// Reverse index from address to Service.
+    by_address: OrdSet<(IpAddr, Arc<Key>)>,
     /// Cluster DNS itself, and its address.
     dns: Option<(IpAddr, Arc<ServiceNames>)>,
-    /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not retry it.
+    /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not
+    /// retry it.
     pub is_loading: bool,
 }
 
-/// What a zone says about a name and type.
+/// The result of looking up a name and type.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Found {
+pub enum Lookup {
     Records(Vec<RData>),
-    /// The name is another's, which may be another's again: each in turn, and what the last has of the type asked (none:
-    /// it is not this zone's).
+    /// A CNAME chain and the final target's records. `records` is `None` if that target is outside the zone.
     Alias {
         targets: Vec<Name>,
         records: Option<Vec<RData>>,
     },
-    /// Aliases that lead back to one another, or on and on.
+    /// A CNAME chain that loops or is too long.
     Loop,
-    /// The name is there, but has nothing of this type.
+    /// The name exists but has no records of this type.
     NoData,
     NoName,
-    /// Not this zone's.
-    Elsewhere,
+    /// The name is outside the zone.
+    OutOfZone,
 }
 
 impl Zone {
-    /// The zone of `domain` (`cluster.local`) without any service. `answered_at`: where cluster DNS itself is, which is called `kube-dns.kube-system`, unless
-    /// a Service of that name has an address.
-    pub fn new(domain: &str, answered_at: Option<IpAddr>) -> Zone {
+    /// Creates an empty zone for `domain` (`cluster.local`). `dns_ip` is published as `kube-dns.kube-system`, unless a
+    /// Service of that name has an address.
+    pub fn new(domain: &str, dns_ip: Option<IpAddr>) -> Zone {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
         let authority = fqdn(&format!("ns.dns.{domain}")).unwrap_or_else(Name::root);
         let mailbox = fqdn(&format!("hostmaster.{domain}")).unwrap_or_else(Name::root);
         let (namespace, name) = DNS_SERVICE;
-        let dns =
-            answered_at.map(|ip| (ip, Arc::new(ServiceNames::of_dns(&format!("{name}.{namespace}.svc.{domain}"), ip))));
+        let dns = dns_ip
+            .map(|ip| (ip, Arc::new(ServiceNames::for_cluster_dns(&format!("{name}.{namespace}.svc.{domain}"), ip))));
         Zone {
             start_of_authority: RData::SOA(SOA::new(authority, mailbox, 1, 7200, 1800, 86400, TTL_S)),
             services: OrdMap::new(),
-            named_by: OrdSet::new(),
+            by_address: OrdSet::new(),
             dns,
             is_loading: false,
             domain,
         }
     }
 
-    /// Takes in what a service is now, with all of its slices; none: it is gone. What cannot be a DNS name is left out.
+    /// Updates a Service from its object and all its slices; `None` removes it. Invalid DNS names are skipped.
     pub fn set(&mut self, namespace: &str, name: &str, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) {
         let key = Arc::new((namespace.to_owned(), name.to_owned()));
         let own = format!("{name}.{namespace}.svc.{}", self.domain);
@@ -91,10 +91,10 @@ impl Zone {
         };
         let (before, now) = (addresses(self.services.remove(&*key).as_deref()), addresses(names.as_ref()));
         for ip in before.difference(&now) {
-            self.named_by.remove(&(*ip, key.clone()));
+            self.by_address.remove(&(*ip, key.clone()));
         }
         for ip in now.difference(&before) {
-            self.named_by.insert((*ip, key.clone()));
+            self.by_address.insert((*ip, key.clone()));
         }
         if let Some(names) = names {
             self.services.insert(Key::clone(&key), Arc::new(names));
@@ -105,92 +105,88 @@ impl Zone {
     pub fn targets(&self, one: &Name) -> BTreeMap<String, BTreeSet<IpAddr>> {
         let name = one.to_ascii();
         let service = || {
-            let mut labels = self.inside(name.trim_end_matches('.'))?.strip_suffix(".svc")?.rsplit('.');
+            let mut labels = self.strip_domain(name.trim_end_matches('.'))?.strip_suffix(".svc")?.rsplit('.');
             self.service(labels.next()?, labels.next()?)
         };
         service().map(|names| names.targets()).unwrap_or_default()
     }
 
-    /// The domain, without the final dot.
-    pub fn domain(&self) -> &str {
-        &self.domain
-    }
-
-    /// The record that goes with "no".
+    /// The SOA record for negative responses.
     pub fn start_of_authority(&self) -> (Option<Name>, RData) {
         (fqdn(&self.domain), self.start_of_authority.clone())
     }
 
-    /// What the zone says. A reverse name it does not know is not its own.
-    pub fn find(&self, name: &Name, kind: RecordType) -> Found {
+    /// Looks up a name, following CNAMEs. Unknown reverse names count as outside the zone.
+    pub fn find(&self, name: &Name, kind: RecordType) -> Lookup {
         let mut targets: Vec<Name> = Vec::new();
         loop {
             let found = self.find_once(targets.last().unwrap_or(name), kind);
             let records = match found {
-                Found::Alias { targets: next, .. } => {
+                Lookup::Alias { targets: next, .. } => {
                     targets.extend(next);
                     if targets.len() > ALIASES_MAX {
-                        return Found::Loop;
+                        return Lookup::Loop;
                     }
                     continue;
                 }
                 found if targets.is_empty() => return found,
-                Found::Records(records) => Some(records),
-                Found::NoData | Found::NoName => Some(Vec::new()),
-                Found::Elsewhere | Found::Loop => None,
+                Lookup::Records(records) => Some(records),
+                Lookup::NoData | Lookup::NoName => Some(Vec::new()),
+                Lookup::OutOfZone | Lookup::Loop => None,
             };
-            return Found::Alias { targets, records };
+            return Lookup::Alias { targets, records };
         }
     }
 
-    /// The same for one name: an alias is not followed.
-    fn find_once(&self, name: &Name, kind: RecordType) -> Found {
+    /// Looks up a name without following CNAMEs.
+    fn find_once(&self, name: &Name, kind: RecordType) -> Lookup {
         let name = name.to_lowercase().to_ascii();
         let name = name.trim_end_matches('.');
-        if let Some(searched) = self.inside(name).and_then(|inside| inside.strip_suffix(".search")) {
-            return self.completed(searched, kind);
+        if let Some(searched) = self.strip_domain(name).and_then(|strip_domain| strip_domain.strip_suffix(".search")) {
+            return self.expand_search(searched, kind);
         }
         let Some(records) = self.records(name, kind) else {
-            return self.inside(name).map_or(Found::Elsewhere, |inside| synthesized(inside, kind));
+            return self.strip_domain(name).map_or(Lookup::OutOfZone, |strip_domain| synthesized(strip_domain, kind));
         };
         if let [RData::CNAME(CNAME(target))] = &*records
             && kind != RecordType::CNAME
         {
-            return Found::Alias { targets: vec![target.clone()], records: None };
+            return Lookup::Alias { targets: vec![target.clone()], records: None };
         }
         let picked: Vec<RData> =
             records.into_iter().filter(|record| kind == RecordType::ANY || record.record_type() == kind).collect();
-        if picked.is_empty() { Found::NoData } else { Found::Records(picked) }
+        if picked.is_empty() { Lookup::NoData } else { Lookup::Records(picked) }
     }
 
-    /// `NAME.NAMESPACE.search` within the domain is what a pod of that namespace would find for NAME by its search list: the first that has something of
-    /// this type; else NAME itself, unless it is the cluster's or a single word.
-    fn completed(&self, searched: &str, kind: RecordType) -> Found {
-        let Some((name, namespace)) = searched.rsplit_once('.') else { return Found::NoData };
-        let alias = |target| Found::Alias { targets: vec![target], records: None };
-        let (domain, mut otherwise) = (&self.domain, Found::NoName);
+    /// Resolves `NAME.NAMESPACE.search` as a pod in that namespace would with its search list: the first candidate with
+    /// records of this type, or else NAME itself unless it is a cluster name or a single label.
+    fn expand_search(&self, searched: &str, kind: RecordType) -> Lookup {
+        let Some((name, namespace)) = searched.rsplit_once('.') else { return Lookup::NoData };
+        let alias = |target| Lookup::Alias { targets: vec![target], records: None };
+        let (domain, mut otherwise) = (&self.domain, Lookup::NoName);
         for full in [
             format!("{name}.{namespace}.svc.{domain}"),
             format!("{name}.svc.{domain}"),
             format!("{name}.{domain}"),
             name.to_owned(),
         ] {
-            let is_searched = self.inside(&full).is_some_and(|inside| inside.ends_with(".search"));
+            let is_searched = self.strip_domain(&full).is_some_and(|strip_domain| strip_domain.ends_with(".search"));
             let Some(full) = fqdn(&full).filter(|_| !is_searched) else { continue };
             match self.find_once(&full, kind) {
-                Found::Records(_) | Found::Alias { .. } => return alias(full),
-                Found::NoData => otherwise = Found::NoData,
-                Found::Elsewhere if otherwise == Found::NoName && name.contains('.') => return alias(full),
-                Found::Elsewhere | Found::NoName | Found::Loop => {}
+                Lookup::Records(_) | Lookup::Alias { .. } => return alias(full),
+                Lookup::NoData => otherwise = Lookup::NoData,
+                Lookup::OutOfZone if otherwise == Lookup::NoName && name.contains('.') => return alias(full),
+                Lookup::OutOfZone | Lookup::NoName | Lookup::Loop => {}
             }
         }
         otherwise
     }
 
-    /// The records of a name, at least those of this type; none where there is no such name. A name below which there are names exists, but has no data.
+    /// The records of a name, including at least those of this type. `None` if the name does not exist. An empty
+    /// non-terminal exists but has no data.
     fn records(&self, name: &str, kind: RecordType) -> Option<Vec<RData>> {
-        let Some(inside) = self.inside(name) else { return self.reverse(name) };
-        match inside {
+        let Some(strip_domain) = self.strip_domain(name) else { return self.reverse(name) };
+        match strip_domain {
             "" => {
                 let server = fqdn(&format!("ns.dns.{name}")).map(|server| RData::NS(NS(server)));
                 return Some([self.start_of_authority.clone()].into_iter().chain(server).collect());
@@ -200,16 +196,16 @@ impl Zone {
             "dns-version" => return Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))]),
             _ => {}
         }
-        let inside = inside.strip_suffix(".svc")?;
-        let Some((rest, namespace)) = inside.rsplit_once('.') else {
-            return self.has_namespace(inside).then(Vec::new);
+        let strip_domain = strip_domain.strip_suffix(".svc")?;
+        let Some((rest, namespace)) = strip_domain.rsplit_once('.') else {
+            return self.has_namespace(strip_domain).then(Vec::new);
         };
         let (beneath, service) = rest.rsplit_once('.').unwrap_or(("", rest));
         self.service(namespace, service)?.get(beneath, kind)
     }
 
-    /// What of a name stands before the domain; none for one of another domain.
-    fn inside<'a>(&self, name: &'a str) -> Option<&'a str> {
+    /// Strips the cluster domain from a name. `None` for other domains.
+    fn strip_domain<'a>(&self, name: &'a str) -> Option<&'a str> {
         let rest = name.strip_suffix(self.domain.as_str())?;
         if rest.is_empty() { Some(rest) } else { rest.strip_suffix('.') }
     }
@@ -220,19 +216,20 @@ impl Zone {
         known.or(dns)
     }
 
-    /// Whether anything in a namespace has a name.
+    /// Whether the namespace has any records.
     fn has_namespace(&self, namespace: &str) -> bool {
         let first = self.services.range((namespace.to_owned(), String::new())..).next();
         first.is_some_and(|((found, _), _)| found == namespace) || (self.dns.is_some() && namespace == DNS_SERVICE.0)
     }
 
-    /// What the address is called that a reverse name stands for.
+    /// The PTR records for a reverse name.
     fn reverse(&self, name: &str) -> Option<Vec<RData>> {
-        let ip = reversed(name)?;
-        let named_by = self.named_by.range((ip, Arc::default())..).take_while(|(at, _)| *at == ip);
-        let services = named_by.filter_map(|(_, key)| self.services.get(&**key));
+        let ip = parse_reverse_name(name)?;
+        let by_address = self.by_address.range((ip, Arc::default())..).take_while(|(at, _)| *at == ip);
+        let services = by_address.filter_map(|(_, key)| self.services.get(&**key));
         let dns = self.dns.iter().filter(|(at, _)| *at == ip).map(|(_, names)| names);
-        let mut names: Vec<_> = services.chain(dns).take(RECORDS_MAX).filter_map(|names| names.called(ip)).collect();
+        let mut names: Vec<_> =
+            services.chain(dns).take(RECORDS_MAX).filter_map(|names| names.reverse_name(ip)).collect();
         // Clients take the first record, so a pod's stable name must not compete with its names behind cluster IPs.
         if names.iter().any(|(_, is_incidental)| !is_incidental) {
             names.retain(|(_, is_incidental)| !is_incidental);
@@ -243,8 +240,8 @@ impl Zone {
     }
 }
 
-/// `d.c.b.a.in-addr.arpa`, or 32 digits backwards before `ip6.arpa` (RFC 3596, 2.5).
-fn reversed(name: &str) -> Option<IpAddr> {
+/// Parses `d.c.b.a.in-addr.arpa`, or 32 reversed nibbles under `ip6.arpa` (RFC 3596, 2.5).
+fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(backwards) = name.strip_suffix(".in-addr.arpa") {
         return Some(IpAddr::V4(backwards.parse::<std::net::Ipv4Addr>().ok()?.to_bits().swap_bytes().into()));
     }
@@ -254,18 +251,18 @@ fn reversed(name: &str) -> Option<IpAddr> {
     Some(IpAddr::V6(bits.into()))
 }
 
-/// `a-b-c-d.NAMESPACE.pod` within the domain is the address it spells (the specification's section 2.5).
-fn synthesized(inside: &str, kind: RecordType) -> Found {
-    let Some(inside) = inside.strip_suffix(".pod") else { return Found::NoName };
-    match inside.split_once('.') {
-        // A namespace of pods.
-        None => Found::NoData,
+/// Resolves `a-b-c-d.NAMESPACE.pod` to the address in its first label (specification, section 2.5).
+fn synthesized(strip_domain: &str, kind: RecordType) -> Lookup {
+    let Some(strip_domain) = strip_domain.strip_suffix(".pod") else { return Lookup::NoName };
+    match strip_domain.split_once('.') {
+        // `NAMESPACE.pod` is an empty non-terminal.
+        None => Lookup::NoData,
         Some((dashed, namespace)) if !namespace.contains('.') => match undashed(dashed).map(RData::from) {
-            Some(record) if kind == record.record_type() || kind == RecordType::ANY => Found::Records(vec![record]),
-            Some(_) => Found::NoData,
-            None => Found::NoName,
+            Some(record) if kind == record.record_type() || kind == RecordType::ANY => Lookup::Records(vec![record]),
+            Some(_) => Lookup::NoData,
+            None => Lookup::NoName,
         },
-        Some(_) => Found::NoName,
+        Some(_) => Lookup::NoName,
     }
 }
 
@@ -273,7 +270,7 @@ fn synthesized(inside: &str, kind: RecordType) -> Found {
 mod tests {
     use super::*;
 
-    /// Takes in a service and its slices, as JSON.
+    /// Adds a Service and its slices from JSON.
     fn put(zone: &mut Zone, service: &str, slices: &[&str]) {
         let service: Service = serde_json::from_str(service).unwrap();
         let slices: Vec<_> = slices.iter().map(|text| Arc::new(serde_json::from_str(text).unwrap())).collect();
@@ -292,7 +289,7 @@ mod tests {
     fn names_are_completed_as_a_search_list_would() {
         let check = |name: &str, kind: RecordType, expect: &str| {
             let found = match zone().find(&fqdn(&format!("{name}.default.search.cluster.local")).unwrap(), kind) {
-                Found::Alias { targets, .. } => targets[0].to_ascii(),
+                Lookup::Alias { targets, .. } => targets[0].to_ascii(),
                 other => format!("{other:?}"),
             };
             assert_eq!(found, expect, "{name}");
@@ -330,8 +327,8 @@ mod tests {
     fn found(zone: &Zone, name: &str, kind: RecordType) -> String {
         let list = |records: &[RData]| records.iter().map(|record| record.to_string()).collect::<Vec<_>>().join(", ");
         match zone.find(&Name::from_ascii(name).unwrap(), kind) {
-            Found::Records(records) => list(&records),
-            Found::Alias { targets, records } => {
+            Lookup::Records(records) => list(&records),
+            Lookup::Alias { targets, records } => {
                 let targets: Vec<_> = targets.iter().map(|target| format!("-> {target} ")).collect();
                 format!("{}{}", targets.concat(), records.as_deref().map_or("upstream".into(), list))
             }
@@ -340,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_the_name_of_cluster_dns() {
+    fn kube_dns_service_overrides_builtin_record() {
         let mut zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
         let name = "kube-dns.kube-system.svc.cluster.local.";
         let mut check = |spec: &str, address: &str, port: &str| {
@@ -355,9 +352,9 @@ mod tests {
         check(r#"{"clusterIP":"None"}"#, "10.43.0.10", &format!("0 100 53 {name}"));
     }
 
-    /// What a service was called ends with it, and what others are called does not.
+    /// Removing a Service removes only its own records.
     #[test]
-    fn a_change_takes_the_old_names_along() {
+    fn update_removes_old_records() {
         let before = zone();
         let mut zone = before.clone();
         let check = |zone: &Zone, address: &str, host: &str, reverse: &str| {
@@ -375,12 +372,12 @@ mod tests {
         zone.set("data", "db2", None, &[]);
         assert_eq!(zone, before);
         zone.set("data", "db", None, &[]);
-        check(&zone, "NoName", "NoName", "Elsewhere");
+        check(&zone, "NoName", "NoName", "OutOfZone");
         assert_eq!(found(&zone, "data.svc.cluster.local.", RecordType::A), "NoName");
     }
 
     #[test]
-    fn addresses_of_ipv6_have_names_too() {
+    fn ipv6_addresses_have_records() {
         let mut zone = zone();
         let six = DATABASE_SLICE.replace("IPv4", "IPv6").replace("10.42.1.", "fd42::");
         put(&mut zone, DATABASE, &[DATABASE_SLICE, &six]);
@@ -401,11 +398,11 @@ mod tests {
         check("fd42--9.any.pod", "NoData", "fd42::9");
         let reverse = Name::from("fd43::7".parse::<IpAddr>().unwrap()).to_ascii();
         assert_eq!(found(&zone, &reverse, RecordType::PTR), "both.d.svc.cluster.local.");
-        assert_eq!(found(&zone, &reverse[2..], RecordType::PTR), "Elsewhere");
+        assert_eq!(found(&zone, &reverse[2..], RecordType::PTR), "OutOfZone");
     }
 
     #[test]
-    fn a_chain_has_a_bound() {
+    fn cname_chain_length_is_limited() {
         let mut zone = Zone::new("cluster.local", None);
         for n in 0..10_000 {
             let text = format!(
@@ -416,15 +413,15 @@ mod tests {
         }
         let find =
             |n: usize| zone.find(&Name::from_ascii(format!("s{n}.d.svc.cluster.local.")).unwrap(), RecordType::A);
-        assert_eq!(find(0), Found::Loop);
-        assert_eq!(find(10_000 - ALIASES_MAX - 1), Found::Loop);
+        assert_eq!(find(0), Lookup::Loop);
+        assert_eq!(find(10_000 - ALIASES_MAX - 1), Lookup::Loop);
         assert!(
-            matches!(find(10_000 - ALIASES_MAX), Found::Alias { targets, records: Some(_) } if targets.len() == ALIASES_MAX)
+            matches!(find(10_000 - ALIASES_MAX), Lookup::Alias { targets, records: Some(_) } if targets.len() == ALIASES_MAX)
         );
     }
 
     #[test]
-    fn names_mean_what_the_specification_says() {
+    fn records_match_the_specification() {
         let zone = zone();
         let check = |name: &str, kind: RecordType, expect: &str| {
             assert_eq!(found(&zone, name, kind), expect, "{name} {kind}");
@@ -475,15 +472,15 @@ mod tests {
         check("10-42-3.any.pod.cluster.local.", A, "NoName");
         check("9.0.43.10.in-addr.arpa.", PTR, "web.default.svc.cluster.local.");
         check("5.1.42.10.in-addr.arpa.", PTR, "db-0.db.data.svc.cluster.local.");
-        check("9.9.43.10.in-addr.arpa.", PTR, "Elsewhere");
+        check("9.9.43.10.in-addr.arpa.", PTR, "OutOfZone");
         check("dns-version.cluster.local.", TXT, "1.1.0");
         check("cluster.local.", SOA, "ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5");
         check("cluster.local.", RecordType::NS, "ns.dns.cluster.local.");
         check("ns.dns.cluster.local.", A, "10.43.0.10");
         check("dns.cluster.local.", A, "NoData");
-        check("notcluster.local.", A, "Elsewhere");
-        check("example.com.", A, "Elsewhere");
-        check(".", A, "Elsewhere");
+        check("notcluster.local.", A, "OutOfZone");
+        check("example.com.", A, "OutOfZone");
+        check(".", A, "OutOfZone");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Real questions over loopback sockets, to a server with and without another behind it.
+//! DNS server tests over loopback sockets, with and without an upstream.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -34,17 +34,17 @@ fn question(name: &str) -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-async fn ask_udp(server: SocketAddr, name: &str) -> Message {
+async fn query_udp(server: SocketAddr, name: &str) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let sent = question(name);
     socket.send_to(&sent, server).await.unwrap();
     let mut buffer = [0; 4096];
     let length = tokio::time::timeout(Duration::from_secs(5), socket.recv(&mut buffer)).await.unwrap().unwrap();
-    assert_eq!(buffer[..2], sent[..2], "the answer has the question's id");
+    assert_eq!(buffer[..2], sent[..2], "the response has the query's ID");
     Message::from_vec(&buffer[..length]).unwrap()
 }
 
-async fn ask_tcp(server: SocketAddr, name: &str) -> Message {
+async fn query_tcp(server: SocketAddr, name: &str) -> Message {
     let mut stream = TcpStream::connect(server).await.unwrap();
     let sent = question(name);
     stream.write_u16(sent.len() as u16).await.unwrap();
@@ -60,37 +60,37 @@ fn data(message: &Message) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_zone_answers_and_the_rest_goes_upstream() {
+async fn serves_zone_and_forwards_other_names() {
     let (_keep, outside) = watch::channel(zone("outside.test", "far", "192.0.2.7"));
     let upstream = Server::start(loopback(), vec![], outside).await.unwrap();
     let (cluster, inside) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
     let server = Server::start(loopback(), vec![upstream.addresses()[0].into()], inside).await.unwrap();
     let at = server.addresses()[0];
-    assert_eq!(data(&ask_udp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
-    assert_eq!(data(&ask_tcp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
-    assert_eq!(data(&ask_udp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
-    assert_eq!(data(&ask_tcp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
-    assert_eq!(data(&ask_udp(at, "away.d.svc.cluster.local.").await), ["far.d.svc.outside.test.", "192.0.2.7"]);
-    assert_eq!(ask_udp(at, "new.d.svc.cluster.local.").await.metadata.response_code, ResponseCode::NXDomain);
+    assert_eq!(data(&query_udp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
+    assert_eq!(data(&query_tcp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
+    assert_eq!(data(&query_udp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
+    assert_eq!(data(&query_tcp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
+    assert_eq!(data(&query_udp(at, "away.d.svc.cluster.local.").await), ["far.d.svc.outside.test.", "192.0.2.7"]);
+    assert_eq!(query_udp(at, "new.d.svc.cluster.local.").await.metadata.response_code, ResponseCode::NXDomain);
     cluster.send(zone("cluster.local", "new", "10.43.0.10")).unwrap();
-    assert_eq!(data(&ask_udp(at, "new.d.svc.cluster.local.").await), ["10.43.0.10"]);
+    assert_eq!(data(&query_udp(at, "new.d.svc.cluster.local.").await), ["10.43.0.10"]);
 }
 
 #[tokio::test]
-async fn with_nobody_upstream_the_answer_is_no_at_once() {
+async fn fails_immediately_without_upstreams() {
     let (_keep, zone) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
     let server = Server::start(loopback(), vec![], zone).await.unwrap();
     let start = Instant::now();
-    assert_eq!(ask_udp(server.addresses()[0], "example.com.").await.metadata.response_code, ResponseCode::ServFail);
+    assert_eq!(query_udp(server.addresses()[0], "example.com.").await.metadata.response_code, ResponseCode::ServFail);
     assert!(start.elapsed() < Duration::from_secs(1));
     let taken =
         Server::start(server.addresses().to_vec(), vec![], watch::channel(Arc::new(Zone::new("x", None))).1).await;
-    assert!(format!("{:#}", taken.err().unwrap()).contains("listen for DNS questions on 127.0.0.1"));
+    assert!(format!("{:#}", taken.err().unwrap()).contains("listen for DNS queries on 127.0.0.1"));
 }
 
-/// A client that floods a resolver which never answers leaves its neighbours their share.
+/// A client that floods an unresponsive upstream does not starve other clients.
 #[tokio::test]
-async fn one_client_does_not_take_all_of_upstream() {
+async fn limits_forwards_per_client() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (_keep, zone) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
     let server = Server::start(loopback(), vec![silent.local_addr().unwrap().into()], zone).await.unwrap();
@@ -98,12 +98,13 @@ async fn one_client_does_not_take_all_of_upstream() {
     let flood = UdpSocket::bind("127.0.0.2:0").await.unwrap();
     for n in 0..600 {
         flood.send_to(&question(&format!("n{n}.example.com.")), at).await.unwrap();
-        // What is answered was read with all before it. At once, many of them would be dropped by the kernel, and the neighbour's question with them.
+        // Wait for a response, which proves that earlier queries were read. Otherwise the kernel could drop many,
+        // including the other client's.
         if n % 50 == 49 {
-            ask_udp(at, "web.default.svc.cluster.local.").await;
+            query_udp(at, "web.default.svc.cluster.local.").await;
         }
     }
-    // Once its share is used up it is told so.
+    // Queries over the client's limit fail immediately.
     let mut buffer = [0; 4096];
     let length = tokio::time::timeout(Duration::from_secs(5), flood.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.response_code, ResponseCode::ServFail);
@@ -119,7 +120,9 @@ async fn one_client_does_not_take_all_of_upstream() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), forwarded).await.expect("the neighbour's question is asked upstream");
+    tokio::time::timeout(Duration::from_secs(5), forwarded)
+        .await
+        .expect("the other client's query is forwarded upstream");
 }
 
 async fn start(zone: Arc<Zone>, upstreams: &[String]) -> (Server, SocketAddr) {
@@ -130,31 +133,31 @@ async fn start(zone: Arc<Zone>, upstreams: &[String]) -> (Server, SocketAddr) {
 }
 
 #[tokio::test]
-async fn a_domain_has_its_own_resolver_and_answers_are_kept() {
+async fn uses_per_domain_upstream_and_caches_responses() {
     let (general, at_general) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
     let (_own, at_own) = start(zone("corp.outside.test", "far", "192.0.2.8"), &[]).await;
     let upstreams = [at_general.to_string(), format!("corp.outside.test={at_own}")];
     let (_server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &upstreams).await;
-    assert_eq!(data(&ask_udp(at, "far.d.svc.corp.outside.test.").await), ["192.0.2.8"]);
-    assert_eq!(data(&ask_udp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
+    assert_eq!(data(&query_udp(at, "far.d.svc.corp.outside.test.").await), ["192.0.2.8"]);
+    assert_eq!(data(&query_udp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
     drop(general);
-    let again = ask_udp(at, "FaR.d.svc.outside.test.").await;
+    let again = query_udp(at, "FaR.d.svc.outside.test.").await;
     assert_eq!(data(&again), ["192.0.2.7"]);
     assert_eq!(
         again.queries[0].name().to_ascii(),
         "FaR.d.svc.outside.test.",
-        "the question comes back as it was spelled"
+        "the response preserves the question's case"
     );
 }
 
 #[tokio::test]
-async fn a_resolver_that_was_silent_is_asked_last() {
+async fn unresponsive_upstream_is_tried_last() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let (_good, at_good) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
     let upstreams = [silent.local_addr().unwrap().to_string(), at_good.to_string()];
     let (server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &upstreams).await;
     for name in ["first.outside.test.", "second.outside.test."] {
-        assert_eq!(ask_udp(at, name).await.metadata.response_code, ResponseCode::NXDomain);
+        assert_eq!(query_udp(at, name).await.metadata.response_code, ResponseCode::NXDomain);
     }
     silent.set_nonblocking(true).unwrap();
     let (mut buffer, mut heard) = ([0; 512], String::new());
@@ -162,25 +165,25 @@ async fn a_resolver_that_was_silent_is_asked_last() {
         heard += &String::from_utf8_lossy(&buffer[..length]);
     }
     assert!(heard.contains("first") && !heard.contains("second"), "{heard:?}");
-    assert!(server.complaints().concat().contains(&upstreams[0]));
+    assert!(server.upstream_errors().concat().contains(&upstreams[0]));
 }
 
 #[tokio::test]
-async fn a_loop_is_found_and_said() {
+async fn detects_and_reports_forwarding_loop() {
     let own = SocketAddr::from(([127, 53, 0, 1], 10_000 + std::process::id() as u16 % 10_000));
     let zone = watch::channel(zone("cluster.local", "web", "10.43.0.9")).1;
     let (server, begun) = (Server::start(vec![own], vec![own.into()], zone).await.unwrap(), Instant::now());
-    while !server.complaints().concat().contains("which is a loop") {
-        assert_eq!(ask_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
-        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", server.complaints());
+    while !server.upstream_errors().concat().contains("creating a loop") {
+        assert_eq!(query_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
+        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", server.upstream_errors());
     }
 }
 
 #[tokio::test]
-async fn a_repeated_question_gets_the_newest_answer() {
+async fn repeated_query_sees_zone_update() {
     let (newest, follower) = watch::channel(Arc::new(Zone::new("cluster.local", None)));
     let server = Server::start(loopback(), Vec::new(), follower).await.unwrap();
-    let ask = async || data(&ask_udp(server.addresses()[0], "web.d.svc.cluster.local.").await).concat();
+    let ask = async || data(&query_udp(server.addresses()[0], "web.d.svc.cluster.local.").await).concat();
     assert_eq!([ask().await, ask().await], ["", ""]);
     for ip in ["10.43.0.1", "10.43.0.2"] {
         newest.send_replace(zone("cluster.local", "web", ip));
@@ -190,7 +193,7 @@ async fn a_repeated_question_gets_the_newest_answer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs dig (bind9-dnsutils)"]
-async fn dig_reads_the_answers() {
+async fn dig_parses_responses() {
     let (_far, outside) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
     let (_near, at) = start(zone("cluster.local", "web", "10.43.0.9"), &[outside.to_string()]).await;
     let check = |words: &str, expect: &[&str]| {
@@ -211,9 +214,9 @@ async fn dig_reads_the_answers() {
     check("none.outside.test.d.search.cluster.local", &["NXDOMAIN"]);
 }
 
-/// Questions with some bytes changed, put in or cut off. One task reads them all: had one ended it, the next good question would go unanswered.
+/// Sends mutated queries. One task reads them all, so a crash would leave the next valid query without a response.
 #[tokio::test]
-async fn no_question_ends_the_server() {
+async fn malformed_queries_do_not_crash_server() {
     let (_server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &[]).await;
     let names = [
         "web.d.svc.cluster.local.",
@@ -235,6 +238,6 @@ async fn no_question_ends_the_server() {
             }
             socket.send_to(&bytes, at).await.unwrap();
         }
-        assert_eq!(data(&ask_udp(at, names[0]).await), ["10.43.0.9"]);
+        assert_eq!(data(&query_udp(at, names[0]).await), ["10.43.0.9"]);
     }
 }

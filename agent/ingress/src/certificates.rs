@@ -1,4 +1,5 @@
-//! Which certificate a name has: one of those in the Secrets that its site names.
+//! Selects the ingress proxy's TLS certificate by server name (SNI), from the Secrets that an Ingress or Gateway
+//! references.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,28 +16,28 @@ use crate::routes::Routes;
 use crate::site::Site;
 use crate::trust::Trust;
 
-/// A certificate with those that lead to its authority, and its key; PEM, as a Secret of the type `kubernetes.io/tls` has them.
+/// A PEM certificate chain and key, as in a `kubernetes.io/tls` Secret.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Pair {
+pub struct PemKeyPair {
     pub certificate: Vec<u8>,
     pub key: Vec<u8>,
 }
 
-/// By their Secrets.
+/// Parsed certificates, keyed by Secret.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Certificates {
     secrets: BTreeMap<String, Arc<Certificate>>,
-    /// Why Secrets (`NAMESPACE/NAME`) are of no use.
-    pub refused: BTreeMap<String, String>,
+    /// The error for each unusable Secret (`NAMESPACE/NAME`).
+    pub invalid: BTreeMap<String, String>,
     pub(crate) trust: Trust,
 }
 
 struct Certificate {
-    pair: Pair,
+    pair: PemKeyPair,
     ready: Arc<CertifiedKey>,
 }
 
-/// Without the key.
+/// Omits the private key.
 impl fmt::Debug for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Certificate").finish_non_exhaustive()
@@ -49,17 +50,18 @@ impl PartialEq for Certificate {
     }
 }
 
-/// Reads a pair, and sees that the key is the certificate's.
-fn read(pair: &Pair) -> Result<CertifiedKey, String> {
+/// Parses a pair and checks that the key matches the certificate.
+fn read(pair: &PemKeyPair) -> Result<CertifiedKey, String> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate)
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("tls.crt is no PEM: {error}"))?;
+        .map_err(|error| format!("tls.crt is not valid PEM: {error}"))?;
     if chain.is_empty() {
         return Err("tls.crt has no certificate".into());
     }
-    let key = PrivateKeyDer::from_pem_slice(&pair.key).map_err(|error| format!("tls.key is no PEM key: {error}"))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(&pair.key).map_err(|error| format!("tls.key is not a valid PEM key: {error}"))?;
     let provider = rustls::crypto::ring::default_provider();
-    CertifiedKey::from_der(chain, key, &provider).map_err(|error| format!("tls.crt and tls.key do not fit: {error}"))
+    CertifiedKey::from_der(chain, key, &provider).map_err(|error| format!("tls.crt and tls.key do not match: {error}"))
 }
 
 fn is_for(key: &CertifiedKey, name: &str) -> bool {
@@ -68,28 +70,29 @@ fn is_for(key: &CertifiedKey, name: &str) -> bool {
 }
 
 impl Certificates {
-    /// Those that `routes` name; what is as in these is not read again. `secret` gives the pair in a Secret, by namespace and name.
-    pub fn next(&self, routes: &Routes, secret: impl Fn(&str, &str) -> Option<Pair>) -> Certificates {
+    /// Loads the certificates that `routes` references, reusing unchanged ones. `secret` looks up a pair by namespace
+    /// and name.
+    pub fn next(&self, routes: &Routes, secret: impl Fn(&str, &str) -> Option<PemKeyPair>) -> Certificates {
         let mut all = Certificates::default();
-        for place in routes.secrets() {
-            let pair = place.split_once('/').and_then(|(namespace, name)| secret(namespace, name));
-            let certificate = match (pair, self.secrets.get(place)) {
-                (None, _) => Err("it is not there, or has no tls.crt and tls.key".into()),
+        for secret_key in routes.secrets() {
+            let pair = secret_key.split_once('/').and_then(|(namespace, name)| secret(namespace, name));
+            let certificate = match (pair, self.secrets.get(secret_key)) {
+                (None, _) => Err("it does not exist, or lacks tls.crt and tls.key".into()),
                 (Some(pair), Some(known)) if known.pair == pair => Ok(known.clone()),
                 (Some(pair), _) => read(&pair).map(|ready| Arc::new(Certificate { pair, ready: ready.into() })),
             };
             match certificate {
-                Ok(certificate) => drop(all.secrets.insert(place.clone(), certificate)),
-                Err(why) => drop(all.refused.insert(place.clone(), why)),
+                Ok(certificate) => drop(all.secrets.insert(secret_key.clone(), certificate)),
+                Err(reason) => drop(all.invalid.insert(secret_key.clone(), reason)),
             }
         }
-        all.trust = self.trust.next(routes, |place| Some(all.secrets.get(place)?.ready.clone()));
+        all.trust = self.trust.next(routes, |secret_key| Some(all.secrets.get(secret_key)?.ready.clone()));
         all
     }
 
-    /// What is shown to who asks a site for a name. Of a listener's several it is the first that the client will take.
+    /// The certificate to present for a server name. If a listener has several, the first that the client supports.
     pub(crate) fn find(&self, site: &Site, name: &str, schemes: &[SignatureScheme]) -> Option<&Arc<CertifiedKey>> {
-        let mut all = site.secrets.iter().filter_map(|place| Some(&self.secrets.get(place)?.ready));
+        let mut all = site.secrets.iter().filter_map(|secret_key| Some(&self.secrets.get(secret_key)?.ready));
         let has_choice = site.protocol.is_some() && site.secrets.len() > 1;
         let best = all.clone().find(|one| has_choice && is_for(one, name) && one.key.choose_scheme(schemes).is_some());
         best.or_else(|| all.next())
@@ -99,20 +102,20 @@ impl Certificates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routes::Entry;
+    use crate::routes::ListenPort;
     use k8s_openapi::api::networking::v1::Ingress;
     use serde_json::{Value, json};
     use skiff_routing::{Listener, Part, Protocol, Transport};
 
-    fn pair(host: &str) -> Pair {
+    fn pair(host: &str) -> PemKeyPair {
         let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-        Pair { certificate: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
+        PemKeyPair { certificate: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
     }
 
     #[test]
-    fn each_name_has_its_certificate() {
+    fn selects_certificate_by_server_name() {
         let (own, wild) = (pair("own"), pair("wild"));
-        let broken = Pair { key: wild.key.clone(), ..own.clone() };
+        let broken = PemKeyPair { key: wild.key.clone(), ..own.clone() };
         let secret = |namespace: &str, name: &str| match (namespace, name) {
             ("d" | "e", "own") => Some(own.clone()),
             ("d", "wild") => Some(wild.clone()),
@@ -130,7 +133,7 @@ mod tests {
         };
         let hosts = ["a.example", "*.example", "c.other", "d.other", "e.other", "plain.other"];
         let own_one = ingress("d", &hosts, tls);
-        // It comes after the other: what it says of that one's host does not count.
+        // The newer Ingress cannot set TLS for the older one's host.
         let thief = json!([{"hosts": ["plain.other", "f.other", "g.other"], "secretName": "own"}]);
         let thief = ingress("e", &["plain.other", "f.other"], thief);
         let secrets = vec!["d/own".into(), "d/wild".into()];
@@ -138,9 +141,9 @@ mod tests {
             Listener { port: 443, host: "wild".into(), protocol: Protocol::Https, secrets, ..Listener::default() };
         let routes = Routes::new([&own_one, &thief], &[Part::Listeners(vec![several])]);
         let all = Certificates::default().next(&routes, secret);
-        let of = |pair: &Pair| read(pair).unwrap().cert;
-        let check = |name: &str, expect: Option<&Pair>| {
-            let site = routes.site(Entry { port: 443, transport: Transport::Tls, has_ingresses: true }, name);
+        let of = |pair: &PemKeyPair| read(pair).unwrap().cert;
+        let check = |name: &str, expect: Option<&PemKeyPair>| {
+            let site = routes.site(ListenPort { port: 443, transport: Transport::Tls, has_ingresses: true }, name);
             let found = site.and_then(|site| all.find(site, name, &[SignatureScheme::ECDSA_NISTP256_SHA256]));
             assert_eq!(found.map(|found| found.cert.clone()), expect.map(of), "{name}");
         };
@@ -154,8 +157,8 @@ mod tests {
         check("g.other", None);
         check("", None);
         check("wild", Some(&wild));
-        assert_eq!(all.refused.keys().collect::<Vec<_>>(), ["d/broken", "d/gone"]);
-        assert!(all.refused["d/broken"].contains("do not fit"), "{:?}", all.refused);
+        assert_eq!(all.invalid.keys().collect::<Vec<_>>(), ["d/broken", "d/gone"]);
+        assert!(all.invalid["d/broken"].contains("do not match"), "{:?}", all.invalid);
         assert!(all == all.next(&routes, secret) && all != all.next(&routes, |_, _| Some(own.clone())));
     }
 }

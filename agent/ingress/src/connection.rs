@@ -1,6 +1,6 @@
-//! One client's connection: its requests are served, or it is joined to a pod as it is.
+//! Client connection handling: serves HTTP requests, or proxies the raw stream to a pod.
 //!
-//! What a client may hold up by being slow is bounded: the time for a head, its size, the time for a handshake, and the time without a request.
+//! Slow clients are limited by the header timeout, header size, handshake timeout and idle timeout.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,139 +19,145 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::StartHandshake;
 
-use crate::gate::Guest;
-use crate::headers::Origin;
-use crate::pool::{Busy, Pod, TRIES};
+use crate::activity::Activity;
+use crate::headers::ClientInfo;
+use crate::limiter::ClientStream;
+use crate::pool::{ATTEMPTS_MAX, InFlightGuard, PodEndpoint};
 use crate::proxy::Proxy;
-use crate::routes::Entry;
-use crate::trust::{Shown, Verifier};
-use crate::visits::Visits;
+use crate::routes::ListenPort;
+use crate::trust::{ClientCertificate, Verifier};
 use crate::{filters, tls};
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The head of a request, in bytes.
+/// Maximum size of the request headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Requests at once on one connection of HTTP/2, and how often such a client must show that it is there.
+/// Concurrent streams per HTTP/2 connection, and the keep-alive ping interval.
 const STREAMS_MAX: u32 = 128;
-const PING_EVERY: Duration = Duration::from_secs(30);
-/// How a connection of HTTP/2 begins (RFC 9113, section 3.4): no method of HTTP/1 does.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// Start of the HTTP/2 connection preface (RFC 9113, section 3.4). No HTTP/1 method has this prefix.
 const HTTP2: &[u8] = b"PRI";
 
-/// What the connections of one port share.
-pub struct Reception {
+/// Handles the connections of one port.
+pub struct ConnectionHandler {
     pub proxy: Arc<Proxy>,
-    pub entry: Entry,
-    pub tls: tls::Configs,
+    pub entry: ListenPort,
+    pub tls: tls::ServerConfigs,
     pub head_timeout: Duration,
 }
 
-impl Reception {
-    /// Serves one client until it goes.
-    pub async fn converse(&self, guest: Guest, client: IpAddr) -> io::Result<()> {
-        let _ = guest.stream.set_nodelay(true);
-        let origin = Origin::new(client, guest.stream.local_addr()?.ip(), self.entry);
+impl ConnectionHandler {
+    /// Serves one client until it disconnects.
+    pub async fn serve(&self, conn: ClientStream, client: IpAddr) -> io::Result<()> {
+        let _ = conn.stream.set_nodelay(true);
+        let origin = ClientInfo::new(client, conn.stream.local_addr()?.ip(), self.entry);
         match self.entry.transport {
-            Transport::Opaque | Transport::Datagram => self.join(guest, &origin, None).await,
+            Transport::Opaque | Transport::Datagram => self.proxy_stream(conn, &origin, None).await,
             Transport::Plain => {
                 let mut first = [0; HTTP2.len()];
-                let length = timeout(self.head_timeout, guest.stream.peek(&mut first)).await??;
-                self.speak(guest, origin, first[..length] == *HTTP2).await
+                let length = timeout(self.head_timeout, conn.stream.peek(&mut first)).await??;
+                self.serve_http(conn, origin, first[..length] == *HTTP2).await
             }
-            Transport::Tls => self.converse_in_tls(guest, origin).await,
+            Transport::Tls => self.serve_tls(conn, origin).await,
         }
     }
 
-    async fn converse_in_tls(&self, mut guest: Guest, mut origin: Origin) -> io::Result<()> {
-        let (hello, heard) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut guest.stream)).await??;
+    async fn serve_tls(&self, mut conn: ClientStream, mut origin: ClientInfo) -> io::Result<()> {
+        let (hello, client_hello) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut conn.stream)).await??;
         origin.server_name = Some(tls::name(&hello.client_hello()));
-        let (protocol, verifier) = self.demands(&origin)?;
+        let (protocol, verifier) = self.site_requirements(&origin)?;
         let config = match (protocol, &verifier) {
-            (Some(Protocol::Tls), _) => return self.join(guest, &origin, Some(&heard)).await,
+            (Some(Protocol::Tls), _) => return self.proxy_stream(conn, &origin, Some(&client_hello)).await,
             (Some(Protocol::TlsTerminated), _) => self.tls.opaque.clone(),
-            (_, Some(verifier)) => self.tls.demanding(verifier),
+            (_, Some(verifier)) => self.tls.with_client_auth(verifier),
             (_, None) => self.tls.http.clone(),
         };
-        drop(heard);
-        let stream = timeout(HANDSHAKE_TIMEOUT, StartHandshake::from_parts(hello, guest).into_stream(config)).await??;
+        drop(client_hello);
+        let stream = timeout(HANDSHAKE_TIMEOUT, StartHandshake::from_parts(hello, conn).into_stream(config)).await??;
         if protocol == Some(Protocol::TlsTerminated) {
-            return self.join(stream, &origin, None).await;
+            return self.proxy_stream(stream, &origin, None).await;
         }
         let (_, session) = stream.get_ref();
         if let Some(verifier) = verifier {
-            origin.shown = Shown::new(session.peer_certificates().unwrap_or_default(), &verifier);
+            origin.client_cert = ClientCertificate::new(session.peer_certificates().unwrap_or_default(), &verifier);
         }
         let is_http2 = session.alpn_protocol() == Some(b"h2");
-        self.speak(stream, origin, is_http2).await
+        self.serve_http(stream, origin, is_http2).await
     }
 
-    /// The protocol of the site that a client asks for, and who checks the certificate that it must show.
-    fn demands(&self, origin: &Origin) -> io::Result<(Option<Protocol>, Option<Arc<Verifier>>)> {
+    /// The protocol of the requested site, and its client certificate verifier if it requires mTLS.
+    fn site_requirements(&self, origin: &ClientInfo) -> io::Result<(Option<Protocol>, Option<Arc<Verifier>>)> {
         let table = self.proxy.table.borrow();
         let Some(site) = table.routes.site(self.entry, origin.server_name.as_deref().unwrap_or_default()) else {
             return Ok((None, None));
         };
-        if !site.is_at(origin.local) {
-            return Err(io::Error::other("its Gateway is at other addresses"));
+        if !site.serves_address(origin.local) {
+            return Err(io::Error::other("its Gateway does not listen on this address"));
         }
         let verifier = site.clients.as_ref().map(|authorities| {
             let verifier = table.certificates.trust.verifier(authorities).cloned();
-            verifier.ok_or_else(|| io::Error::other("its listener has no authority for clients' certificates"))
+            verifier.ok_or_else(|| io::Error::other("its listener has no CA for client certificates"))
         });
         Ok((site.protocol, verifier.transpose()?))
     }
 
-    /// The route of a connection, and the pods that are to be asked in turn.
-    fn pods(&self, origin: &Origin, is_passed_through: bool) -> Option<(String, Vec<Arc<Pod>>)> {
+    /// The connection's route, and the pods to try in order.
+    fn pods(&self, origin: &ClientInfo, is_passed_through: bool) -> Option<(String, Vec<Arc<PodEndpoint>>)> {
         let (table, host) = (self.proxy.table.borrow(), origin.server_name.as_deref().unwrap_or_default());
-        let site = table.routes.site(self.entry, host).filter(|site| site.is_at(origin.local))?;
-        // It may have become another during the handshake, whose pods are not for just anybody's bytes.
+        let site = table.routes.site(self.entry, host).filter(|site| site.serves_address(origin.local))?;
+        // The site may have changed during the handshake to one whose pods must not receive raw bytes.
         site.protocol.filter(|protocol| matches!(protocol, Protocol::Tcp | Protocol::Tls | Protocol::TlsTerminated))?;
         let action = &site.first(host)?.action;
-        let share = filters::draw(&action.shares)?;
+        let share = filters::pick_weighted(&action.shares)?;
         let backend = table.backend(share.target.as_ref()?)?;
-        let tls = table.security(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
+        let tls = table.backend_connector(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
         let mut tried = Vec::new();
         let next = || self.proxy.pool.next(&backend.endpoints, &tried, tls).inspect(|pod| tried.push(pod.at));
-        Some((action.source.clone(), std::iter::from_fn(next).take(TRIES).collect()))
+        Some((action.source.clone(), std::iter::from_fn(next).take(ATTEMPTS_MAX).collect()))
     }
 
-    /// Passes all bytes on. Where the client's own TLS goes through, they begin with those that were `heard` of it.
-    async fn join(&self, guest: impl AsyncRead + AsyncWrite, origin: &Origin, heard: Option<&[u8]>) -> io::Result<()> {
-        let found = self.pods(origin, heard.is_some());
+    /// Proxies raw bytes. For TLS passthrough, `client_hello` holds the bytes already read, which are sent first.
+    async fn proxy_stream(
+        &self,
+        conn: impl AsyncRead + AsyncWrite,
+        origin: &ClientInfo,
+        client_hello: Option<&[u8]>,
+    ) -> io::Result<()> {
+        let found = self.pods(origin, client_hello.is_some());
         let (route, pods) = found.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
         if !self.proxy.quota.admit(&origin.charge, &route) {
             return Err(io::Error::other(format!("the namespace of {route} has too many connections")));
         }
         for pod in pods {
-            let _busy = Busy::new(pod.clone());
+            let _busy = InFlightGuard::new(pod.clone());
             let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
             let (client, host) = (origin.client, origin.server_name.as_deref().unwrap_or_default());
             tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
-            stream.write_all(heard.unwrap_or_default()).await?;
-            return carry(guest, stream, self.head_timeout).await;
+            stream.write_all(client_hello.unwrap_or_default()).await?;
+            return copy_both(conn, stream, self.head_timeout).await;
         }
-        Err(io::Error::other(format!("no pod of {route} takes it")))
+        Err(io::Error::other(format!("no pod of {route} accepted the connection")))
     }
 
-    async fn speak<S>(&self, stream: S, origin: Origin, is_http2: bool) -> io::Result<()>
+    async fn serve_http<S>(&self, stream: S, origin: ClientInfo, is_http2: bool) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (visits, mut draining) = (Visits::new(), self.proxy.draining.subscribe());
+        let (visits, mut draining) = (Activity::new(), self.proxy.draining.subscribe());
         let (visited, shared) = (visits.clone(), Arc::new((self.proxy.clone(), origin)));
         let service = service_fn(move |request| {
             let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
-            // Boxed once, or it is copied at each step of its way to a task.
+            // Boxed once, to avoid copying the future at each step before it is spawned.
             Box::pin(async move {
                 let (proxy, origin) = &*shared;
                 let mut response = proxy.serve(origin, request).await;
                 let is_over_quota = response.status() == StatusCode::SERVICE_UNAVAILABLE && !origin.charge.is_held();
                 let is_last = is_over_quota || *proxy.draining.borrow();
-                // Closing an idle connection would race with the client's next request. This way the client knows first.
+                // Closing an idle connection would race with the client's next request. This way the client knows
+                // first.
                 if !is_http2 && is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response.map(|answer| answer.during(visit)))
+                Ok::<_, Infallible>(response.map(|body| body.with_guard(visit)))
             })
         });
         if !is_http2 {
@@ -162,7 +168,7 @@ impl Reception {
         }
         let drain = async { drop(draining.wait_for(|is| *is).await) };
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_EVERY);
+        builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         tokio::select! {
@@ -171,7 +177,7 @@ impl Reception {
             () = drain => {}
         }
         connection.as_mut().graceful_shutdown();
-        // Who does not go is cut off after the same time again.
+        // A client that ignores GOAWAY is disconnected after a second timeout.
         tokio::select! {
             ended = &mut connection => ended.map_err(io::Error::other),
             () = visits.idle(2 * self.head_timeout) => Ok(()),
@@ -179,21 +185,22 @@ impl Reception {
     }
 }
 
-/// Both ways until both have ended. A client whose pod has said its last has `patience` to do the same: it holds one of the node's places.
-async fn carry(
+/// Copies in both directions until both close. After the pod closes, the client has `linger` to do the same, because it
+/// holds a connection slot.
+async fn copy_both(
     client: impl AsyncRead + AsyncWrite,
     pod: impl AsyncRead + AsyncWrite,
-    patience: Duration,
+    linger: Duration,
 ) -> io::Result<()> {
     let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
-    let (mut up, mut down) = (pin!(one_way(from_client, to_pod)), pin!(one_way(from_pod, to_client)));
+    let (mut up, mut down) = (pin!(copy_one(from_client, to_pod)), pin!(copy_one(from_pod, to_client)));
     tokio::select! {
         ended = &mut up => { ended?; down.await }
-        ended = &mut down => { ended?; timeout(patience, up).await? }
+        ended = &mut down => { ended?; timeout(linger, up).await? }
     }
 }
 
-async fn one_way(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn copy_one(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     tokio::io::copy(&mut from, &mut to).await?;
     to.shutdown().await
 }
@@ -203,9 +210,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_does_not_stay_after_its_pod() {
+    async fn client_is_disconnected_after_pod_closes() {
         let ((_silent, client), (_, pod)) = (tokio::io::duplex(8), tokio::io::duplex(8));
-        let ended = timeout(Duration::from_secs(30), carry(client, pod, Duration::from_millis(10))).await;
+        let ended = timeout(Duration::from_secs(30), copy_both(client, pod, Duration::from_millis(10))).await;
         assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

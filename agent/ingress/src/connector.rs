@@ -1,4 +1,7 @@
-//! TLS to pods. A pod is asked for one name and may have to prove another, also a URI such as SPIFFE's, so the names are checked here and only the chain by the library.
+//! Backend TLS client (BackendTLSPolicy).
+//!
+//! The SAN to verify may differ from the SNI name and may be a URI such as a SPIFFE ID. Names are therefore checked
+//! here, and rustls checks only the chain.
 //!
 //! Source: Gateway API reference, `BackendTLSPolicyValidation`.
 
@@ -18,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use x509_parser::extensions::GeneralName;
 
-/// One way of speaking TLS to pods: who is believed, and which certificate is shown.
+/// A backend TLS configuration: trusted CAs and the client certificate.
 #[derive(Debug)]
 pub struct Connector {
     hostname: ServerName<'static>,
@@ -26,22 +29,23 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// None where the hostname is none.
+    /// Returns `None` if the hostname is invalid.
     pub fn new(tls: &BackendTls, roots: Arc<RootCertStore>, own: Option<Arc<CertifiedKey>>) -> Option<Connector> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let check = Check { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
+        let check =
+            BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(check));
         let mut config = match own {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
             None => builder.with_no_client_auth(),
         };
-        // Sessions are kept by name, and the pods behind a name do not know each other's.
+        // Sessions are cached by server name, but the pods behind a name do not share them.
         config.resumption = Resumption::disabled();
         Some(Connector { hostname: ServerName::try_from(tls.hostname.clone()).ok()?, config })
     }
 
-    /// `protocol` is what will be spoken inside, where that is known.
+    /// `protocol` is the ALPN protocol, if known.
     pub async fn connect(&self, stream: TcpStream, protocol: Option<&str>) -> io::Result<TlsStream<TcpStream>> {
         let mut config = self.config.clone();
         config.alpn_protocols.extend(protocol.map(Vec::from));
@@ -50,14 +54,14 @@ impl Connector {
 }
 
 #[derive(Debug)]
-struct Check {
+struct BackendVerifier {
     roots: Arc<RootCertStore>,
     names: Vec<AltName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Whether a certificate has this name letter for letter, which is how URIs and wildcards that are asked for compare.
-fn lists(certificate: &[u8], wanted: &AltName) -> bool {
+/// Whether the certificate has exactly this SAN. URIs and requested wildcards are compared literally.
+fn has_exact_san(certificate: &[u8], wanted: &AltName) -> bool {
     let Ok((_, read)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(Some(all)) = read.subject_alternative_name() else { return false };
     all.value.general_names.iter().any(|name| match (name, wanted) {
@@ -67,20 +71,20 @@ fn lists(certificate: &[u8], wanted: &AltName) -> bool {
     })
 }
 
-impl ServerCertVerifier for Check {
+impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        _asked: &ServerName<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
         let is_for =
             |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
-        let fits = |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || lists(own, name);
+        let fits = |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(own, name);
         match self.names.iter().any(fits) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(CertificateError::NotValidForName.into()),

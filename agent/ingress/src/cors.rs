@@ -1,6 +1,7 @@
-//! What browsers are told of who may read an answer. Where a route says it, the route's word is the only one: what a pod says of the same is dropped.
+//! CORS filter. If a route configures CORS, the pod's CORS headers are dropped.
 //!
-//! Source: Gateway API reference, `HTTPCORSFilter`; the Fetch standard, "CORS protocol". A `*` means nothing to a browser that sends credentials, so with these it is spelled out.
+//! Source: Gateway API reference, `HTTPCORSFilter`; the Fetch standard, "CORS protocol". Browsers ignore `*` on
+//! requests with credentials, so it is expanded for them.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -10,61 +11,61 @@ use http::header::{
 use http::{Method, Request};
 use skiff_routing::{Cors, covers};
 
-/// What a request says of the page that makes it.
-pub struct Question {
+/// The CORS headers of a request.
+pub struct CorsRequest {
     origin: Option<HeaderValue>,
-    /// The method of the request to come, where this one only asks whether that may be made.
+    /// The requested method, if this is a preflight request.
     method: Option<HeaderValue>,
     headers: Option<HeaderValue>,
 }
 
-impl Question {
-    pub fn of<B>(request: &Request<B>) -> Question {
-        let said = |name| request.headers().get(name).cloned();
-        let origin = said(ORIGIN);
-        let may_ask = origin.is_some() && request.method() == Method::OPTIONS;
-        let method = said(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| may_ask);
-        Question { origin, method, headers: said(ACCESS_CONTROL_REQUEST_HEADERS) }
+impl CorsRequest {
+    pub fn from_request<B>(request: &Request<B>) -> CorsRequest {
+        let header = |name| request.headers().get(name).cloned();
+        let origin = header(ORIGIN);
+        let may_be_preflight = origin.is_some() && request.method() == Method::OPTIONS;
+        let method = header(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| may_be_preflight);
+        CorsRequest { origin, method, headers: header(ACCESS_CONTROL_REQUEST_HEADERS) }
     }
 
-    /// No pod sees such a request.
+    /// Preflight requests are not forwarded to pods.
     pub fn is_preflight(&self) -> bool {
         self.method.is_some()
     }
 
-    pub fn answer(self, cors: &Cors, headers: &mut HeaderMap) {
+    pub fn apply(self, cors: &Cors, headers: &mut HeaderMap) {
         let of_pod: Vec<_> =
             headers.keys().filter(|name| name.as_str().starts_with("access-control-")).cloned().collect();
         for name in of_pod {
             headers.remove(name);
         }
-        // Also where nothing is allowed: a cache must not give this answer to who is.
+        // Set even for disallowed origins, so that a cache does not serve this response to an allowed one.
         headers.append(VARY, HeaderValue::from_static("origin"));
         let is_allowed = |origin: &HeaderValue| {
             origin.to_str().is_ok_and(|origin| cors.allow_origins.iter().any(|allowed| allows(allowed, origin)))
         };
         let Some(origin) = self.origin.filter(is_allowed) else { return };
         let spelled_out = cors.allow_credentials.then(|| list(headers.keys().map(HeaderName::as_str)));
-        let mut say = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
-        say(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
-        say(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
+        let mut set = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
+        set(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
+        set(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
         let any = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
-        say(ACCESS_CONTROL_EXPOSE_HEADERS, listed(&cors.expose_headers, any));
+        set(ACCESS_CONTROL_EXPOSE_HEADERS, listed(&cors.expose_headers, any));
         if self.method.is_some() {
-            say(ACCESS_CONTROL_ALLOW_METHODS, listed(&cors.allow_methods, self.method));
-            say(ACCESS_CONTROL_ALLOW_HEADERS, listed(&cors.allow_headers, self.headers));
-            say(ACCESS_CONTROL_MAX_AGE, Some(cors.max_age.unwrap_or(Cors::MAX_AGE_SECONDS).into()));
+            set(ACCESS_CONTROL_ALLOW_METHODS, listed(&cors.allow_methods, self.method));
+            set(ACCESS_CONTROL_ALLOW_HEADERS, listed(&cors.allow_headers, self.headers));
+            set(ACCESS_CONTROL_MAX_AGE, Some(cors.max_age.unwrap_or(Cors::MAX_AGE_SECONDS).into()));
         }
     }
 }
 
-fn list<'w>(words: impl Iterator<Item = &'w str>) -> Option<HeaderValue> {
-    HeaderValue::try_from(words.collect::<Vec<_>>().join(", ")).ok().filter(|all| !all.is_empty())
+fn list<'w>(values: impl Iterator<Item = &'w str>) -> Option<HeaderValue> {
+    HeaderValue::try_from(values.collect::<Vec<_>>().join(", ")).ok().filter(|all| !all.is_empty())
 }
 
-/// `any` is said where a `*` is among them.
-fn listed(words: &[String], any: Option<HeaderValue>) -> Option<HeaderValue> {
-    if words.iter().any(|word| word == "*") { any } else { list(words.iter().map(String::as_str)) }
+/// Joins the values, or returns `any` if they include `*`.
+fn listed(values: &[String], any: Option<HeaderValue>) -> Option<HeaderValue> {
+    if values.iter().any(|word| word == "*") { any } else { list(values.iter().map(String::as_str)) }
 }
 
 fn allows(allowed: &str, origin: &str) -> bool {
@@ -98,17 +99,18 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_is_told_what_the_route_says() {
+    fn response_headers_follow_route_policy() {
         let check = |mut cors: Value, method: &str, origin: &str, expect: &str| {
             cors["allowOrigins"] = json!(["http://a"]);
             let request = Request::builder().method(method).header(ORIGIN, origin);
             let request =
                 request.header(ACCESS_CONTROL_REQUEST_METHOD, "PUT").header(ACCESS_CONTROL_REQUEST_HEADERS, "k");
             let mut headers = HeaderMap::from_iter([(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("pod"))]);
-            Question::of(&request.body(()).unwrap()).answer(&serde_json::from_value(cors).unwrap(), &mut headers);
-            let said = headers.iter().map(|(name, value)| format!("{name}={}", value.to_str().unwrap()));
-            let said = said.collect::<Vec<_>>().join(" ").replace("access-control-", "");
-            assert_eq!(said.trim_start_matches("vary=origin"), expect, "{method} {origin}");
+            CorsRequest::from_request(&request.body(()).unwrap())
+                .apply(&serde_json::from_value(cors).unwrap(), &mut headers);
+            let header = headers.iter().map(|(name, value)| format!("{name}={}", value.to_str().unwrap()));
+            let header = header.collect::<Vec<_>>().join(" ").replace("access-control-", "");
+            assert_eq!(header.trim_start_matches("vary=origin"), expect, "{method} {origin}");
         };
         let named = json!({"allowMethods": ["GET", "PATCH"], "allowHeaders": ["h"], "maxAge": 60});
         let any = json!({"allowMethods": ["*"], "allowHeaders": ["*"]});

@@ -1,7 +1,8 @@
-//! Paths of Ingresses whose access restrictions Skiff does not enforce.
+//! Matches the URL paths that the proxy blocks because their Ingress requests an access restriction that Skiff does not
+//! enforce.
 //!
-//! Another rule of the host often leads to the same pods, and servers read `//admin`, `/%61dmin` or `/Admin;x` as `/admin`. So a denied path matches in every such spelling,
-//! and only a longer rule overrides it.
+//! Another rule of the host often leads to the same pods, and servers read `//admin`, `/%61dmin` or `/Admin;x` as
+//! `/admin`. So a denied path matches in every such spelling, and only a longer rule overrides it.
 
 use percent_encoding::percent_decode_str;
 
@@ -15,7 +16,7 @@ pub enum DeniedPath {
     Exact(String),
     /// The path and everything below it.
     Below(String),
-    /// Every path that begins with this text.
+    /// Every path with this prefix.
     Beginning(String),
 }
 

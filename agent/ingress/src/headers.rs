@@ -1,4 +1,4 @@
-//! What a request and its answer say on their way through: what is between two neighbours only is taken out, and who asked is told in words that no client can forge.
+//! Proxy header handling: strips hop-by-hop headers and sets `X-Forwarded-*` headers that clients cannot forge.
 //!
 //! Source: RFC 9110, section 7.6.1 ("Connection"); RFC 9113, section 8.2.3 (cookies).
 
@@ -9,54 +9,62 @@ use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, Head
 use skiff_routing::Transport;
 
 use crate::quota::Charge;
-use crate::routes::Entry;
-use crate::trust::Shown;
+use crate::routes::ListenPort;
+use crate::trust::ClientCertificate;
 
-/// Where the requests of a connection come from.
+/// Information about a client connection.
 #[derive(Debug)]
-pub struct Origin {
+pub struct ClientInfo {
     pub client: IpAddr,
-    /// The address of this node that it came to.
+    /// The local address that the client connected to.
     pub local: IpAddr,
-    pub entry: Entry,
-    /// What the client asked for when TLS began.
+    pub entry: ListenPort,
+    /// The TLS server name (SNI).
     pub server_name: Option<String>,
-    pub shown: Shown,
+    pub client_cert: ClientCertificate,
     pub charge: Charge,
-    /// What pods are told of it: the same for each request.
-    told: [(HeaderName, HeaderValue); 4],
+    /// Forwarding headers, identical for every request on the connection.
+    forwarded: [(HeaderName, HeaderValue); 4],
 }
 
-impl Origin {
-    pub fn new(client: IpAddr, local: IpAddr, entry: Entry) -> Origin {
+impl ClientInfo {
+    pub fn new(client: IpAddr, local: IpAddr, entry: ListenPort) -> ClientInfo {
         let address = HeaderValue::try_from(client.to_canonical().to_string());
         let address = address.unwrap_or(HeaderValue::from_static("unknown"));
-        let told = [
+        let forwarded = [
             ("x-forwarded-port", entry.port.into()),
             ("x-forwarded-proto", HeaderValue::from_static(scheme(entry))),
             ("x-forwarded-for", address.clone()),
             ("x-real-ip", address),
         ];
-        let told = told.map(|(name, value)| (HeaderName::from_static(name), value));
-        Origin { client, local, entry, server_name: None, shown: Shown::default(), charge: Charge::default(), told }
+        let forwarded = forwarded.map(|(name, value)| (HeaderName::from_static(name), value));
+        ClientInfo {
+            client,
+            local,
+            entry,
+            server_name: None,
+            client_cert: ClientCertificate::default(),
+            charge: Charge::default(),
+            forwarded,
+        }
     }
 }
 
-pub fn scheme(entry: Entry) -> &'static str {
+pub fn scheme(entry: ListenPort) -> &'static str {
     if entry.transport == Transport::Tls { "https" } else { "http" }
 }
 
-/// Whether a header is one of those that tell of the client. Some programs read `_` as `-`, so a forged one may be written either way.
-fn tells_of_client(name: &HeaderName) -> bool {
+/// Whether this is a forwarding header. Some servers treat `_` as `-`, so both spellings match.
+fn is_forwarding_header(name: &HeaderName) -> bool {
     let letters = || name.as_str().bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
     letters().take(12).eq(*b"x-forwarded-") || letters().eq(*b"x-real-ip") || name == "forwarded"
 }
 
-/// Takes out what is meant for the next neighbour only, what that neighbour is told to take out, and `more`.
+/// Removes hop-by-hop headers, those listed in `Connection`, and those matching `more`.
 fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
-    let said = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let named = said.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
-    let is_for_neighbour = |name: &str| {
+    let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let named = values.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
+    let is_hop_by_hop = |name: &str| {
         matches!(
             name,
             "connection"
@@ -68,7 +76,7 @@ fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
                 | "http2-settings"
         )
     };
-    let always = headers.keys().filter(|name| is_for_neighbour(name.as_str()) || more(name)).cloned();
+    let always = headers.keys().filter(|name| is_hop_by_hop(name.as_str()) || more(name)).cloned();
     let all: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
     for name in all {
         headers.remove(name);
@@ -81,20 +89,21 @@ fn has_http2(protocols: &HeaderValue) -> bool {
     named.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"h2c"))
 }
 
-/// The protocol that a message wants to go on in, if any. HTTP/2 is none: requests would follow that are never looked at here. A server may ignore the wish (RFC 9110,
-/// section 7.8).
+/// The requested upgrade protocol, if any. h2c is ignored (RFC 9110, section 7.8), because later requests would bypass
+/// routing.
 pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(UPGRADE)?;
-    let words = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let asked = words.flat_map(|value| value.split(',')).any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
-    (asked && !has_http2(protocols)).then(|| protocols.clone())
+    let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let is_requested =
+        values.flat_map(|value| value.split(',')).any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
+    (is_requested && !has_http2(protocols)).then(|| protocols.clone())
 }
 
-/// Makes a client's headers those of a request to a pod. `host` is what the client asked for, with its port.
-pub fn to_pod(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
+/// Rewrites request headers for the pod. `host` is the requested host, including its port.
+pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) {
     let takes_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    // This end answers an `Expect`, as soon as the pod wants the body.
-    strip(headers, |name| name == EXPECT || tells_of_client(name));
+    // The proxy responds to `Expect` itself when the pod first reads the body.
+    strip(headers, |name| name == EXPECT || is_forwarding_header(name));
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -106,18 +115,18 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
     }
     headers.insert(HOST, host.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
-    for (name, value) in &origin.told {
+    for (name, value) in &origin.forwarded {
         headers.insert(name, value.clone());
     }
 }
 
-/// Makes a pod's headers those of the answer to the client.
+/// Rewrites response headers for the client.
 pub fn to_client(headers: &mut HeaderMap) {
     strip(headers, |_| false);
 }
 
-/// Says that the connection goes on in another protocol.
-pub fn go_on_in(headers: &mut HeaderMap, protocol: HeaderValue) {
+/// Sets the headers for a protocol upgrade.
+pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
@@ -140,7 +149,7 @@ mod tests {
         lines
     }
 
-    const TOLD: [&str; 6] = [
+    const FORWARDED: [&str; 6] = [
         "host: a.example:81",
         "x-forwarded-for: 192.0.2.7",
         "x-forwarded-host: a.example:81",
@@ -150,16 +159,16 @@ mod tests {
     ];
 
     #[test]
-    fn a_pod_is_told_the_truth() {
+    fn replaces_forged_forwarding_headers() {
         let check = |sent: &[&str], more: &[&str]| {
             let mut all = headers(sent);
-            let origin = Origin::new(
+            let origin = ClientInfo::new(
                 "192.0.2.7".parse().unwrap(),
                 "192.0.2.1".parse().unwrap(),
-                Entry { port: 443, transport: Transport::Tls, has_ingresses: true },
+                ListenPort { port: 443, transport: Transport::Tls, has_ingresses: true },
             );
             to_pod(&mut all, &origin, &HeaderValue::from_static("a.example:81"));
-            let mut expect: Vec<_> = TOLD.iter().chain(more).map(|line| line.to_string()).collect();
+            let mut expect: Vec<_> = FORWARDED.iter().chain(more).map(|line| line.to_string()).collect();
             expect.sort();
             assert_eq!(lines(&all), expect, "{sent:?}");
         };

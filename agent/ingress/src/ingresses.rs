@@ -1,10 +1,11 @@
-//! Ingresses as sites: one for each host that they name.
+//! Converts Ingress objects to the proxy's virtual hosts (`Site`), one per host name.
 //!
-//! The rules are those of the Kubernetes documentation, "Ingress" ("Path types", "Multiple matches", "Hostname wildcards"): a host as it is goes before a wildcard, which
-//! stands for one label, and that before a rule without a host; the longest path wins, and of equals the exact one. Where two Ingresses claim the same, the older has it.
+//! Matching follows the Kubernetes documentation, "Ingress" ("Path types", "Multiple matches", "Hostname wildcards").
+//! An exact host takes precedence over a single-label wildcard, then over a rule without a host. The longest path wins,
+//! then `Exact`. If two Ingresses conflict, the older wins.
 //!
-//! [`skiff_routing::ownership`] decides which namespace has a host. A host never uses the rules, the default backend or the certificate of another namespace's wildcard or
-//! hostless Ingress, unless the wildcard's owner shared it.
+//! [`skiff_routing::ownership`] decides which namespace owns a host. A host never uses the rules, default backend or
+//! certificate of another namespace's wildcard or hostless Ingress, unless the wildcard's owner shared it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +14,13 @@ use std::time::Duration;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
 use skiff_routing::restrictions::{Restriction, Scope};
-use skiff_routing::{Action, Match, Port, Share, Target, Terms};
+use skiff_routing::{Action, Match, Port, ProxyOptions, Target, WeightedBackend};
 
 use crate::denied::DeniedPath;
-use crate::hosts::{self, key, near_keys};
-use crate::site::{Choice, Fallbacks, Paths, Site};
+use crate::hosts::{self, key, single_label_keys};
+use crate::site::{Fallbacks, HostRules, RouteRule, Site};
 
-/// Annotations of an Ingress begin with this.
+/// Prefix of Skiff's Ingress annotations.
 const PREFIX: &str = "ingress.skiff.dev/";
 /// Certificates of one host. The first usable one is served.
 const SECRETS_MAX: usize = 8;
@@ -30,7 +31,7 @@ struct Host<'i> {
     tenant: &'i str,
     has_tls: bool,
     secrets: Vec<String>,
-    paths: Arc<Paths>,
+    paths: Arc<HostRules>,
 }
 
 /// An Ingress with its paths grouped by host.
@@ -43,7 +44,7 @@ struct Source<'i> {
     denies: Option<Scope>,
 }
 
-/// What these Ingresses say together, by the keys of hosts.
+/// Merges the Ingresses into sites, by host key.
 pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<String, Site> {
     let sources: Vec<_> = ingresses.into_iter().filter(|one| one.spec.is_some()).map(Source::new).collect();
     let mut claims = Vec::new();
@@ -58,12 +59,12 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
         let share_with = source.annotation(SHARE_WITH).unwrap_or_default();
         let claim = HostClaim { host, namespace: source.namespace, is_gateway: false, share_with };
         if let Ok(tenant) = owners.claim(claim) {
-            let first = || Host { tenant, paths: Paths::new(since), ..Host::default() };
+            let first = || Host { tenant, paths: HostRules::new(since), ..Host::default() };
             source.add_to(hosts.entry(key(host)).or_insert_with(first), host);
         }
     }
     let site = |key: &str, host: &Host<'_>| {
-        let mut keys = near_keys(key).to_vec();
+        let mut keys = single_label_keys(key).to_vec();
         keys.dedup();
         let own = || keys.iter().filter_map(|key| hosts.get(*key)).filter(|other| other.tenant == host.tenant);
         Site {
@@ -109,7 +110,7 @@ impl<'i> Source<'i> {
         let (paths, own) = (Arc::make_mut(&mut merged.paths), self.paths.get(host).into_iter().flatten());
         let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
         if let Some(scope) = self.denies {
-            let denial = Choice::denial(source);
+            let denial = RouteRule::denial(source);
             let closed = own.map(|path| DeniedPath::new(path.path.as_deref().unwrap_or("/"), &path.path_type));
             let closed = closed.chain((scope == Scope::Hosts).then_some(DeniedPath::All));
             paths.denied.extend(closed.map(|path| (path, denial.clone())));
@@ -120,13 +121,18 @@ impl<'i> Source<'i> {
         }
         let terms = terms(self.ingress);
         let choice = |when: Match, backend: &IngressBackend| {
-            let shares = vec![Share { weight: 1, target: Some(target(namespace, backend)?), ..Share::default() }];
-            let action = Action { source: source.clone(), shares, terms: Terms::clone(&terms), ..Action::default() };
-            Some(Choice::new(when, Arc::new(action)))
+            let shares = vec![WeightedBackend {
+                weight: 1,
+                target: Some(target(namespace, backend)?),
+                ..WeightedBackend::default()
+            }];
+            let action =
+                Action { source: source.clone(), shares, terms: ProxyOptions::clone(&terms), ..Action::default() };
+            Some(RouteRule::new(when, Arc::new(action)))
         };
         paths.default = paths.default.take().or_else(|| choice(Match::default(), default?));
         for path in own {
-            // What is left to the implementation is a prefix too.
+            // `ImplementationSpecific` is treated as `Prefix`.
             let is_exact = path.path_type == "Exact";
             let when = Match { path: path.path.clone().unwrap_or_else(|| "/".into()), is_exact, ..Match::default() };
             if let Some(choice) = choice(when, &path.backend) {
@@ -136,24 +142,24 @@ impl<'i> Source<'i> {
     }
 }
 
-fn terms(ingress: &Ingress) -> Terms {
-    let said = |name: &str| ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
-    let number = |name: &str| said(name).and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
+fn terms(ingress: &Ingress) -> ProxyOptions {
+    let annotation = |name: &str| ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
+    let number = |name: &str| annotation(name).and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
     // The second name of each pair is an alias from earlier releases.
-    let patience = number("response-timeout-seconds")
+    let timeout = number("response-timeout-seconds")
         .or(number("answer-timeout-seconds"))
-        .map_or(Terms::default().answer_timeout, Duration::from_secs);
-    Terms {
-        to_https: said("ssl-redirect").is_none_or(|text| text != "false"),
+        .map_or(ProxyOptions::default().answer_timeout, Duration::from_secs);
+    ProxyOptions {
+        to_https: annotation("ssl-redirect").is_none_or(|text| text != "false"),
         body_bytes_max: number("max-body-size-mib")
             .or(number("body-mib-max"))
             .map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20)),
-        answer_timeout: patience.min(Terms::TIMEOUT_MAX),
+        answer_timeout: timeout.min(ProxyOptions::TIMEOUT_MAX),
         whole_timeout: None,
     }
 }
 
-/// None for a backend that is no Service: nobody serves such.
+/// `None` for resource backends, which are not supported.
 fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
     let service = backend.service.as_ref()?;
     let port = service.port.as_ref()?;
@@ -165,10 +171,10 @@ fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routes::{Entry, Routes};
+    use crate::routes::{ListenPort, Routes};
     use serde_json::{Value, json};
 
-    /// An Ingress of the namespace `d`, made at a second; each rule is `HOST TYPE PATH SERVICE`, with `-` for no host.
+    /// An Ingress in namespace `d`, created at `second`. Each rule is `HOST TYPE PATH SERVICE`, with `-` for no host.
     fn ingress(second: u32, rules: &[&str], default: Option<&str>) -> Ingress {
         let backend = |name: &str| json!({"service": {"name": name, "port": {"number": 80}}});
         let rules = rules.iter().map(|rule| {
@@ -188,30 +194,30 @@ mod tests {
         serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
     }
 
-    fn goes(routes: &Routes, url: &str) -> String {
+    fn backend_for(routes: &Routes, url: &str) -> String {
         let (host, path) = url.split_at(url.find('/').unwrap());
         let request = http::Request::get(path).body(()).unwrap();
         let found = routes.site(ENTRY, host).and_then(|site| site.find(host, &request));
-        let service = |choice: &Choice| choice.action.shares[0].target.clone().unwrap().service;
+        let service = |choice: &RouteRule| choice.action.shares[0].target.clone().unwrap().service;
         found.map_or("-".into(), |choice| if choice.is_denied { "denied".into() } else { service(choice) })
     }
 
-    const ENTRY: Entry = Entry { port: 80, transport: skiff_routing::Transport::Plain, has_ingresses: true };
+    const ENTRY: ListenPort = ListenPort { port: 80, transport: skiff_routing::Transport::Plain, has_ingresses: true };
 
     fn served(ingresses: &[Ingress]) -> Routes {
         Routes::new(ingresses, [])
     }
 
-    /// The table of the documentation, "Examples", with more.
+    /// Extends the "Examples" table in the Kubernetes documentation.
     #[test]
-    fn paths_match_by_elements() {
-        let check = |kind: &str, path: &str, asked: &str, expect: bool| {
+    fn paths_match_by_segment() {
+        let check = |kind: &str, path: &str, requested: &str, expect: bool| {
             let routes = served(&[ingress(0, &[&format!("- {kind} {path} s")], None)]);
-            assert_eq!(goes(&routes, &format!("h{asked}")) == "s", expect, "{kind} {path} {asked}");
+            assert_eq!(backend_for(&routes, &format!("h{requested}")) == "s", expect, "{kind} {path} {requested}");
         };
-        for asked in ["/", "/any", "/any/more/"] {
-            check("Prefix", "/", asked, true);
-            check("ImplementationSpecific", "/", asked, true);
+        for requested in ["/", "/any", "/any/more/"] {
+            check("Prefix", "/", requested, true);
+            check("ImplementationSpecific", "/", requested, true);
         }
         check("Exact", "/foo", "/foo", true);
         check("Exact", "/foo", "/bar", false);
@@ -231,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_path_wins_and_of_equals_the_exact_one() {
+    fn longest_path_wins_then_exact() {
         let rules = [
             "- Prefix / root",
             "- Prefix /aaa a",
@@ -240,7 +246,7 @@ mod tests {
             "- Exact /aaa/bbb/ slash",
         ];
         let routes = served(&[ingress(0, &rules, None)]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
+        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
         check("h/", "root");
         check("h/aaa", "exact");
         check("h/aaa/", "a");
@@ -252,11 +258,11 @@ mod tests {
     }
 
     #[test]
-    fn hosts_go_from_the_exact_to_any() {
+    fn exact_host_precedes_wildcard_and_hostless() {
         let rules = ["foo.example Prefix / one", "*.foo.example Prefix / wild", "www.foo.example Prefix /own www"];
         let own = ingress(0, &[rules[0], rules[1], rules[2]], Some("own"));
         let routes = served(&[own, ingress(1, &[], Some("any")), ingress(2, &["- Exact /health health"], None)]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
+        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
         check("foo.example/", "one");
         check("bar.foo.example/x", "wild");
         check("baz.bar.foo.example/x", "any");
@@ -265,20 +271,20 @@ mod tests {
         check("other.example/", "any");
         check("other.example/health", "health");
         check("localhost/", "any");
-        assert_eq!(goes(&served(&[ingress(0, &rules, None)]), "other.example/"), "-");
+        assert_eq!(backend_for(&served(&[ingress(0, &rules, None)]), "other.example/"), "-");
     }
 
     #[test]
-    fn a_default_is_for_its_own_hosts_and_without_rules_for_all() {
+    fn default_backend_applies_to_own_hosts() {
         let routes = served(&[ingress(0, &["a.example Exact /x x"], Some("own"))]);
-        assert_eq!([goes(&routes, "a.example/y"), goes(&routes, "b.example/y")], ["own", "-"]);
+        assert_eq!([backend_for(&routes, "a.example/y"), backend_for(&routes, "b.example/y")], ["own", "-"]);
     }
 
     #[test]
-    fn the_older_ingress_keeps_what_both_claim() {
+    fn older_ingress_wins_conflict() {
         let (older, newer) =
             (ingress(1, &["a.example Prefix /x older"], None), ingress(2, &["A.example Prefix /x/ newer"], None));
-        assert_eq!(goes(&served(&[newer, older]), "a.example/x"), "older");
+        assert_eq!(backend_for(&served(&[newer, older]), "a.example/x"), "older");
     }
 
     fn of(namespace: &str, mut ingress: Ingress) -> Ingress {
@@ -287,11 +293,11 @@ mod tests {
     }
 
     #[test]
-    fn a_host_belongs_to_the_namespace_that_had_it_first() {
+    fn first_namespace_owns_host() {
         let victim = ingress(1, &["a.example Prefix /api api"], None);
         let thief = ["a.example Prefix /login t", "a.example Exact /api t", "*.example Prefix / t", "- Prefix / t"];
         let routes = served(&[victim, of("other", ingress(2, &thief, Some("t")))]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
+        let check = |requested: &str, expect: &str| assert_eq!(backend_for(&routes, requested), expect, "{requested}");
         check("a.example/api", "api");
         check("a.example/login", "-");
         check("b.example/login", "t");
@@ -299,15 +305,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_namespace_of_a_host_sends_its_clients_to_https() {
+    fn only_host_owner_enables_https_redirect() {
         let tls = |mut ingress: Ingress, tls: Value| {
             ingress.spec.as_mut().unwrap().tls = serde_json::from_value(tls).unwrap();
             ingress
         };
-        let check = |namespace: &str, rules: &[&str], said: Value, expect: bool| {
+        let check = |namespace: &str, rules: &[&str], annotation: Value, expect: bool| {
             let plain = ingress(1, &["a.example Prefix / web"], None);
-            let routes = served(&[plain, of(namespace, tls(ingress(2, rules, Some("x")), said.clone()))]);
-            assert_eq!(routes.site(ENTRY, "a.example").unwrap().has_tls, expect, "{namespace} {rules:?} {said}");
+            let routes = served(&[plain, of(namespace, tls(ingress(2, rules, Some("x")), annotation.clone()))]);
+            assert_eq!(routes.site(ENTRY, "a.example").unwrap().has_tls, expect, "{namespace} {rules:?} {annotation}");
         };
         let (any, named) = (json!([{"secretName": "s"}]), json!([{"secretName": "s", "hosts": ["a.example"]}]));
         check("other", &[], any.clone(), false);
@@ -319,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_set_the_terms() {
+    fn annotations_set_route_options() {
         let check = |annotations: Value, expect: (bool, u64, u64)| {
             let ingress: Ingress = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
             let terms = terms(&ingress);
@@ -328,7 +334,7 @@ mod tests {
         check(json!({}), (true, u64::MAX, 60));
         let all = json!({"ingress.skiff.dev/ssl-redirect": "false", "ingress.skiff.dev/body-mib-max": "2", "ingress.skiff.dev/answer-timeout-seconds": "5"});
         let endless = json!({"ingress.skiff.dev/answer-timeout-seconds": u64::MAX.to_string()});
-        check(endless, (true, u64::MAX, Terms::TIMEOUT_MAX.as_secs()));
+        check(endless, (true, u64::MAX, ProxyOptions::TIMEOUT_MAX.as_secs()));
         check(all, (false, 2 << 20, 5));
         check(
             json!({"ingress.skiff.dev/body-mib-max": "much", "ingress.skiff.dev/answer-timeout-seconds": "0"}),
@@ -350,7 +356,7 @@ mod tests {
     fn another_namespace_gets_neither_host_nor_certificate_without_consent() {
         let check = |first: Ingress, expect: &str, secrets: &[&str]| {
             let routes = served(&[with_secret(first), of("e", ingress(5, &["login.shop Prefix / login"], None))]);
-            assert_eq!(goes(&routes, "login.shop/"), expect);
+            assert_eq!(backend_for(&routes, "login.shop/"), expect);
             assert_eq!(routes.site(ENTRY, "login.shop").unwrap().secrets, secrets);
         };
         let wildcard = |second| ingress(second, &["*.shop Prefix / shop"], None);
@@ -370,7 +376,9 @@ mod tests {
             let key = format!("nginx.ingress.kubernetes.io/{annotation}");
             let routes = served(&[others, annotated(&key, "x", ingress(2, &[&format!("h {rule} admin")], None))]);
             for (paths, expect) in [(denied, "denied"), (open, "web")] {
-                paths.iter().for_each(|path| assert_eq!(goes(&routes, &format!("h{path}")), expect, "{rule} {path}"));
+                paths
+                    .iter()
+                    .for_each(|path| assert_eq!(backend_for(&routes, &format!("h{path}")), expect, "{rule} {path}"));
             }
         };
         let spellings = ["/admin", "/admin/x", "//admin", "/%61dmin", "/ADMIN", "/admin;x/y", "/admin%2fx"];
@@ -382,7 +390,7 @@ mod tests {
         check("auth-url", "ImplementationSpecific /a|/b", &["/b"], &[]);
         check("server-snippet", "Prefix /admin", &["/", "/admin/public"], &[]);
         let default = annotated("konghq.com/plugins", "x", ingress(1, &[], Some("admin")));
-        assert_eq!(goes(&served(&[default]), "h/"), "denied");
+        assert_eq!(backend_for(&served(&[default]), "h/"), "denied");
     }
 
     #[test]
@@ -398,7 +406,7 @@ mod tests {
             let visited: usize = sites(&all).values().map(|site| site.actions().count()).sum();
             assert_eq!(visited, hosts + paths);
             assert_eq!(
-                ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| goes(&served(&all), url)),
+                ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| backend_for(&served(&all), url)),
                 ["own", "shared", "shared"]
             );
         }

@@ -1,39 +1,38 @@
-//! Ingresses and Gateways, served by a node on its own ports.
+//! The reverse proxy that implements Ingress and the Gateway API, listening directly on each node.
 //!
 //! ```text
-//!  objects ─► Routes, Certificates, endpoints ─► Table, a value ─► Server: takes the newest for each request
+//!  objects ─► Routes, Certificates, endpoints ─► immutable Table ─► Server: uses the latest for each request
 //! ```
 //!
-//! | module | is |
+//! | Module | Purpose |
 //! |---|---|
-//! | `hosts` | the hosts of an Ingress. Pure |
-//! | `site`, `ingresses` | which rule of one owner a request is for, and Ingresses as such rules. Pure |
+//! | `hosts` | Ingress host matching. Pure |
+//! | `site`, `ingresses` | rule matching for one owner, and conversion of Ingresses to rules. Pure |
 //! | `denied` | paths that are closed because their access restriction is not enforced. Pure |
-//! | [`routes`] | which site a client has come to, by port and host. Pure |
-//! | `asked` | the host and the path that a request is for. Pure |
-//! | `filters`, `cors` | what a rule makes of a request and its answer |
-//! | [`certificates`] | which certificate a name has. Pure |
-//! | `trust`, `connector` | whose certificates are believed, and TLS to pods |
-//! | [`table`] | both, with where the backends' pods are |
-//! | `headers` | what a request and its answer say on their way. Pure |
-//! | `upload`, `answer` | the bodies of both |
-//! | `pool` | connections to pods, which of them is next, and which are kept |
-//! | `mirror`, `tee` | copies of requests, and of their bodies |
-//! | `proxy` | one request, from its head to its answer |
-//! | `gate`, `visits` | what a client may hold: places, and time without a request |
-//! | `quota`, `tunnel` | each namespace's share of connections, and upgraded connections |
-//! | `relayed` | who a client is that comes through a load balancer |
-//! | `tls`, `connection` | one client: spoken to, or joined to a pod |
-//! | `udp`, `flows` | datagrams, and which pod those of a client go to |
-//! | `listen` | the ports: taken while there is something to serve |
-//! | `sockets` | listening sockets, inherited from the previous process and offered to the next |
+//! | [`routes`] | site lookup by port and host. Pure |
+//! | `request_target` | a request's host and path. Pure |
+//! | `filters`, `cors` | request and response filters |
+//! | [`certificates`] | certificate selection by server name. Pure |
+//! | `trust`, `connector` | trusted CAs, and TLS to pods |
+//! | [`table`] | routes, certificates and backend endpoints |
+//! | `headers` | hop-by-hop and forwarding headers. Pure |
+//! | `upload`, `response` | request and response bodies |
+//! | `pool` | connection pooling and load balancing |
+//! | `mirror`, `tee` | request and body mirroring |
+//! | `proxy` | proxying of one request |
+//! | `limiter`, `activity` | connection limits and idle tracking |
+//! | `quota`, `tunnel` | per-namespace connection quota, and upgraded connections |
+//! | `proxy_protocol` | client addresses behind a load balancer |
+//! | `tls`, `connection` | one client connection: HTTP or passthrough |
+//! | `udp`, `flows` | UDP sockets and flow tracking |
+//! | `listen` | opens ports while there are routes for them |
+//! | `sockets` | listening sockets, inherited from the previous process and passed to the next |
 //!
-//! A request goes straight to a pod: no Service address and no translation is on its way.
+//! Requests go directly to pods, bypassing Service addresses and NAT.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-mod answer;
-mod asked;
+mod activity;
 pub mod certificates;
 mod connection;
 mod connector;
@@ -41,16 +40,18 @@ mod cors;
 mod denied;
 mod filters;
 mod flows;
-mod gate;
 mod headers;
 mod hosts;
 mod ingresses;
+mod limiter;
 mod listen;
 mod mirror;
 mod pool;
 mod proxy;
+mod proxy_protocol;
 mod quota;
-mod relayed;
+mod request_target;
+mod response;
 pub mod routes;
 mod site;
 mod sockets;
@@ -61,12 +62,11 @@ mod trust;
 mod tunnel;
 mod udp;
 mod upload;
-mod visits;
 
 pub use certificates::Certificates;
-pub use gate::Bounds;
-pub use listen::{Listening, Ports, Server};
-pub use relayed::Relays;
+pub use limiter::ClientLimits;
+pub use listen::{ListenerStatus, Ports, Server};
+pub use proxy_protocol::TrustedProxies;
 pub use routes::Routes;
 pub use sockets::{Registration, Sockets};
-pub use table::{Backend, Speaks, Table};
+pub use table::{Backend, BackendProtocol, Table};

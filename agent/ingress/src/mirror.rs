@@ -1,4 +1,5 @@
-//! Copies of requests for other Services, whose answers nobody hears. A copy has a task of its own, and where there is no room for it, it is not made.
+//! Request mirroring. Each copy runs in a separate task and its response is discarded. Copies over the limits are
+//! skipped.
 //!
 //! Source: Gateway API reference, `HTTPRequestMirrorFilter`.
 
@@ -13,19 +14,19 @@ use skiff_routing::Mirror;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::pool::{Busy, Pod};
-use crate::table::Speaks;
+use crate::pool::{InFlightGuard, PodEndpoint};
+use crate::table::BackendProtocol;
 use crate::upload::{Upload, with_head_of};
 
-/// Copies that are under way on a node, and what their bodies hold.
+/// Per-node limits on mirrored requests in flight and on their buffered bytes.
 const COPIES_MAX: usize = 512;
 const BYTES_MAX: usize = 32 << 20;
-/// A pod with so many requests gets no copy: one that hangs must not take the places of all others.
+/// A pod with this many requests in flight gets no copies, so a hung pod cannot use all slots.
 const BUSY_MAX: usize = 128;
-/// For how long nothing may move before the answer begins, and how long that may take then.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Idle timeout before the response starts, and then the timeout for its body.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The room for all copies of a node.
+/// The node's capacity for mirrored requests.
 pub struct Mirrors {
     copies: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
@@ -37,31 +38,31 @@ impl Default for Mirrors {
     }
 }
 
-/// Whether this request is among those of which a mirror gets a copy.
-pub fn is_drawn(mirror: &Mirror) -> bool {
+/// Samples whether to mirror this request.
+pub fn is_sampled(mirror: &Mirror) -> bool {
     rand::random_range(0..mirror.denominator.max(1)) < mirror.numerator
 }
 
 impl Mirrors {
-    /// Returns at once. The body follows as the original's is read.
-    pub fn copy(&self, request: &mut Request<Upload>, pod: Arc<Pod>, speaks: Speaks) {
-        let place = self.copies.clone().try_acquire_owned().ok().filter(|_| pod.under_way() < BUSY_MAX);
-        let Some(place) = place else {
-            tracing::debug!(pod = %pod.at, "a request is not mirrored: too many copies are under way");
+    /// Returns immediately. The body is copied as the original is read.
+    pub fn copy(&self, request: &mut Request<Upload>, pod: Arc<PodEndpoint>, protocol: BackendProtocol) {
+        let permit = self.copies.clone().try_acquire_owned().ok().filter(|_| pod.in_flight() < BUSY_MAX);
+        let Some(permit) = permit else {
+            tracing::debug!(pod = %pod.at, "request not mirrored: too many copies in flight");
             return;
         };
         let (body, progress) = request.body_mut().copy(&self.bytes);
-        let (copy, busy) = (with_head_of(request, body), Busy::new(pod.clone()));
+        let (copy, busy) = (with_head_of(request, body), InFlightGuard::new(pod.clone()));
         tokio::spawn(async move {
-            let _held = (place, busy);
-            let Some(Ok(answer)) = progress.patiently(PATIENCE, pod.send(copy, speaks)).await else {
-                tracing::debug!(pod = %pod.at, "a mirror does not answer");
+            let _held = (permit, busy);
+            let Some(Ok(response)) = progress.with_idle_timeout(MIRROR_TIMEOUT, pod.send(copy, protocol)).await else {
+                tracing::debug!(pod = %pod.at, "mirror backend did not respond");
                 return;
             };
-            // Read to its end, the connection can be kept.
-            let mut body = answer.into_body();
+            // Drain the body so that the connection can be reused.
+            let mut body = response.into_body();
             let rest = async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
-            let _ = timeout(PATIENCE, rest).await;
+            let _ = timeout(MIRROR_TIMEOUT, rest).await;
         });
     }
 }

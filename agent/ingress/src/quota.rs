@@ -1,7 +1,8 @@
-//! Each namespace's share of a node's client connections, so that one tenant's WebSockets or streams cannot lock the others out.
+//! Per-namespace quota on a node's client connections, so that one tenant's WebSockets or streams cannot lock out the
+//! others.
 //!
-//! A connection is charged to the namespace of the last route that it used. A namespace may hold three times as many as are still free: three quarters when it is alone,
-//! and always less than all.
+//! A connection is charged to the namespace of the last route that it used. A namespace may hold three times as many
+//! connections as are still free: three quarters of the total if it is alone, and never all.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,12 +20,12 @@ pub struct Quota {
     counts: Arc<Mutex<Counts>>,
 }
 
-/// What one connection is charged. It is released with the last clone.
+/// The quota charge of one connection, released with the last clone.
 #[derive(Debug, Clone, Default)]
-pub struct Charge(Arc<Mutex<Option<Held>>>);
+pub struct Charge(Arc<Mutex<Option<NamespaceCharge>>>);
 
 #[derive(Debug)]
-struct Held {
+struct NamespaceCharge {
     namespace: String,
     counts: Arc<Mutex<Counts>>,
 }
@@ -50,7 +51,7 @@ impl Quota {
         *counts.by_namespace.entry(namespace.to_owned()).or_default() += 1;
         // Releasing the earlier charge takes the same lock.
         drop(counts);
-        *held = Some(Held { namespace: namespace.to_owned(), counts: self.counts.clone() });
+        *held = Some(NamespaceCharge { namespace: namespace.to_owned(), counts: self.counts.clone() });
         true
     }
 }
@@ -61,7 +62,7 @@ impl Charge {
     }
 }
 
-impl Drop for Held {
+impl Drop for NamespaceCharge {
     fn drop(&mut self) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.total -= 1;

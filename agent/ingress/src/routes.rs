@@ -1,6 +1,7 @@
-//! All sites of a node, and which of them a client has come to: by the port, then by the host.
+//! The ingress proxy's routing table: selects a virtual host (`Site`) by listening port, then by host name.
 //!
-//! Ingresses and Gateways may share a port. Where both would serve a host, who names it goes before who takes any, and of equals the older.
+//! Ingresses and Gateways may share a port. If both match a host, an explicit host beats a catch-all, and then the
+//! older wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,26 +9,26 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
 
-use crate::hosts::{key, keys, near_keys};
+use crate::hosts::{key, keys, single_label_keys};
 use crate::ingresses;
-use crate::site::{Choice, Paths, Site};
+use crate::site::{HostRules, RouteRule, Site};
 
-/// Where authorities ask (RFC 8555, section 8.3).
+/// ACME HTTP-01 challenge path (RFC 8555, section 8.3).
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// A port of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
+pub(crate) struct ListenPort {
     pub port: u16,
     pub transport: Transport,
-    /// Whether it is one of those for Ingresses.
+    /// Whether this is an Ingress port.
     pub has_ingresses: bool,
 }
 
-/// By the keys of hosts.
+/// Sites by host key.
 type Sites = BTreeMap<String, Site>;
 
-/// See the module.
+/// All Ingress and Gateway routes of a node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Routes {
     ingresses: Sites,
@@ -37,20 +38,20 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// What these say together. Routes of the same second count in the order in which they come.
+    /// Merges Ingresses and Gateway parts. Routes created in the same second stay in input order.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a Ingress>, parts: impl IntoIterator<Item = &'a Part>) -> Routes {
-        let (mut whole, mut routes) = (Routes { ingresses: ingresses::sites(all), ..Routes::default() }, Vec::new());
+        let (mut merged, mut routes) = (Routes { ingresses: ingresses::sites(all), ..Routes::default() }, Vec::new());
         for part in parts {
             match part {
-                Part::Listeners(listeners) => listeners.iter().for_each(|listener| whole.listen(listener)),
+                Part::Listeners(listeners) => listeners.iter().for_each(|listener| merged.listen(listener)),
                 Part::Route(route) => routes.push(route),
-                Part::Challenges(answers) => whole.challenges.clone_from(answers),
-                Part::Authority { name, pem } => drop(whole.authorities.insert(name.clone(), pem.as_str().into())),
+                Part::Challenges(authorizations) => merged.challenges.clone_from(authorizations),
+                Part::Authority { name, pem } => drop(merged.authorities.insert(name.clone(), pem.as_str().into())),
             }
         }
         routes.sort_by_key(|route| route.since);
-        routes.into_iter().for_each(|route| whole.attach(route));
-        whole
+        routes.into_iter().for_each(|route| merged.attach(route));
+        merged
     }
 
     fn listen(&mut self, listener: &Listener) {
@@ -64,7 +65,7 @@ impl Routes {
     fn attach(&mut self, route: &Route) {
         let choices = route.rules.iter().flat_map(|rule| {
             let action = Arc::new(rule.action.clone());
-            rule.matches.iter().map(move |when| Choice::new(when.clone(), action.clone()))
+            rule.matches.iter().map(move |when| RouteRule::new(when.clone(), action.clone()))
         });
         let choices: Vec<_> = choices.collect();
         for at in &route.attachments {
@@ -73,7 +74,8 @@ impl Routes {
             let Some(site) = site else { continue };
             for host in &at.hosts {
                 let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
-                let paths = Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| Paths::new(since)));
+                let paths =
+                    Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| HostRules::new(since)));
                 paths.since = paths.since.min(since);
                 choices.iter().for_each(|choice| paths.add(choice.clone()));
             }
@@ -81,27 +83,27 @@ impl Routes {
     }
 
     /// `host` is in lower case and without a port.
-    pub(crate) fn site(&self, entry: Entry, host: &str) -> Option<&Site> {
+    pub(crate) fn site(&self, entry: ListenPort, host: &str) -> Option<&Site> {
         let listeners = self.listeners.get(&entry.transport.socket(entry.port));
         let listeners = listeners.filter(|(transport, _)| *transport == entry.transport);
         let listener = listeners.and_then(|(_, sites)| keys(host).find_map(|key| sites.get_key_value(key)));
-        let ingress = near_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
-        let rivals = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
-        let best = rivals.min_by_key(|(key, site)| {
-            let named = if key.is_empty() { site.names_since(host) } else { Some(site.since) };
+        let ingress = single_label_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
+        let candidates = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
+        let best = candidates.min_by_key(|(key, site)| {
+            let named = if key.is_empty() { site.claimed_since(host) } else { Some(site.since) };
             (named.unwrap_or(i64::MAX), !site.hosts.contains_key(""), site.since)
         });
         best.map(|(_, site)| site)
     }
 
-    /// What an authority that asks for this path is to hear.
+    /// The ACME key authorization for a challenge path.
     pub(crate) fn challenge(&self, path: &str) -> Option<&String> {
         let token = path.strip_prefix(CHALLENGES)?;
         self.challenges.iter().find(|answer| answer.split('.').next() == Some(token))
     }
 
-    /// Its certificates, as PEM.
-    pub(crate) fn authority(&self, name: &str) -> Option<&Arc<str>> {
+    /// The PEM bundle of a named CA.
+    pub(crate) fn ca_bundle(&self, name: &str) -> Option<&Arc<str>> {
         self.authorities.get(name)
     }
 
@@ -109,17 +111,17 @@ impl Routes {
         self.listeners.values().flat_map(|(_, sites)| sites.values())
     }
 
-    /// Those of Gateways.
+    /// The Gateway listener ports.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
         self.listeners.iter().map(|(socket, (transport, _))| (socket.port, *transport))
     }
 
-    /// Where certificates are: `NAMESPACE/NAME`.
+    /// The referenced TLS Secrets, as `NAMESPACE/NAME`.
     pub fn secrets(&self) -> BTreeSet<&String> {
         self.ingresses.values().chain(self.listeners()).flat_map(Site::all_secrets).collect()
     }
 
-    /// Everything to which a request may go.
+    /// All backends that any route references.
     pub fn targets(&self) -> BTreeSet<&Target> {
         let actions = self.ingresses.values().chain(self.listeners()).flat_map(Site::actions);
         actions.flat_map(|action| action.backends()).map(|(target, _)| target).collect()
@@ -158,17 +160,17 @@ mod tests {
     }
 
     /// `METHOD HOST PATH HEADER...`, each header with the value 1.
-    fn check(routes: &Routes, asked: &str, expect: &str) {
-        let words: Vec<_> = asked.split(' ').collect();
+    fn check(routes: &Routes, request_line: &str, expect: &str) {
+        let words: Vec<_> = request_line.split(' ').collect();
         let request = http::Request::builder().method(words[0]).uri(words[2]);
         let request = words[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
-        let site = routes.site(Entry { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
+        let site = routes.site(ListenPort { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
         let found = site.and_then(|site| site.find(words[1], &request));
-        assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{asked}");
+        assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{request_line}");
     }
 
     #[test]
-    fn the_most_exact_rule_is_taken() {
+    fn most_specific_rule_wins() {
         let at = |path: &str| Match { path: path.into(), ..Match::default() };
         let ones = |names: &[&str]| names.iter().map(|name| Pair { name: (*name).into(), value: "1".into() }).collect();
         let parts = [
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_for_the_path_stands_between_exact_paths_and_prefixes() {
+    fn path_regex_ranks_between_exact_and_prefix() {
         let fitting = |all: &[(Subject, &str)]| {
             let patterns = all.iter().map(|(subject, text)| (subject.clone(), Pattern::new(text).unwrap())).collect();
             Match { patterns, ..Match::default() }
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn of_an_ingress_and_a_gateway_the_older_has_a_host() {
+    fn older_of_ingress_and_gateway_owns_host() {
         let both = |host: &str, gateway: (&str, i64), attached: (&str, i64), expect: &str| {
             let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
             let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},

@@ -1,6 +1,7 @@
-//! The listening sockets of a process, tracked so that its successor can take them over.
+//! The ingress proxy's listening sockets, tracked so that a new proxy process can take them over during an upgrade.
 //!
-//! Both processes then hold the same kernel socket, so no queued connection or datagram is lost. `SO_REUSEPORT` cannot do that: closing one socket of a group resets its accept queue.
+//! Both processes then hold the same kernel socket, so no queued connection or datagram is lost. `SO_REUSEPORT` cannot
+//! do that: closing one socket of a group resets its accept queue.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -33,7 +34,8 @@ impl Sockets {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the inherited socket of this type that is bound to `address`. The wildcard addresses of both families match each other.
+    /// Takes the inherited socket of this type that is bound to `address`. The wildcard addresses of both families
+    /// match each other.
     pub fn claim(&self, kind: SockType, address: SocketAddr) -> Option<OwnedFd> {
         let is_wanted = |bound: SocketAddr| {
             let are_wildcards = bound.ip().is_unspecified() && address.ip().is_unspecified();
@@ -60,7 +62,7 @@ impl Sockets {
         Ok(registration)
     }
 
-    /// The sockets to hand over.
+    /// The sockets to pass to the next process.
     pub fn open(&self) -> Vec<Registration> {
         self.state().open.iter().filter_map(Weak::upgrade).collect()
     }
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_queued_before_a_handover_reaches_the_successor() {
+    async fn queued_connection_survives_handover() {
         let old = Sockets::default();
         let (listener, registration) = old.listen(0).unwrap();
         let port = listener.local_addr().unwrap().port();

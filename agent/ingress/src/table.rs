@@ -1,4 +1,5 @@
-//! Everything by which a request is served, as one value. A copy shares what did not change.
+//! Immutable snapshot of the ingress proxy's configuration: routes, TLS certificates and backends. Clones share
+//! unchanged data.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,35 +11,36 @@ use crate::certificates::Certificates;
 use crate::connector::Connector;
 use crate::routes::Routes;
 use crate::site::Site;
-use crate::trust::Numbered;
+use crate::trust::WithId;
 
-/// What pods are spoken to in.
+/// The HTTP version used toward pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Speaks {
+pub enum BackendProtocol {
     #[default]
     Http1,
-    /// Without asking first.
+    /// With prior knowledge, without negotiation.
     Http2,
 }
 
-impl Speaks {
-    /// By the `appProtocol` of a port. Source: Kubernetes documentation, "Service", "Application protocol".
-    pub fn of(app_protocol: Option<&str>) -> Speaks {
+impl BackendProtocol {
+    /// Derives the protocol from a port's `appProtocol`. Source: Kubernetes documentation, "Service", "Application
+    /// protocol".
+    pub fn from_app_protocol(app_protocol: Option<&str>) -> BackendProtocol {
         match app_protocol {
-            Some("kubernetes.io/h2c" | "h2c" | "grpc") => Speaks::Http2,
-            _ => Speaks::Http1,
+            Some("kubernetes.io/h2c" | "h2c" | "grpc") => BackendProtocol::Http2,
+            _ => BackendProtocol::Http1,
         }
     }
 }
 
-/// Where the pods of a target are.
+/// The endpoints of a Service port.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Backend {
     pub endpoints: Vec<SocketAddr>,
-    pub speaks: Speaks,
+    pub protocol: BackendProtocol,
 }
 
-/// See the module.
+/// Everything needed to route a request.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Table {
     pub routes: Arc<Routes>,
@@ -47,13 +49,18 @@ pub struct Table {
 }
 
 impl Table {
-    /// None where there is no such Service, or it has no such port.
+    /// `None` if the Service or port does not exist.
     pub fn backend(&self, target: &Target) -> Option<&Arc<Backend>> {
         self.backends.get(target)
     }
 
-    /// The connector for a route of this site, if the route wants TLS. None where it does and cannot have it: nothing is sent in the clear instead.
-    pub(crate) fn security(&self, site: &Site, tls: Option<&BackendTls>) -> Option<Option<&Arc<Numbered<Connector>>>> {
+    /// The TLS connector for a route, or `Some(None)` for plaintext. `None` if TLS is required but unavailable; there
+    /// is no plaintext fallback.
+    pub(crate) fn backend_connector(
+        &self,
+        site: &Site,
+        tls: Option<&BackendTls>,
+    ) -> Option<Option<&Arc<WithId<Connector>>>> {
         tls.map_or(Some(None), |tls| self.certificates.trust.connector(site, tls).map(Some))
     }
 
@@ -65,14 +72,14 @@ impl Table {
         }
     }
 
-    /// Forgets targets to which no request goes any more.
-    pub fn keep_targets(&mut self) {
+    /// Drops backends that no route references.
+    pub fn prune_backends(&mut self) {
         let wanted = self.routes.targets();
         let gone: Vec<_> = self.backends.keys().filter(|target| !wanted.contains(target)).cloned().collect();
         gone.iter().for_each(|target| drop(self.backends.remove(target)));
     }
 
-    /// All pods to which a request may go.
+    /// The endpoints of all backends.
     pub fn endpoints(&self) -> impl Iterator<Item = SocketAddr> {
         self.backends.values().flat_map(|backend| backend.endpoints.iter().copied())
     }

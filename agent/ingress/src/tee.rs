@@ -1,4 +1,5 @@
-//! A copy of a body that is made while the body passes. The original never waits for it: a copy that falls too far behind is broken off.
+//! Copies a streaming HTTP request body for request mirroring. The original never waits: a copy that lags too far is
+//! aborted.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -7,49 +8,49 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// How far one copy may be behind.
-const BEHIND_BYTES_MAX: usize = 4 << 20;
-/// What a piece costs beside its bytes, so that many small ones count too.
-const PIECE_BYTES: usize = 256;
+/// Maximum bytes buffered for one copy.
+const LAG_BYTES_MAX: usize = 4 << 20;
+/// Overhead charged per frame, so that many small frames also count.
+const FRAME_OVERHEAD_BYTES: usize = 256;
 
-/// None is the end.
+/// `None` marks the end of the body.
 type Piece = Option<Frame<Bytes>>;
 
-/// Where pieces go in. Dropped before the end, it breaks the copy off.
-pub struct Tap {
-    /// Bounded by `room`.
+/// The sending half. Dropping it early aborts the copy.
+pub struct TeeSender {
+    /// Bounded by `budget`.
     pieces: mpsc::UnboundedSender<Piece>,
-    /// In bytes: for this copy, and for all of the node.
-    room: [Arc<Semaphore>; 2],
+    /// Byte budgets for this copy and for the node.
+    budget: [Arc<Semaphore>; 2],
 }
 
-/// Where they come out.
-pub struct Copied {
+/// The receiving half.
+pub struct TeeReceiver {
     pieces: mpsc::UnboundedReceiver<Piece>,
-    is_whole: bool,
+    is_complete: bool,
 }
 
-/// Bytes that take their room until they have been written.
-struct Held {
+/// Bytes that count against the budget until they are written.
+struct BudgetedBytes {
     bytes: Box<[u8]>,
-    _room: [OwnedSemaphorePermit; 2],
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for BudgetedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// `shared` has a permit for each byte that all copies together may hold.
-pub fn tee(shared: Arc<Semaphore>) -> (Tap, Copied) {
+/// `shared` has one permit per byte that all copies together may buffer.
+pub fn tee(shared: Arc<Semaphore>) -> (TeeSender, TeeReceiver) {
     let (sender, pieces) = mpsc::unbounded_channel();
-    let room = [Arc::new(Semaphore::new(BEHIND_BYTES_MAX)), shared];
-    (Tap { pieces: sender, room }, Copied { pieces, is_whole: false })
+    let budget = [Arc::new(Semaphore::new(LAG_BYTES_MAX)), shared];
+    (TeeSender { pieces: sender, budget }, TeeReceiver { pieces, is_complete: false })
 }
 
-impl Tap {
-    /// False where the copy is given up.
+impl TeeSender {
+    /// Returns false if the copy is aborted.
     pub fn pass(&self, frame: &Frame<Bytes>) -> bool {
         let copy = match frame.data_ref() {
             Some(data) => self.hold(data).map(Frame::data),
@@ -59,27 +60,27 @@ impl Tap {
     }
 
     pub fn end(self) {
-        // Who does not listen any more needs no end.
+        // The receiver may already be gone.
         let _ = self.pieces.send(None);
     }
 
-    /// Copied, not shared: a small piece would keep the whole buffer into which it was read.
+    /// Copies the data, because a small shared slice would retain its entire read buffer.
     fn hold(&self, data: &[u8]) -> Option<Bytes> {
-        let cost = u32::try_from(data.len() + PIECE_BYTES).ok()?;
-        let [own, shared] = self.room.clone().map(|room| room.try_acquire_many_owned(cost).ok());
-        Some(Bytes::from_owner(Held { _room: [own?, shared?], bytes: data.into() }))
+        let cost = u32::try_from(data.len() + FRAME_OVERHEAD_BYTES).ok()?;
+        let [own, shared] = self.budget.clone().map(|budget| budget.try_acquire_many_owned(cost).ok());
+        Some(Bytes::from_owner(BudgetedBytes { _permits: [own?, shared?], bytes: data.into() }))
     }
 }
 
-impl Copied {
-    /// A copy that was broken off ends with an error, so that nobody takes a part for the whole.
+impl TeeReceiver {
+    /// An aborted copy yields an error, so a partial body is never treated as complete.
     pub fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
-        if self.is_whole {
+        if self.is_complete {
             return Poll::Ready(None);
         }
         let piece = std::task::ready!(self.pieces.poll_recv(context));
-        self.is_whole = matches!(piece, Some(None));
-        Poll::Ready(piece.ok_or("the copy was broken off").transpose())
+        self.is_complete = matches!(piece, Some(None));
+        Poll::Ready(piece.ok_or("the mirrored body was aborted").transpose())
     }
 }
 
@@ -88,11 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_that_nobody_reads_is_bounded_and_gives_its_room_back() {
+    fn unread_copy_is_bounded_and_releases_budget() {
         let check = |shared_mib: usize, expect: usize| {
             let shared = Arc::new(Semaphore::new(shared_mib << 20));
             let ((tap, mut copied), piece) =
-                (tee(shared.clone()), Frame::data(vec![0; (1 << 20) - PIECE_BYTES].into()));
+                (tee(shared.clone()), Frame::data(vec![0; (1 << 20) - FRAME_OVERHEAD_BYTES].into()));
             assert_eq!((0..99).take_while(|_| tap.pass(&piece)).count(), expect);
             drop(tap);
             let mut context = Context::from_waker(std::task::Waker::noop());

@@ -1,7 +1,7 @@
-//! Whose certificates are believed: those of clients at a listener, and those of pods.
+//! Trusted CAs for client certificates (mTLS) and for backend TLS.
 //!
-//! Each verifier and connector has a number that no other ever has, and stays as it is while all that it was made of does. A connection remembers the number by which it was
-//! checked, so none outlives a change of authority unchecked, and none is lent to a route that believes others.
+//! Each verifier and connector has a unique ID and is reused while its inputs are unchanged. A connection records the
+//! ID that verified it, so it is rechecked after a CA change and never shared with a route that trusts other CAs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,52 +19,52 @@ use crate::connector::Connector;
 use crate::routes::Routes;
 use crate::site::Site;
 
-/// Read when a policy first asks for them.
-static OF_SYSTEM: LazyLock<Arc<RootCertStore>> =
+/// The system roots, loaded on first use.
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
     LazyLock::new(|| store(rustls_native_certs::load_native_certs().certs));
 
-pub type Verifier = Numbered<Arc<dyn ClientCertVerifier>>;
+pub type Verifier = WithId<Arc<dyn ClientCertVerifier>>;
 
-/// See the module.
+/// The client verifiers and backend connectors that the routes need.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trust {
-    /// By the names of authorities.
-    of_clients: BTreeMap<Vec<String>, Arc<Verifier>>,
-    /// Then by the Secret that is shown, which may be empty.
-    of_pods: BTreeMap<BackendTls, BTreeMap<String, Arc<Numbered<Connector>>>>,
+    /// Keyed by CA names.
+    client_verifiers: BTreeMap<Vec<String>, Arc<Verifier>>,
+    /// The inner key is the client certificate's Secret, which may be empty.
+    backend_connectors: BTreeMap<BackendTls, BTreeMap<String, Arc<WithId<Connector>>>>,
 }
 
 #[derive(Debug)]
-pub struct Numbered<T> {
+pub struct WithId<T> {
     /// Never 0.
-    pub number: u64,
-    pub made: T,
-    from: Makings,
+    pub id: u64,
+    pub value: T,
+    from: TrustInputs,
 }
 
 #[derive(Debug, PartialEq)]
-struct Makings {
+struct TrustInputs {
     bundles: Vec<Arc<str>>,
     own_chain: Vec<CertificateDer<'static>>,
 }
 
-impl<T> PartialEq for Numbered<T> {
-    fn eq(&self, other: &Numbered<T>) -> bool {
-        self.number == other.number
+impl<T> PartialEq for WithId<T> {
+    fn eq(&self, other: &WithId<T>) -> bool {
+        self.id == other.id
     }
 }
 
-/// The certificates that a client showed when its connection began.
+/// The certificate chain that a client presented in its handshake.
 #[derive(Debug, Default)]
-pub struct Shown {
+pub struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
-    /// The verifier that last believed them.
-    believed_by: AtomicU64,
+    /// The ID of the verifier that last accepted the chain.
+    verified_by: AtomicU64,
 }
 
-impl Shown {
-    pub fn new(chain: &[CertificateDer<'static>], believed_by: &Verifier) -> Shown {
-        Shown { chain: chain.to_vec(), believed_by: believed_by.number.into() }
+impl ClientCertificate {
+    pub fn new(chain: &[CertificateDer<'static>], verified_by: &Verifier) -> ClientCertificate {
+        ClientCertificate { chain: chain.to_vec(), verified_by: verified_by.id.into() }
     }
 }
 
@@ -74,40 +74,40 @@ fn store(all: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc<RootCert
     Arc::new(roots)
 }
 
-impl Makings {
-    fn new(routes: &Routes, authorities: &[String], own: Option<&Arc<CertifiedKey>>) -> Makings {
-        let bundles = authorities.iter().filter_map(|name| routes.authority(name)).cloned().collect();
-        Makings { bundles, own_chain: own.map(|own| own.cert.clone()).unwrap_or_default() }
+impl TrustInputs {
+    fn new(routes: &Routes, authorities: &[String], own: Option<&Arc<CertifiedKey>>) -> TrustInputs {
+        let bundles = authorities.iter().filter_map(|name| routes.ca_bundle(name)).cloned().collect();
+        TrustInputs { bundles, own_chain: own.map(|own| own.cert.clone()).unwrap_or_default() }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
         store(self.bundles.iter().flat_map(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()))
     }
 
-    /// The `known` one if it was made of the same.
+    /// Reuses `known` if its inputs are unchanged.
     fn make<T>(
         self,
-        known: Option<&Arc<Numbered<T>>>,
-        make: impl FnOnce(&Makings) -> Option<T>,
-    ) -> Option<Arc<Numbered<T>>> {
+        known: Option<&Arc<WithId<T>>>,
+        make: impl FnOnce(&TrustInputs) -> Option<T>,
+    ) -> Option<Arc<WithId<T>>> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         known.filter(|known| known.from == self).cloned().or_else(|| {
-            Some(Arc::new(Numbered { made: make(&self)?, number: NEXT.fetch_add(1, Ordering::Relaxed), from: self }))
+            Some(Arc::new(WithId { value: make(&self)?, id: NEXT.fetch_add(1, Ordering::Relaxed), from: self }))
         })
     }
 }
 
 impl Trust {
-    /// What `routes` need. `key` gives the certificate in a Secret.
+    /// Builds the trust configuration for `routes`. `key` looks up the certificate in a Secret.
     pub fn next(&self, routes: &Routes, key: impl Fn(&str) -> Option<Arc<CertifiedKey>>) -> Trust {
         let mut all = Trust::default();
         for site in routes.listeners() {
-            if let Some(names) = site.clients.as_ref().filter(|names| !all.of_clients.contains_key(*names)) {
-                let verifier = Makings::new(routes, names, None).make(self.of_clients.get(names), |from| {
+            if let Some(names) = site.clients.as_ref().filter(|names| !all.client_verifiers.contains_key(*names)) {
+                let verifier = TrustInputs::new(routes, names, None).make(self.client_verifiers.get(names), |from| {
                     let provider = Arc::new(rustls::crypto::ring::default_provider());
                     WebPkiClientVerifier::builder_with_provider(from.roots(), provider).build().ok()
                 });
-                all.of_clients.extend(verifier.map(|verifier| (names.clone(), verifier)));
+                all.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
             }
             let secret = site.client_secret.as_deref().unwrap_or_default();
             for tls in site.actions().flat_map(|action| action.backends()).filter_map(|(_, tls)| tls) {
@@ -115,42 +115,46 @@ impl Trust {
                     continue;
                 }
                 let own = key(secret);
-                let makings = Makings::new(routes, tls.authorities.names(), own.as_ref());
-                let connector = makings.make(self.connector(site, tls), |from| {
+                let inputs = TrustInputs::new(routes, tls.authorities.names(), own.as_ref());
+                let connector = inputs.make(self.connector(site, tls), |from| {
                     let is_system = tls.authorities == Authorities::System;
-                    Connector::new(tls, if is_system { OF_SYSTEM.clone() } else { from.roots() }, own)
+                    Connector::new(tls, if is_system { SYSTEM_ROOTS.clone() } else { from.roots() }, own)
                 });
-                all.of_pods.entry(tls.clone()).or_default().extend(connector.map(|one| (secret.to_owned(), one)));
+                all.backend_connectors
+                    .entry(tls.clone())
+                    .or_default()
+                    .extend(connector.map(|one| (secret.to_owned(), one)));
             }
         }
         all
     }
 
-    /// None where none of these authorities can be read: nobody is let in then.
+    /// `None` if none of these CAs can be parsed, in which case all clients are rejected.
     pub fn verifier(&self, authorities: &[String]) -> Option<&Arc<Verifier>> {
-        self.of_clients.get(authorities)
+        self.client_verifiers.get(authorities)
     }
 
-    /// Asked for each request: its host may be another than that for which the connection began, and the authorities may have changed since.
-    pub fn admits(&self, site: &Site, shown: &Shown) -> bool {
+    /// Checked for each request, because the host may differ from the handshake's and the CAs may have changed.
+    pub fn admits(&self, site: &Site, client_cert: &ClientCertificate) -> bool {
         let Some(authorities) = &site.clients else { return true };
-        let Some((verifier, (own, between))) = self.verifier(authorities).zip(shown.chain.split_first()) else {
+        let Some((verifier, (own, intermediates))) = self.verifier(authorities).zip(client_cert.chain.split_first())
+        else {
             return false;
         };
-        let is_believed = shown.believed_by.load(Ordering::Relaxed) == verifier.number
-            || verifier.made.verify_client_cert(own, between, UnixTime::now()).is_ok();
-        if is_believed {
-            shown.believed_by.store(verifier.number, Ordering::Relaxed);
+        let is_verified = client_cert.verified_by.load(Ordering::Relaxed) == verifier.id
+            || verifier.value.verify_client_cert(own, intermediates, UnixTime::now()).is_ok();
+        if is_verified {
+            client_cert.verified_by.store(verifier.id, Ordering::Relaxed);
         }
-        is_believed
+        is_verified
     }
 
-    pub fn connector(&self, site: &Site, tls: &BackendTls) -> Option<&Arc<Numbered<Connector>>> {
-        self.of_pods.get(tls)?.get(site.client_secret.as_deref().unwrap_or_default())
+    pub fn connector(&self, site: &Site, tls: &BackendTls) -> Option<&Arc<WithId<Connector>>> {
+        self.backend_connectors.get(tls)?.get(site.client_secret.as_deref().unwrap_or_default())
     }
 
-    /// The numbers of those that are in use.
+    /// The IDs of the connectors in use.
     pub fn connectors(&self) -> impl Iterator<Item = u64> {
-        self.of_pods.values().flat_map(BTreeMap::values).map(|connector| connector.number)
+        self.backend_connectors.values().flat_map(BTreeMap::values).map(|connector| connector.id)
     }
 }

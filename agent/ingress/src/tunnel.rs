@@ -1,4 +1,5 @@
-//! Copies bytes between a client and a pod after an HTTP upgrade, until both have closed or neither has sent anything for too long.
+//! Copies bytes between a client and a pod after an HTTP upgrade, until both have closed or neither has sent anything
+//! for too long.
 
 use std::io;
 use std::sync::Arc;
@@ -6,13 +7,13 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::visits::Visits;
+use crate::activity::Activity;
 
 const BUFFER_BYTES: usize = 8 << 10;
 
 pub async fn run(client: impl AsyncRead + AsyncWrite, pod: impl AsyncRead + AsyncWrite, idle_timeout: Duration) {
     let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
-    let activity = Visits::new();
+    let activity = Activity::new();
     let both = async { tokio::try_join!(copy(from_client, to_pod, &activity), copy(from_pod, to_client, &activity)) };
     tokio::select! {
         // On an error, the other side sees its own connection close.
@@ -24,7 +25,7 @@ pub async fn run(client: impl AsyncRead + AsyncWrite, pod: impl AsyncRead + Asyn
 async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    activity: &Arc<Visits>,
+    activity: &Arc<Activity>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {

@@ -1,4 +1,5 @@
-//! A port of UDP on every address of this machine. An answer must leave from the address that the client wrote to, which the kernel neither tells nor chooses unless it is asked.
+//! UDP socket bound to all local addresses. Replies must come from the address that the client used, which requires
+//! packet info control messages.
 //!
 //! Source: ip(7), `IP_PKTINFO`; RFC 3542, section 6.
 
@@ -16,18 +17,18 @@ use tokio::net::UdpSocket;
 
 use crate::sockets::{Registration, Sockets};
 
-/// No datagram is longer.
+/// Upper bound on the size of a datagram.
 pub const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 
-/// See the module.
+/// A wildcard UDP socket that tracks the local address of each datagram.
 pub struct UdpPort {
     socket: UdpSocket,
     _registration: Registration,
 }
 
-/// Between whom a datagram travels. A socket for both families has addresses of IPv4 in the form of IPv6.
+/// The endpoints of a datagram. A dual-stack socket uses IPv4-mapped IPv6 addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Ends {
+pub struct UdpEndpoints {
     pub client: SocketAddr,
     pub local: IpAddr,
 }
@@ -54,21 +55,21 @@ fn bind(port: u16) -> io::Result<OwnedFd> {
 
 impl UdpPort {
     /// Opens the port and returns its number; port 0 picks a free one.
-    pub fn take(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
+    pub fn open(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
         let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
         let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
         let (at, _registration) = (socket.local_addr()?.port(), sockets.register(&socket)?);
         Ok((UdpPort { socket, _registration }, at))
     }
 
-    /// The length of the next datagram, which is in `buffer` then.
-    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Ends)> {
-        let mut notes = nix::cmsg_space!(in6_pktinfo);
+    /// Receives a datagram into `buffer`, and returns its length and endpoints.
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, UdpEndpoints)> {
+        let mut control = nix::cmsg_space!(in6_pktinfo);
         let read = || {
             let mut pieces = [IoSliceMut::new(buffer)];
             let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
-                socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut notes), MsgFlags::empty())?;
-            let local = message.cmsgs()?.find_map(|note| match note {
+                socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut control), MsgFlags::empty())?;
+            let local = message.cmsgs()?.find_map(|cmsg| match cmsg {
                 ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
                 ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
                 _ => None,
@@ -78,13 +79,13 @@ impl UdpPort {
                 of_six.or_else(|| from.as_sockaddr_in().map(|from| SocketAddr::from(*from)))
             });
             let (client, local) = client.zip(local).ok_or_else(|| io::Error::other("a datagram has no addresses"))?;
-            Ok((message.bytes, Ends { client, local }))
+            Ok((message.bytes, UdpEndpoints { client, local }))
         };
         self.socket.async_io(Interest::READABLE, read).await
     }
 
-    /// Never waits: what finds no room is lost, as on any other link.
-    pub fn answer(&self, datagram: &[u8], ends: Ends) -> nix::Result<usize> {
+    /// Sends without blocking. The datagram is dropped if the send buffer is full.
+    pub fn reply(&self, datagram: &[u8], ends: UdpEndpoints) -> nix::Result<usize> {
         let send = |from: ControlMessage<'_>| {
             let to = SockaddrStorage::from(ends.client);
             socket::sendmsg(self.socket.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))

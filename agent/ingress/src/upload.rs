@@ -1,4 +1,5 @@
-//! The body of a request on its way to a pod: as long as it may be, with a note of when it last moved, and copied for mirrors as it passes.
+//! Wrapper for proxied request bodies: enforces the size limit, tracks upload progress and copies data for request
+//! mirroring.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,52 +13,52 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::tee::{Copied, Tap, tee};
+use crate::tee::{TeeReceiver, TeeSender, tee};
 
-/// See the module.
+/// A request body being forwarded to a pod.
 pub struct Upload {
     source: Source,
-    /// Bytes that may still come.
+    /// Bytes remaining under the size limit.
     left: u64,
     progress: Arc<Progress>,
-    taps: Vec<Tap>,
+    taps: Vec<TeeSender>,
 }
 
 enum Source {
     None,
     Client(Incoming),
-    Copied(Copied),
+    Copied(TeeReceiver),
 }
 
-/// How far a request's body has come, for who waits for the answer.
+/// Upload progress, shared with the task that awaits the response.
 pub struct Progress {
-    moved: Mutex<Instant>,
+    last_activity: Mutex<Instant>,
     is_too_long: AtomicBool,
 }
 
 impl Progress {
     fn new() -> Arc<Progress> {
-        Arc::new(Progress { moved: Mutex::new(Instant::now()), is_too_long: AtomicBool::new(false) })
+        Arc::new(Progress { last_activity: Mutex::new(Instant::now()), is_too_long: AtomicBool::new(false) })
     }
 
-    /// Whether the body was longer than it may be.
+    /// Whether the body exceeded the size limit.
     pub fn is_too_long(&self) -> bool {
         self.is_too_long.load(Ordering::Relaxed)
     }
 
-    fn moved(&self) -> Instant {
-        *self.moved.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_activity(&self) -> Instant {
+        *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the answer until nothing has happened for so long. None: that time has passed.
-    pub async fn patiently<T>(&self, limit: Duration, answer: impl Future<Output = T>) -> Option<T> {
-        let mut answer = std::pin::pin!(answer);
+    /// Awaits the response. Returns `None` if the upload makes no progress for `limit`.
+    pub async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = std::pin::pin!(response);
         loop {
-            let until = self.moved() + limit;
+            let until = self.last_activity() + limit;
             tokio::select! {
                 biased;
-                answer = &mut answer => return Some(answer),
-                () = tokio::time::sleep_until(until) => if self.moved() + limit <= until { return None },
+                response = &mut response => return Some(response),
+                () = tokio::time::sleep_until(until) => if self.last_activity() + limit <= until { return None },
             }
         }
     }
@@ -69,39 +70,40 @@ impl Upload {
         (Upload { source, left, progress: progress.clone(), taps: Vec::new() }, progress)
     }
 
-    /// A body of at most so many bytes.
+    /// Wraps a body with a size limit.
     pub fn new(body: Incoming, bytes_max: u64) -> (Upload, Arc<Progress>) {
         Upload::of(Source::Client(body), bytes_max)
     }
 
-    /// No body, for a request that is sent again.
+    /// An empty body, for a retried request.
     pub fn none(progress: Arc<Progress>) -> Upload {
         Upload { source: Source::None, left: 0, progress, taps: Vec::new() }
     }
 
-    /// Another with what is read of this one from now on. `room` is that of all copies, in bytes.
-    pub fn copy(&mut self, room: &Arc<Semaphore>) -> (Upload, Arc<Progress>) {
+    /// Creates a copy that receives all data read from now on. `budget` is the byte budget of all copies.
+    pub fn copy(&mut self, budget: &Arc<Semaphore>) -> (Upload, Arc<Progress>) {
         if self.is_end_stream() {
             return Upload::of(Source::None, 0);
         }
-        let (tap, copied) = tee(room.clone());
+        let (tap, copied) = tee(budget.clone());
         self.taps.push(tap);
         Upload::of(Source::Copied(copied), u64::MAX)
     }
 
-    /// Passes a frame, or the end, to the copies. Whoever reads need not ask on when it can tell that a frame was the last.
-    fn tell_copies(&mut self, frame: Option<&Frame<Bytes>>) {
+    /// Passes a frame or the end of stream to the copies. The reader may stop polling after the last frame, so that
+    /// ends them too.
+    fn feed_copies(&mut self, frame: Option<&Frame<Bytes>>) {
         if self.taps.is_empty() {
             return;
         }
         self.taps.retain(|tap| frame.is_none_or(|frame| tap.pass(frame)));
         if frame.is_none_or(Frame::is_trailers) || self.is_end_stream() {
-            self.taps.drain(..).for_each(Tap::end);
+            self.taps.drain(..).for_each(TeeSender::end);
         }
     }
 }
 
-/// A request that asks the same as another.
+/// A request with the same method, URI and headers.
 pub fn with_head_of(request: &Request<Upload>, body: Upload) -> Request<Upload> {
     let mut new = Request::new(body);
     *new.method_mut() = request.method().clone();
@@ -124,10 +126,10 @@ impl Body for Upload {
             Source::Copied(copied) => copied.poll_frame(context).map_err(Into::into),
         };
         let Some(frame) = std::task::ready!(next) else {
-            self.tell_copies(None);
+            self.feed_copies(None);
             return Poll::Ready(None);
         };
-        *self.progress.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.progress.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
         let frame = frame?;
         let length = frame.data_ref().map_or(0, |data| data.remaining() as u64);
         match self.left.checked_sub(length) {
@@ -137,7 +139,7 @@ impl Body for Upload {
                 return Poll::Ready(Some(Err("the body is longer than the Ingress allows".into())));
             }
         }
-        self.tell_copies(Some(&frame));
+        self.feed_copies(Some(&frame));
         Poll::Ready(Some(Ok(frame)))
     }
 

@@ -1,4 +1,4 @@
-//! A node's proxy between clients and pods that behave as pods do: some are gone, some close what they were to keep, some never answer.
+//! Ingress proxy tests against mock pods that are unreachable, close keep-alive connections or never respond.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
-use skiff_ingress::{Backend, Bounds, Ports, Routes, Server, Speaks, Table};
+use skiff_ingress::{Backend, BackendProtocol, ClientLimits, Ports, Routes, Server, Table};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// What a pod does with a connection.
+/// The behaviour of a mock pod.
 #[derive(Clone, Copy, PartialEq)]
 enum Pod {
-    /// Answers, and keeps it.
-    Keeps,
-    /// Answers, and closes it without a word.
+    /// Responds and leaves the connection open.
+    KeepAlive,
+    /// Responds, then closes without `Connection: close`.
     Closes,
     Silent,
-    /// Goes on in another protocol, in which it says nothing.
+    /// Upgrades the connection, then sends nothing.
     Upgrades,
 }
 
-/// A pod, and how many connections it was asked for.
+/// Starts a mock pod, and returns its address and connection count.
 async fn pod(how: Pod) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, count) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
@@ -56,7 +56,7 @@ async fn pod(how: Pod) -> (SocketAddr, Arc<AtomicUsize>) {
     (at, count)
 }
 
-/// Reads up to the end of a head; None where the other side went away.
+/// Reads the HTTP headers. `None` if the peer disconnected.
 async fn head(stream: &mut TcpStream) -> Option<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -65,21 +65,26 @@ async fn head(stream: &mut TcpStream) -> Option<String> {
     Some(String::from_utf8_lossy(&head).into_owned())
 }
 
-/// A load balancer in front.
+/// The address of a trusted load balancer.
 const RELAY: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 99);
 
-struct World {
+struct Fixture {
     port: u16,
     server: Server,
     table: watch::Sender<Arc<Table>>,
 }
 
-/// A proxy that brings `a.example` to these pods.
-async fn world(endpoints: &[SocketAddr], speaks: Speaks, annotations: Value) -> World {
-    bounded(endpoints, speaks, annotations, Bounds::default()).await
+/// Starts a proxy that routes `a.example` to these pods.
+async fn fixture(endpoints: &[SocketAddr], speaks: BackendProtocol, annotations: Value) -> Fixture {
+    bounded(endpoints, speaks, annotations, ClientLimits::default()).await
 }
 
-async fn bounded(endpoints: &[SocketAddr], speaks: Speaks, annotations: Value, bounds: Bounds) -> World {
+async fn bounded(
+    endpoints: &[SocketAddr],
+    speaks: BackendProtocol,
+    annotations: Value,
+    bounds: ClientLimits,
+) -> Fixture {
     let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
     let rules =
         json!([{"host": "a.example", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]);
@@ -89,63 +94,64 @@ async fn bounded(endpoints: &[SocketAddr], speaks: Speaks, annotations: Value, b
     let mut table = Table::default();
     table.routes = Arc::new(Routes::new([&ingress], []));
     let target = table.routes.targets().into_iter().next().unwrap().clone();
-    table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), speaks }));
+    table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), protocol: speaks }));
     let (sender, table) = watch::channel(Arc::new(table));
     let server = Server::start(Ports { http: Some(0), https: None }, bounds, Arc::new(|from| from == RELAY), table);
     let mut listening = server.listening();
     let port = listening.wait_for(|now| !now.ports.is_empty()).await.unwrap().ports[0];
-    World { port, server, table: sender }
+    Fixture { port, server, table: sender }
 }
 
-impl World {
-    /// Sends a head, and a body, on a connection of its own; what comes back until its end.
-    async fn ask(&self, head: &str, body: &str) -> String {
+impl Fixture {
+    /// Sends a request on a new connection, and returns the full response.
+    async fn request(&self, head: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         let head = format!("{head}\r\nconnection: close\r\n\r\n{body}");
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut said = String::new();
-        // One that is refused in the middle of its body may hear a reset after the answer.
-        let _ = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut said)).await;
-        said
+        let mut response = String::new();
+        // A request rejected mid-body may get a reset after the response.
+        let _ = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut response)).await;
+        response
     }
 }
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a.example";
 
-/// An address at which nobody listens.
-const NOBODY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
+/// An address with no listener.
+const CLOSED_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
 #[tokio::test]
-async fn a_request_finds_a_pod_that_takes_it() {
-    let ((here, _), gone) = (pod(Pod::Keeps).await, NOBODY);
-    let world = world(&[gone, here], Speaks::Http1, json!({})).await;
+async fn retries_on_reachable_pod() {
+    let ((here, _), gone) = (pod(Pod::KeepAlive).await, CLOSED_PORT);
+    let world = fixture(&[gone, here], BackendProtocol::Http1, json!({})).await;
     for _ in 0..20 {
-        assert!(world.ask(GET, "").await.ends_with("ahoy"));
+        assert!(world.request(GET, "").await.ends_with("ahoy"));
     }
 }
 
 #[tokio::test]
-async fn why_there_is_no_answer_is_told() {
+async fn error_responses_state_the_cause() {
     let check = async |endpoints: &[SocketAddr], head: &str, expect: &str| {
-        let said = world(endpoints, Speaks::Http1, json!({})).await.ask(head, "").await;
-        assert!(said.starts_with(&format!("HTTP/1.1 {expect}")), "{head}: {said}");
+        let response = fixture(endpoints, BackendProtocol::Http1, json!({})).await.request(head, "").await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {expect}")), "{head}: {response}");
     };
-    let gone = NOBODY;
+    let gone = CLOSED_PORT;
     check(&[], GET, "503").await;
     check(&[gone], GET, "502").await;
     check(&[gone], "GET / HTTP/1.1\r\nhost: b.example", "404").await;
     check(&[gone], "GET /a/../b HTTP/1.1\r\nhost: a.example", "400").await;
     let (silent, _) = pod(Pod::Silent).await;
-    let impatient = world(&[silent], Speaks::Http1, json!({"ingress.skiff.dev/response-timeout-seconds": "1"})).await;
-    let said = impatient.ask(GET, "").await;
-    assert!(said.starts_with("HTTP/1.1 504") && said.contains("within 1 s"), "{said}");
+    let impatient =
+        fixture(&[silent], BackendProtocol::Http1, json!({"ingress.skiff.dev/response-timeout-seconds": "1"})).await;
+    let response = impatient.request(GET, "").await;
+    assert!(response.starts_with("HTTP/1.1 504") && response.contains("within 1 s"), "{response}");
 }
 
 #[tokio::test]
-async fn connections_to_pods_are_kept_and_one_that_was_closed_is_no_failure() {
-    for (how, connections) in [(Pod::Keeps, 1..=1), (Pod::Closes, 2..=usize::MAX)] {
+async fn reuses_connections_and_tolerates_closed_ones() {
+    for (how, connections) in [(Pod::KeepAlive, 1..=1), (Pod::Closes, 2..=usize::MAX)] {
         let (at, count) = pod(how).await;
-        let world = world(&[at], Speaks::Http1, json!({})).await;
+        let world = fixture(&[at], BackendProtocol::Http1, json!({})).await;
         let mut client = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
         for _ in 0..20 {
             client.write_all(format!("{GET}\r\n\r\n").as_bytes()).await.unwrap();
@@ -153,7 +159,7 @@ async fn connections_to_pods_are_kept_and_one_that_was_closed_is_no_failure() {
             let mut body = [0; 4];
             client.read_exact(&mut body).await.unwrap();
             assert!(head.starts_with("HTTP/1.1 200") && &body == b"ahoy", "{head}");
-            // The answer is read to its end a moment before the connection is free again.
+            // The connection returns to the pool shortly after the response is read.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let count = count.load(Ordering::SeqCst);
@@ -162,17 +168,17 @@ async fn connections_to_pods_are_kept_and_one_that_was_closed_is_no_failure() {
 }
 
 #[tokio::test]
-async fn a_body_is_as_long_as_the_ingress_allows() {
-    let (at, _) = pod(Pod::Keeps).await;
-    let world = world(&[at], Speaks::Http1, json!({"ingress.skiff.dev/max-body-size-mib": "1"})).await;
+async fn enforces_body_size_limit() {
+    let (at, _) = pod(Pod::KeepAlive).await;
+    let world = fixture(&[at], BackendProtocol::Http1, json!({"ingress.skiff.dev/max-body-size-mib": "1"})).await;
     let post = "POST / HTTP/1.1\r\nhost: a.example\r\n";
-    let said = world.ask(&format!("{post}content-length: {}", (1 << 20) + 1), "").await;
-    assert!(said.starts_with("HTTP/1.1 413"), "{said}");
-    let said = world.ask(&format!("{post}content-length: 2"), "hi").await;
-    assert!(said.starts_with("HTTP/1.1 200"), "{said}");
+    let response = world.request(&format!("{post}content-length: {}", (1 << 20) + 1), "").await;
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
+    let response = world.request(&format!("{post}content-length: 2"), "hi").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
-/// A pod that speaks HTTP/2 only hears the client's host, and its trailers arrive.
+/// An HTTP/2-only pod receives the client's host, and its trailers are forwarded.
 #[tokio::test]
 async fn http2_goes_through_to_pods() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -180,12 +186,12 @@ async fn http2_goes_through_to_pods() {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let answer = hyper::service::service_fn(async |request: http::Request<hyper::body::Incoming>| {
-                let said = format!("{:?} {}", request.version(), request.uri());
+                let response = format!("{:?} {}", request.version(), request.uri());
                 let trailers = async {
                     Some(Ok(http::HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())])))
                 };
                 Ok::<_, std::convert::Infallible>(http::Response::new(
-                    Full::<Bytes>::from(said).with_trailers(trailers),
+                    Full::<Bytes>::from(response).with_trailers(trailers),
                 ))
             });
             tokio::spawn(
@@ -194,7 +200,7 @@ async fn http2_goes_through_to_pods() {
             );
         }
     });
-    let world = world(&[at], Speaks::Http2, json!({})).await;
+    let world = fixture(&[at], BackendProtocol::Http2, json!({})).await;
     let stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -208,72 +214,72 @@ async fn http2_goes_through_to_pods() {
 }
 
 #[tokio::test]
-async fn a_port_that_somebody_has_is_told() {
+async fn reports_port_in_use() {
     let taken = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = taken.local_addr().unwrap().port();
-    let world = world(&[], Speaks::Http1, json!({})).await;
+    let world = fixture(&[], BackendProtocol::Http1, json!({})).await;
     let ports = Ports { http: Some(port), https: Some(0) };
-    let server = Server::start(ports, Bounds::default(), Arc::new(|_| false), world.table.subscribe());
+    let server = Server::start(ports, ClientLimits::default(), Arc::new(|_| false), world.table.subscribe());
     let mut listening = server.listening();
-    let now = listening.wait_for(|now| !now.refused.is_empty()).await.unwrap().clone();
-    assert!(now.ports.len() == 1 && now.refused[0].contains(&port.to_string()), "{now:?}");
+    let now = listening.wait_for(|now| !now.errors.is_empty()).await.unwrap().clone();
+    assert!(now.ports.len() == 1 && now.errors[0].contains(&port.to_string()), "{now:?}");
 }
 
-/// Reads until the other side ends the connection, in whatever way.
+/// Reads until the peer closes or resets the connection.
 async fn end(stream: &mut TcpStream) -> Vec<u8> {
-    let mut heard = Vec::new();
-    let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut heard)).await;
-    assert!(ended.is_ok(), "it is kept for ever");
-    heard
+    let mut received = Vec::new();
+    let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut received)).await;
+    assert!(ended.is_ok(), "the connection was never closed");
+    received
 }
 
 #[tokio::test]
-async fn one_client_does_not_take_all_places() {
+async fn limits_connections_per_client() {
     let (at, _) = pod(Pod::Upgrades).await;
-    let bounds = Bounds { connections_each: 1, ..Bounds::default() };
-    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
-    let connect = async || TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
-    let ask = async |stream: &mut TcpStream| {
+    let bounds = ClientLimits { connections_per_client: 1, ..ClientLimits::default() };
+    let fixture = bounded(&[at], BackendProtocol::Http1, json!({}), bounds).await;
+    let connect = async || TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
+    let request = async |stream: &mut TcpStream| {
         let asked = stream.write_all(format!("{GET}\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n").as_bytes()).await;
         if asked.is_ok() { head(stream).await } else { None }
     };
     let mut first = connect().await;
-    assert!(ask(&mut first).await.is_some_and(|head| head.starts_with("HTTP/1.1 101")));
-    // Also one that speaks another protocol by now has its place.
-    assert!(end(&mut connect().await).await.is_empty(), "a second one came in");
+    assert!(request(&mut first).await.is_some_and(|head| head.starts_with("HTTP/1.1 101")));
+    // An upgraded connection still holds its slot.
+    assert!(end(&mut connect().await).await.is_empty(), "a second connection was accepted");
     drop(first);
-    let again = async { while ask(&mut connect().await).await.is_none() {} };
+    let again = async { while request(&mut connect().await).await.is_none() {} };
     tokio::time::timeout(Duration::from_secs(20), again).await.expect("the place is free again");
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_nothing_has_to_go() {
-    let (at, _) = pod(Pod::Keeps).await;
-    let bounds = Bounds { head_timeout: Duration::from_millis(700), ..Bounds::default() };
-    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
+async fn disconnects_idle_client() {
+    let (at, _) = pod(Pod::KeepAlive).await;
+    let bounds = ClientLimits { head_timeout: Duration::from_millis(700), ..ClientLimits::default() };
+    let fixture = bounded(&[at], BackendProtocol::Http1, json!({}), bounds).await;
     let preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-    for said in ["", "GET / HT", "PRI", preface] {
-        let mut stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
-        stream.write_all(said.as_bytes()).await.unwrap();
+    for response in ["", "GET / HT", "PRI", preface] {
+        let mut stream = TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
+        stream.write_all(response.as_bytes()).await.unwrap();
         end(&mut stream).await;
     }
-    // One that is there, answers pings, and asks no more.
-    let stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+    // A live client that acknowledges pings but sends no more requests.
+    let stream = TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
     let request = http::Request::get("http://a.example/").body(Full::<Bytes>::default()).unwrap();
     assert_eq!(sender.send_request(request).await.unwrap().into_body().collect().await.unwrap().to_bytes(), "ahoy");
     let ended = tokio::time::timeout(Duration::from_secs(20), connection).await;
-    assert!(ended.is_ok(), "it is kept for ever");
+    assert!(ended.is_ok(), "the connection was never closed");
 }
 
 #[tokio::test]
-async fn only_a_load_balancer_is_believed_who_its_client_is() {
+async fn accepts_proxy_protocol_only_from_trusted_peers() {
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let world = world(&[pod.local_addr().unwrap()], Speaks::of(None), json!({})).await;
+    let world = fixture(&[pod.local_addr().unwrap()], BackendProtocol::from_app_protocol(None), json!({})).await;
     let relayed = format!("PROXY TCP4 192.0.2.7 127.0.0.1 9 80\r\n{GET}");
-    assert!(world.ask(&relayed, "").await.starts_with("HTTP/1.1 400"));
+    assert!(world.request(&relayed, "").await.starts_with("HTTP/1.1 400"));
     let relay = tokio::net::TcpSocket::new_v4().unwrap();
     relay.bind((RELAY, 0).into()).unwrap();
     let mut stream = relay.connect(([127, 0, 0, 1], world.port).into()).await.unwrap();
@@ -286,9 +292,9 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(30), work).await.expect("it takes for ever")
 }
 
-/// A request that has reached a pod: the client's end, and the pod's.
-async fn under_way(world: &World, pod: &TcpListener) -> (TcpStream, TcpStream) {
-    let mut client = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+/// Sends a request to a pod, and returns the client and pod sides.
+async fn request_in_flight(fixture: &Fixture, pod: &TcpListener) -> (TcpStream, TcpStream) {
+    let mut client = TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
     client.write_all(format!("{GET}\r\n\r\n").as_bytes()).await.unwrap();
     let (mut asked, _) = soon(pod.accept()).await.unwrap();
     head(&mut asked).await.unwrap();
@@ -296,13 +302,13 @@ async fn under_way(world: &World, pod: &TcpListener) -> (TcpStream, TcpStream) {
 }
 
 #[tokio::test]
-async fn slow_lorises_go_though_they_keep_sending_and_others_get_their_places() {
-    let (at, _) = pod(Pod::Keeps).await;
-    let bounds = Bounds { connections: 20, head_timeout: Duration::from_secs(1), ..Bounds::default() };
-    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
+async fn disconnects_slowloris_clients() {
+    let (at, _) = pod(Pod::KeepAlive).await;
+    let bounds = ClientLimits { connections: 20, head_timeout: Duration::from_secs(1), ..ClientLimits::default() };
+    let fixture = bounded(&[at], BackendProtocol::Http1, json!({}), bounds).await;
     let mut lorises = tokio::task::JoinSet::new();
     for _ in 0..30 {
-        let mut stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+        let mut stream = TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
         stream.write_all(format!("{GET}\r\nx: ").as_bytes()).await.unwrap();
         lorises.spawn(async move {
             while stream.write_all(b"x").await.is_ok() {
@@ -310,59 +316,63 @@ async fn slow_lorises_go_though_they_keep_sending_and_others_get_their_places() 
             }
         });
     }
-    assert!(world.ask(GET, "").await.ends_with("ahoy"));
+    assert!(fixture.request(GET, "").await.ends_with("ahoy"));
     soon(lorises.join_all()).await;
 }
 
 #[tokio::test]
 async fn a_client_that_reads_nothing_does_not_hold_a_pod() {
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let bounds = Bounds { stall_timeout: Duration::from_millis(500), ..Bounds::default() };
-    let world = bounded(&[pod.local_addr().unwrap()], Speaks::Http1, json!({}), bounds).await;
-    let (_client, mut asked) = under_way(&world, &pod).await;
+    let bounds = ClientLimits { stall_timeout: Duration::from_millis(500), ..ClientLimits::default() };
+    let fixture = bounded(&[pod.local_addr().unwrap()], BackendProtocol::Http1, json!({}), bounds).await;
+    let (_client, mut asked) = request_in_flight(&fixture, &pod).await;
     asked.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
     soon(async { while asked.write_all(&[0; 1 << 16]).await.is_ok() {} }).await;
 }
 
 #[tokio::test]
-async fn draining_answers_what_is_under_way_and_takes_no_more() {
+async fn drain_completes_in_flight_requests_only() {
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let world = world(&[pod.local_addr().unwrap()], Speaks::Http1, json!({})).await;
-    let (mut client, mut asked) = under_way(&world, &pod).await;
+    let world = fixture(&[pod.local_addr().unwrap()], BackendProtocol::Http1, json!({})).await;
+    let (mut client, mut asked) = request_in_flight(&world, &pod).await;
     let closed = async { while TcpStream::connect(("127.0.0.1", world.port)).await.is_ok() {} };
     tokio::select! {
-        () = world.server.drain() => panic!("a request was left without its answer"),
+        () = world.server.drain() => panic!("drain finished with a request still in flight"),
         () = soon(closed) => {}
     }
     asked.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nahoy").await.unwrap();
-    let said = String::from_utf8(end(&mut client).await).unwrap();
-    assert!(said.contains("connection: close") && said.ends_with("ahoy"), "{said}");
+    let response = String::from_utf8(end(&mut client).await).unwrap();
+    assert!(response.contains("connection: close") && response.ends_with("ahoy"), "{response}");
     soon(world.server.drain()).await;
 }
 
 #[tokio::test]
-async fn the_time_of_a_route_is_for_the_whole_answer() {
-    use skiff_routing::{Action, Attachment, Listener, Match, Part, Route, Rule, Share, Terms};
+async fn route_timeout_covers_entire_response() {
+    use skiff_routing::{Action, Attachment, Listener, Match, Part, ProxyOptions, Route, Rule, WeightedBackend};
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let world = world(&[pod.local_addr().unwrap()], Speaks::Http1, json!({})).await;
+    let world = fixture(&[pod.local_addr().unwrap()], BackendProtocol::Http1, json!({})).await;
     world.table.send_modify(|table| {
-        let shares = vec![Share { weight: 1, target: table.routes.targets().pop_first().cloned(), ..Share::default() }];
-        let terms = Terms { whole_timeout: Some(Duration::from_secs(2)), ..Terms::default() };
+        let shares = vec![WeightedBackend {
+            weight: 1,
+            target: table.routes.targets().pop_first().cloned(),
+            ..WeightedBackend::default()
+        }];
+        let terms = ProxyOptions { whole_timeout: Some(Duration::from_secs(2)), ..ProxyOptions::default() };
         let rules =
             vec![Rule { matches: vec![Match::default()], action: Action { shares, terms, ..Action::default() } }];
         let attachments = vec![Attachment { hosts: vec![String::new()], ..Attachment::default() }];
         let parts = [Part::Listeners(vec![Listener::default()]), Part::Route(Route { since: 0, attachments, rules })];
         Arc::make_mut(table).routes = Arc::new(Routes::new([], &parts));
     });
-    let (mut client, mut asked) = under_way(&world, &pod).await;
+    let (mut client, mut asked) = request_in_flight(&world, &pod).await;
     asked.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nahoy").await.unwrap();
-    assert!(world.ask(GET, "").await.starts_with("HTTP/1.1 504"));
+    assert!(world.request(GET, "").await.starts_with("HTTP/1.1 504"));
     assert!(end(&mut client).await.ends_with(b"ahoy"));
 }
 
 /// Requests an upgrade for a host: the connection and the status code.
-async fn upgrade(world: &World, host: &str) -> (TcpStream, String) {
-    let mut stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+async fn upgrade(fixture: &Fixture, host: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(("127.0.0.1", fixture.port)).await.unwrap();
     let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let status = soon(head(&mut stream)).await.unwrap()[9..12].to_owned();
@@ -372,8 +382,10 @@ async fn upgrade(world: &World, host: &str) -> (TcpStream, String) {
 #[tokio::test]
 async fn upgrades_of_one_namespace_leave_connections_for_others() {
     let (at, _) = pod(Pod::Upgrades).await;
-    let world = bounded(&[at], Speaks::Http1, json!({}), Bounds { connections: 8, ..Bounds::default() }).await;
-    world.table.send_modify(|table| {
+    let fixture =
+        bounded(&[at], BackendProtocol::Http1, json!({}), ClientLimits { connections: 8, ..ClientLimits::default() })
+            .await;
+    fixture.table.send_modify(|table| {
         let ingresses = ["d", "e"].map(|namespace| -> Ingress {
             let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
             let spec = json!({"rules": [{"host": namespace}], "defaultBackend": backend});
@@ -381,37 +393,37 @@ async fn upgrades_of_one_namespace_leave_connections_for_others() {
         });
         let (table, routes) = (Arc::make_mut(table), Arc::new(Routes::new(&ingresses, [])));
         for target in routes.targets() {
-            table.set_backend(target, Some(Backend { endpoints: vec![at], speaks: Speaks::Http1 }));
+            table.set_backend(target, Some(Backend { endpoints: vec![at], protocol: BackendProtocol::Http1 }));
         }
         table.routes = routes;
     });
     let mut open = Vec::new();
     for _ in 0..10 {
-        open.push(upgrade(&world, "d").await);
+        open.push(upgrade(&fixture, "d").await);
     }
     assert_eq!(open.iter().map(|(_, status)| &**status).collect::<Vec<_>>(), [&["101"; 6][..], &["503"; 4]].concat());
-    assert_eq!(upgrade(&world, "e").await.1, "101");
+    assert_eq!(upgrade(&fixture, "e").await.1, "101");
     drop(open);
-    soon(async { while upgrade(&world, "d").await.1 != "101" {} }).await;
+    soon(async { while upgrade(&fixture, "d").await.1 != "101" {} }).await;
 }
 
 #[tokio::test]
 async fn idle_upgraded_connection_is_closed() {
     let (at, _) = pod(Pod::Upgrades).await;
-    let bounds = Bounds { upgrade_idle_timeout: Duration::from_millis(300), ..Bounds::default() };
-    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
-    let (mut stream, status) = upgrade(&world, "a.example").await;
+    let bounds = ClientLimits { upgrade_idle_timeout: Duration::from_millis(300), ..ClientLimits::default() };
+    let fixture = bounded(&[at], BackendProtocol::Http1, json!({}), bounds).await;
+    let (mut stream, status) = upgrade(&fixture, "a.example").await;
     assert_eq!((&*status, end(&mut stream).await.len()), ("101", 0));
 }
 
 #[tokio::test]
 async fn unenforced_restriction_denies_the_route() {
-    let (at, connections) = pod(Pod::Keeps).await;
-    let world = world(&[at], Speaks::Http1, json!({})).await;
+    let (at, connections) = pod(Pod::KeepAlive).await;
+    let world = fixture(&[at], BackendProtocol::Http1, json!({})).await;
     let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
     let metadata = json!({"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-type": "basic"}});
     let ingress = serde_json::from_value(json!({"metadata": metadata, "spec": {"defaultBackend": backend}})).unwrap();
     world.table.send_modify(|table| Arc::make_mut(table).routes = Arc::new(Routes::new([&ingress], [])));
-    assert!(world.ask(GET, "").await.starts_with("HTTP/1.1 403"));
+    assert!(world.request(GET, "").await.starts_with("HTTP/1.1 403"));
     assert_eq!(connections.load(Ordering::SeqCst), 0);
 }

@@ -1,4 +1,5 @@
-//! Tracked flows: found and deleted, so that a client whose endpoint went away is sent to another at its next packet.
+//! Finds and deletes conntrack entries, so that a client whose endpoint was removed reaches another one with its next
+//! packet.
 
 use std::net::IpAddr;
 
@@ -14,7 +15,7 @@ const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
 const CTA_STATUS_MASK: u16 = 26;
-/// A packet came back (enum ip_conntrack_status).
+/// A reply was seen (enum ip_conntrack_status).
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 
 /// One direction of a flow.
@@ -28,48 +29,53 @@ pub struct Tuple {
     pub destination_port: u16,
 }
 
-/// A flow as first seen, and as its answers look: the answers' source is the endpoint that was chosen.
+/// A flow's original and reply tuples. The reply's source is the selected endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
     pub original: Tuple,
     pub reply: Tuple,
-    /// Whether anything came back.
-    pub answered: bool,
+    /// Whether a reply was seen.
+    pub replied: bool,
 }
 
-/// Which flows are looked at.
+/// The class of flows to search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Among {
+pub enum FlowFilter {
     Udp,
-    /// Since Linux 5.15 the kernel picks these itself, from what may be hundreds of thousands.
-    Unanswered,
+    /// Since Linux 5.15 the kernel filters these itself, which matters with hundreds of thousands of flows.
+    Unreplied,
 }
 
-/// The flows of a family that `matches` picks.
-pub fn find(socket: &mut Socket, family: Family, among: Among, matches: impl Fn(&Flow) -> bool) -> Result<Vec<Flow>> {
+/// The flows of a family that satisfy `matches`.
+pub fn find(
+    socket: &mut Socket,
+    family: Family,
+    filter: FlowFilter,
+    matches: impl Fn(&Flow) -> bool,
+) -> Result<Vec<Flow>> {
     let mut found = Vec::new();
     let mut message = Message::new(SUBSYSTEM | GET, 0);
     message.raw(&[family as u8, 0, 0, 0]);
-    if among == Among::Unanswered {
+    if filter == FlowFilter::Unreplied {
         message.attr(CTA_STATUS, &[0; 4]).attr(CTA_STATUS_MASK, &IPS_SEEN_REPLY.to_be_bytes());
     }
-    let is_among = |flow: &Flow| match among {
-        Among::Udp => flow.original.protocol == libc::IPPROTO_UDP as u8,
-        Among::Unanswered => !flow.answered,
+    let passes_filter = |flow: &Flow| match filter {
+        FlowFilter::Udp => flow.original.protocol == libc::IPPROTO_UDP as u8,
+        FlowFilter::Unreplied => !flow.replied,
     };
     socket.dump("list the tracked connections", message, |_, payload| {
-        found.extend(flow_of(payload).filter(|flow| is_among(flow) && matches(flow)));
+        found.extend(flow_of(payload).filter(|flow| passes_filter(flow) && matches(flow)));
     })?;
     Ok(found)
 }
 
-/// One that is gone is not an error.
+/// Deletes flows. Missing ones are ignored.
 pub fn delete(socket: &mut Socket, family: Family, flows: &[Flow]) -> Result<()> {
     for flow in flows {
         let mut message = Message::new(SUBSYSTEM | DELETE, 0);
         message.raw(&[family as u8, 0, 0, 0]).nest(CTA_TUPLE_ORIG, |tuple| write_tuple(tuple, &flow.original));
         match socket.request("delete a tracked connection", message) {
-            Err(error) if !error.is_gone() => return Err(error),
+            Err(error) if !error.is_not_found() => return Err(error),
             _ => {}
         }
     }
@@ -81,7 +87,7 @@ fn flow_of(payload: &[u8]) -> Option<Flow> {
     Some(Flow {
         original: tuple_of(wire::find(attributes, CTA_TUPLE_ORIG)?)?,
         reply: tuple_of(wire::find(attributes, CTA_TUPLE_REPLY)?)?,
-        answered: wire::find(attributes, CTA_STATUS)
+        replied: wire::find(attributes, CTA_STATUS)
             .and_then(|value| value.try_into().ok())
             .is_some_and(|status| u32::from_be_bytes(status) & IPS_SEEN_REPLY != 0),
     })

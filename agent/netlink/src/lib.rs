@@ -1,17 +1,17 @@
-//! The kernel's network, spoken to by netlink.
+//! A small synchronous netlink client for links, routes, nftables, conntrack and WireGuard.
 //!
-//! A node's pod network and the local cluster's switch both make links, routes and nftables rules, and neither may need `ip` or `nft`. They share
-//! this small synchronous client: a request is one system call and one answer, well under a millisecond, and a socket stays in the network namespace
-//! in which it was opened, so that one process can hold a socket for each of many namespaces ([`netns::inside`] opens them there).
+//! The pod network and the local cluster's switch use it so that they do not depend on `ip` or `nft`. A request is one
+//! system call and one response, well under a millisecond. A socket stays in the network namespace in which it was
+//! opened, so one process can hold sockets for many namespaces ([`netns::inside`] opens them).
 //!
-//! - [`wire`]: messages and attributes as bytes. Pure.
-//! - [`socket`]: requests, dumps and atomic batches, and errors that carry the kernel's own words.
-//! - [`route`]: links, addresses, routes, neighbours, rates (rtnetlink(7)).
+//! - [`wire`]: message and attribute encoding, with no I/O.
+//! - [`socket`]: requests, dumps, atomic batches, and errors with the kernel's message.
+//! - [`route`]: links, addresses, routes, neighbours and rate limits (rtnetlink(7)).
 //! - [`nft`]: nftables objects, expressions and batches.
-//! - [`monitor`]: notifications about changes to all of these.
+//! - [`monitor`]: change notifications for all of these.
 //! - [`conntrack`]: finding and deleting tracked flows.
-//! - [`wireguard`]: the keys and peers of the kernel's WireGuard.
-//! - [`cidr`]: a range of addresses.
+//! - [`wireguard`]: keys and peers of kernel WireGuard devices.
+//! - [`cidr`]: address ranges.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

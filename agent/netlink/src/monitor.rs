@@ -1,6 +1,6 @@
 //! Kernel notifications about changes to links, addresses, routes, neighbours, forwarding sysctls and nftables.
 //!
-//! The kernel either delivers every notification or reports an overrun, so a reader that sees neither knows that nothing changed.
+//! The kernel either delivers every notification or reports an overrun, so if there is neither, nothing changed.
 
 use std::collections::BTreeSet;
 use std::os::fd::AsFd as _;
@@ -21,13 +21,14 @@ const GEN_PROCESS_NAME: u16 = 3;
 /// A summary of the notifications since the last call.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// A link, an address or a sysctl changed, or a route of the monitored protocol was deleted or may have been replaced.
+    /// A link, an address or a sysctl changed, or a route of the monitored protocol was deleted or may have been
+    /// replaced.
     pub links_or_routes: bool,
     /// The devices whose neighbour or forwarding entries changed.
     pub neighbours: BTreeSet<u32>,
     /// The nftables tables that another program changed.
     pub tables: BTreeSet<Table>,
-    /// Those of them in which more than set elements changed.
+    /// The subset of those tables with changes other than set elements.
     pub restructured: BTreeSet<Table>,
     /// The name of the last process that changed nftables.
     pub process: Option<String>,
@@ -38,7 +39,7 @@ pub struct Changes {
 /// A subscription in the network namespace in which it was opened.
 #[derive(Debug)]
 pub struct Monitor {
-    /// With the protocol of the routes that matter.
+    /// The rtnetlink socket and the route protocol to monitor.
     routes: Option<(Socket, u8)>,
     nftables: Option<Socket>,
 }
@@ -46,7 +47,7 @@ pub struct Monitor {
 impl Monitor {
     /// Subscribes to nftables, if the kernel has it. Changes made through [`crate::nft::Nft`] are not reported.
     pub fn nftables() -> Result<Monitor> {
-        let nftables = crate::nft::Nft::open_if_there()?.map(|_| Socket::netfilter()).transpose()?;
+        let nftables = crate::nft::Nft::open_if_supported()?.map(|_| Socket::netfilter()).transpose()?;
         if let Some(socket) = &nftables {
             socket.ignore_tagged_senders()?;
             socket.subscribe(&[NFTABLES_GROUP])?;

@@ -1,4 +1,5 @@
-//! Work inside another network namespace, done by a thread of its own so that no other work of the process is moved there.
+//! Network namespace helpers. Work in another namespace runs on a dedicated thread, so the rest of the process is
+//! unaffected.
 
 use std::fs::File;
 use std::io;
@@ -19,16 +20,16 @@ pub fn current() -> Result<File> {
     open(Path::new("/proc/thread-self/ns/net"))
 }
 
-/// A new network namespace, which lives as long as the file (or a process or mount) holds it. Its loopback is down.
+/// Creates a network namespace, which exists while a file, process or mount references it. Its loopback is down.
 pub fn create() -> Result<File> {
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)
-            .map_err(|error| Error::new("make a network namespace (this needs root)", error))?;
+            .map_err(|error| Error::new("create a network namespace (this needs root)", error))?;
         current()
     })
 }
 
-/// Runs `work` in a namespace and hands back its answer. Sockets that it opens stay in that namespace.
+/// Runs `work` in a namespace and returns its result. Sockets that it opens stay in that namespace.
 pub fn inside<T: Send>(namespace: BorrowedFd<'_>, work: impl FnOnce() -> T + Send) -> Result<T> {
     on_thread(|| {
         setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|error| Error::new("enter a network namespace", error))?;
@@ -43,12 +44,12 @@ pub fn inside_file<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -
 
 fn on_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     std::thread::scope(|scope| match scope.spawn(work).join() {
-        Ok(answer) => answer,
+        Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     })
 }
 
-/// Writes a kernel parameter of the calling thread's namespace, `net/ipv4/ip_forward` for example.
+/// Sets a sysctl in the calling thread's namespace, such as `net/ipv4/ip_forward`.
 pub fn set_parameter(name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/{name}");
     let fail = |error: io::Error| Error::new(format!("write {value} to {path}"), error);

@@ -1,4 +1,4 @@
-//! Links, addresses, routes and neighbours of one network namespace (rtnetlink(7)).
+//! Links, addresses, routes and neighbours of a network namespace (rtnetlink(7)).
 
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -25,7 +25,7 @@ pub type Mac = [u8; 6];
 pub struct Link {
     pub index: u32,
     pub name: String,
-    /// The free text that can be put on a device: where a restarted owner finds what a device is for.
+    /// The device's free-form alias, which lets a restarted owner identify it.
     pub alias: String,
     pub mac: Option<Mac>,
     pub mtu: u32,
@@ -43,12 +43,12 @@ pub struct Neighbour {
     pub mac: Mac,
 }
 
-/// One end of a veth pair to be made.
+/// One end of a veth pair to create.
 #[derive(Debug, Clone, Copy)]
-pub struct End<'a> {
+pub struct VethEnd<'a> {
     pub name: &'a str,
     pub mac: Option<Mac>,
-    /// The namespace it is made in; none is the socket's.
+    /// The namespace to create it in. `None` means the socket's namespace.
     pub namespace: Option<BorrowedFd<'a>>,
 }
 
@@ -58,12 +58,12 @@ pub struct Address {
     pub index: u32,
     pub ip: IpAddr,
     pub prefix: u8,
-    /// `RT_SCOPE_HOST` keeps it from being chosen as a source.
+    /// `RT_SCOPE_HOST` prevents it from being chosen as a source address.
     pub scope: u8,
 }
 
 impl Address {
-    /// One address without a subnet around it.
+    /// A single address with a full-length prefix.
     pub fn host(index: u32, ip: IpAddr, scope: u8) -> Address {
         Address { index, ip, prefix: Cidr::host(ip).prefix(), scope }
     }
@@ -75,20 +75,20 @@ pub struct Route {
     pub to: Cidr,
     pub device: Option<u32>,
     pub via: Option<IpAddr>,
-    /// The source to prefer.
+    /// The preferred source address.
     pub source: Option<IpAddr>,
-    /// Who made it (rtm_protocol); how an owner finds its own again.
+    /// The route's origin (rtm_protocol), which lets an owner find its routes.
     pub protocol: u8,
-    /// `RTN_UNICAST`, or `RTN_UNREACHABLE` to refuse at once.
+    /// `RTN_UNICAST`, or `RTN_UNREACHABLE` to reject packets immediately.
     pub kind: u8,
-    /// The gateway is on the device although no subnet says so.
+    /// The gateway is directly reachable even though no subnet covers it.
     pub onlink: bool,
-    /// The largest packet, where that is less than the device takes.
+    /// The route's MTU, if it is lower than the device's.
     pub mtu: Option<u32>,
 }
 
 impl Route {
-    /// A route straight to what is on a device.
+    /// A directly connected route on a device.
     pub fn direct(to: Cidr, device: u32, protocol: u8) -> Route {
         Route {
             to,
@@ -103,7 +103,7 @@ impl Route {
     }
 }
 
-/// The network configuration of the namespace it was opened in.
+/// An rtnetlink client for the namespace in which it was opened.
 #[derive(Debug)]
 pub struct Rt {
     socket: Socket,
@@ -122,17 +122,19 @@ impl Rt {
         Ok(links)
     }
 
-    /// The device of a name, if there is one.
+    /// Looks up a device by name.
     pub fn link(&mut self, name: &str) -> Result<Option<Link>> {
         let mut message = Message::new(libc::RTM_GETLINK, 0);
         message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
         let mut found = None;
-        gone_is_fine(self.socket.ask(&format!("find the device {name}"), message, |payload| found = link_of(payload)))?;
+        ignore_not_found(
+            self.socket.query(&format!("find the device {name}"), message, |payload| found = link_of(payload)),
+        )?;
         Ok(found)
     }
 
-    /// Makes a veth pair; each end may be in a namespace of its own from the start.
-    pub fn add_veth(&mut self, one: End<'_>, other: End<'_>, mtu: u32, alias: &str) -> Result<()> {
+    /// Creates a veth pair. Each end can be created directly in a different namespace.
+    pub fn add_veth(&mut self, one: VethEnd<'_>, other: VethEnd<'_>, mtu: u32, alias: &str) -> Result<()> {
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message.raw(&[0; IFINFO_LENGTH]);
         put_end(&mut message, &one, mtu);
@@ -144,32 +146,33 @@ impl Rt {
                 });
             });
         });
-        self.socket.request(&format!("make the veth pair {} and {}", one.name, other.name), message)?;
-        // The alias is taken only by a change of an existing device.
+        self.socket.request(&format!("create the veth pair {} and {}", one.name, other.name), message)?;
+        // The kernel accepts an alias only when modifying an existing device.
         if alias.is_empty() {
             return Ok(());
         }
         let mut message = Message::new(libc::RTM_SETLINK, 0);
         message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, one.name).attr(libc::IFLA_IFALIAS, alias.as_bytes());
-        self.socket.request(&format!("label the device {}", one.name), message)
+        self.socket.request(&format!("set the alias of the device {}", one.name), message)
     }
 
-    /// Makes a bridge.
+    /// Creates a bridge.
     pub fn add_bridge(&mut self, name: &str) -> Result<()> {
         self.add_link("bridge", name)
     }
 
-    /// Makes a device of a kind that needs no more than a name.
+    /// Creates a device of a type that needs only a name.
     pub fn add_link(&mut self, kind: &str, name: &str) -> Result<()> {
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
         message.nest(IFLA_LINKINFO, |info| {
             info.attr(IFLA_INFO_KIND, kind.as_bytes());
         });
-        self.socket.request(&format!("make the {kind} {name}"), message)
+        self.socket.request(&format!("create the {kind} {name}"), message)
     }
 
-    /// Makes a VXLAN device that learns nothing by itself: `id` and UDP `port` name the overlay, `local` is the outer source address.
+    /// Creates a VXLAN device with learning disabled. `id` is the VNI, `port` the UDP port and `local` the outer source
+    /// address.
     pub fn add_vxlan(&mut self, name: &str, id: u32, port: u16, local: IpAddr, mac: Mac, mtu: u32) -> Result<()> {
         const IFLA_VXLAN_ID: u16 = 1;
         const IFLA_VXLAN_LEARNING: u16 = 7;
@@ -188,7 +191,7 @@ impl Rt {
                     .attr(IFLA_VXLAN_PORT, &port.to_be_bytes());
             });
         });
-        self.socket.request(&format!("make the VXLAN device {name}"), message)
+        self.socket.request(&format!("create the VXLAN device {name}"), message)
     }
 
     pub fn set_up(&mut self, index: u32) -> Result<()> {
@@ -201,22 +204,22 @@ impl Rt {
         self.socket.request(&format!("bring device {index} up"), message)
     }
 
-    /// It loses its routes and neighbours. One that is gone is not an error.
+    /// Sets a device down, which removes its routes and neighbours. A missing device is ignored.
     pub fn set_down(&mut self, index: u32) -> Result<()> {
         let mut header = header_for(index);
         header[12..16].copy_from_slice(&UP.to_ne_bytes());
         let mut message = Message::new(libc::RTM_NEWLINK, 0);
         message.raw(&header);
-        gone_is_fine(self.socket.request(&format!("take device {index} down"), message))
+        ignore_not_found(self.socket.request(&format!("take device {index} down"), message))
     }
 
     pub fn set_mtu(&mut self, index: u32, mtu: u32) -> Result<()> {
         let mut message = Message::new(libc::RTM_SETLINK, 0);
         message.raw(&header_for(index)).number(libc::IFLA_MTU, mtu);
-        self.socket.request(&format!("give device {index} an MTU of {mtu}"), message)
+        self.socket.request(&format!("set the MTU of device {index} to {mtu}"), message)
     }
 
-    /// Holds what a device sends to so many bytes a second, by a token bucket (tc-tbf(8)).
+    /// Limits a device's egress rate in bytes per second with a token bucket (tc-tbf(8)).
     pub fn set_rate(&mut self, index: u32, bytes_per_second: u64) -> Result<()> {
         const TCA_TBF_PARMS: u16 = 1;
         const TCA_TBF_RATE64: u16 = 4;
@@ -224,7 +227,7 @@ impl Rt {
         const ROOT: u32 = u32::MAX;
         const ETHERNET: [u8; 4] = [0, 1, 0, 0];
         let narrow = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
-        // What 10 ms carry goes at once, at least the largest packet; what 25 ms carry may wait.
+        // The burst is 10 ms of traffic, but at least the largest packet. Another 25 ms may be queued.
         let burst = narrow(bytes_per_second / 100).max(1 << 16);
         let limit = burst.saturating_add(narrow(bytes_per_second / 40));
         // struct tc_tbf_qopt: the rate and a peak rate, three words each, then the limit.
@@ -235,21 +238,21 @@ impl Rt {
             options.attr(TCA_TBF_PARMS, parameters.map(u32::to_ne_bytes).as_flattened());
             options.attr(TCA_TBF_RATE64, &bytes_per_second.to_ne_bytes()).number(TCA_TBF_BURST, burst);
         });
-        self.socket.request(&format!("hold device {index} to {bytes_per_second} bytes a second"), message)
+        self.socket.request(&format!("limit device {index} to {bytes_per_second} bytes per second"), message)
     }
 
-    /// Makes a device a port of a bridge.
+    /// Attaches a device to a bridge.
     pub fn set_master(&mut self, index: u32, master: u32) -> Result<()> {
         let mut message = Message::new(libc::RTM_SETLINK, 0);
         message.raw(&header_for(index)).number(libc::IFLA_MASTER, master);
-        self.socket.request(&format!("join device {index} to bridge {master}"), message)
+        self.socket.request(&format!("attach device {index} to bridge {master}"), message)
     }
 
-    /// Deletes a device (and its pair). One that is gone is not an error.
+    /// Deletes a device and its veth peer. A missing device is ignored.
     pub fn delete_link(&mut self, index: u32) -> Result<()> {
         let mut message = Message::new(libc::RTM_DELLINK, 0);
         message.raw(&header_for(index));
-        gone_is_fine(self.socket.request(&format!("delete device {index}"), message))
+        ignore_not_found(self.socket.request(&format!("delete device {index}"), message))
     }
 
     pub fn addresses(&mut self) -> Result<Vec<Address>> {
@@ -260,24 +263,24 @@ impl Rt {
         Ok(found)
     }
 
-    /// Puts an address on a device. One that is there is not an error.
+    /// Adds an address to a device. An existing address is not an error.
     pub fn add_address(&mut self, address: Address) -> Result<()> {
         let message = address_message(libc::RTM_NEWADDR, REPLACE, &address);
-        self.socket.request(&format!("put {}/{} on device {}", address.ip, address.prefix, address.index), message)
+        self.socket.request(&format!("add {}/{} to device {}", address.ip, address.prefix, address.index), message)
     }
 
-    /// The same for so many seconds from now, after which the kernel takes it away. It is not preferred as a source.
-    pub fn lend_address(&mut self, address: Address, seconds: u32) -> Result<()> {
+    /// Adds an address that the kernel removes after `seconds`. It is not preferred as a source address.
+    pub fn add_expiring_address(&mut self, address: Address, seconds: u32) -> Result<()> {
         let mut message = address_message(libc::RTM_NEWADDR, REPLACE, &address);
-        // Of two attributes of a kind the last counts.
+        // If an attribute is repeated, the last one wins.
         message.attr(libc::IFA_CACHEINFO, [0, seconds, 0, 0].map(u32::to_ne_bytes).as_flattened());
-        self.socket.request(&format!("put {} on device {} for {seconds} s", address.ip, address.index), message)
+        self.socket.request(&format!("add {} to device {} for {seconds} s", address.ip, address.index), message)
     }
 
-    /// Takes an address away. One that is gone is not an error.
+    /// Removes an address. A missing address is ignored.
     pub fn delete_address(&mut self, address: Address) -> Result<()> {
         let message = address_message(libc::RTM_DELADDR, 0, &address);
-        gone_is_fine(self.socket.request(&format!("take {} from device {}", address.ip, address.index), message))
+        ignore_not_found(self.socket.request(&format!("remove {} from device {}", address.ip, address.index), message))
     }
 
     /// The routes of the main table.
@@ -294,10 +297,10 @@ impl Rt {
         self.socket.request(&format!("add a route to {}", route.to), route_message(libc::RTM_NEWROUTE, REPLACE, route))
     }
 
-    /// Deletes a route. One that is gone is not an error.
+    /// Deletes a route. A missing route is ignored.
     pub fn delete_route(&mut self, route: &Route) -> Result<()> {
         let what = format!("delete the route to {}", route.to);
-        gone_is_fine(self.socket.request(&what, route_message(libc::RTM_DELROUTE, 0, route)))
+        ignore_not_found(self.socket.request(&what, route_message(libc::RTM_DELROUTE, 0, route)))
     }
 
     /// The permanent ARP and NDP entries.
@@ -305,7 +308,7 @@ impl Rt {
         self.permanent_entries(libc::AF_UNSPEC)
     }
 
-    /// The permanent forwarding entries that lead to another machine.
+    /// The permanent FDB entries that point to remote machines.
     pub fn forwardings(&mut self) -> Result<Vec<Neighbour>> {
         self.permanent_entries(libc::AF_BRIDGE)
     }
@@ -324,7 +327,7 @@ impl Rt {
         self.socket.request(&format!("set the MAC address of device {index}"), message)
     }
 
-    /// Says once and for all which link-layer address an IP has on a device: nobody asks by ARP.
+    /// Adds a permanent neighbour entry, so that no ARP or NDP lookup is needed.
     pub fn add_neighbour(&mut self, device: u32, ip: IpAddr, mac: Mac) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, wire::family(ip).into(), device, 0);
         message.address(libc::NDA_DST, ip).attr(libc::NDA_LLADDR, &mac);
@@ -334,20 +337,20 @@ impl Rt {
     pub fn delete_neighbour(&mut self, device: u32, ip: IpAddr) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_DELNEIGH, 0, wire::family(ip).into(), device, 0);
         message.address(libc::NDA_DST, ip);
-        gone_is_fine(self.socket.request(&format!("forget the neighbour {ip}"), message))
+        ignore_not_found(self.socket.request(&format!("delete the neighbour {ip}"), message))
     }
 
-    /// Says behind which machine a link-layer address of a VXLAN device is.
+    /// Adds a VXLAN FDB entry that maps a MAC address to a remote machine.
     pub fn add_forwarding(&mut self, device: u32, mac: Mac, machine: IpAddr) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, libc::AF_BRIDGE, device, NTF_SELF);
         message.attr(libc::NDA_LLADDR, &mac).address(libc::NDA_DST, machine);
-        self.socket.request(&format!("forward to the machine {machine}"), message)
+        self.socket.request(&format!("add a forwarding entry for {machine}"), message)
     }
 
     pub fn delete_forwarding(&mut self, device: u32, mac: Mac, machine: IpAddr) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, device, NTF_SELF);
         message.attr(libc::NDA_LLADDR, &mac).address(libc::NDA_DST, machine);
-        gone_is_fine(self.socket.request(&format!("stop forwarding to the machine {machine}"), message))
+        ignore_not_found(self.socket.request(&format!("delete the forwarding entry for {machine}"), message))
     }
 }
 
@@ -356,9 +359,9 @@ const NTF_SELF: u8 = 2;
 const NUD_PERMANENT: u16 = 0x80;
 const RTNH_F_ONLINK: u32 = 4;
 
-fn gone_is_fine(answer: Result<()>) -> Result<()> {
-    match answer {
-        Err(error) if error.is_gone() => Ok(()),
+fn ignore_not_found(result: Result<()>) -> Result<()> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(()),
         other => other,
     }
 }
@@ -369,7 +372,7 @@ fn header_for(index: u32) -> [u8; IFINFO_LENGTH] {
     header
 }
 
-fn put_end(message: &mut Message, end: &End<'_>, mtu: u32) {
+fn put_end(message: &mut Message, end: &VethEnd<'_>, mtu: u32) {
     message.text(libc::IFLA_IFNAME, end.name).number(libc::IFLA_MTU, mtu);
     if let Some(mac) = end.mac {
         message.attr(libc::IFLA_ADDRESS, &mac);
@@ -409,14 +412,15 @@ fn permanent_neighbour_of(payload: &[u8]) -> Option<Neighbour> {
 
 fn address_message(kind: u16, flags: i32, address: &Address) -> Message {
     let mut message = Message::new(kind, flags);
-    // Who gives an address knows that it is free: it is used at once, without a second of asking around.
+    // The caller guarantees that the address is unique, so skip the second of duplicate address detection.
     let flags = if address.ip.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
     message.raw(&[wire::family(address.ip), address.prefix, flags, address.scope]).raw(&address.index.to_ne_bytes());
     message.address(libc::IFA_LOCAL, address.ip).address(libc::IFA_ADDRESS, address.ip);
     if address.ip.is_ipv4() && address.prefix < 31 {
         message.address(libc::IFA_BROADCAST, Cidr::around(address.ip, address.prefix).last());
     }
-    // IPv6 takes no scope from us. An address that is valid for ever and preferred no more is the last choice as well (RFC 6724, rule 3).
+    // IPv6 ignores the requested scope. A permanent but deprecated address is likewise the last choice as a source (RFC
+    // 6724, rule 3).
     if address.ip.is_ipv6() && address.scope == libc::RT_SCOPE_HOST {
         message.attr(libc::IFA_CACHEINFO, [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).as_flattened());
     }

@@ -1,4 +1,4 @@
-//! A netlink socket: a request and its answer, a dump, an atomic batch of netfilter changes.
+//! Netlink socket: requests, dumps and atomic netfilter batches.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -11,15 +11,16 @@ use nix::sys::time::TimeVal;
 
 use crate::wire::{self, HEADER, Message};
 
-/// How long the kernel may take for one answer; a commit of nftables waits for all readers, so tens of milliseconds are ordinary.
-const ANSWER_WITHIN_S: i64 = 20;
+/// Response timeout. An nftables commit waits for all readers, so tens of milliseconds are normal.
+const RESPONSE_TIMEOUT_S: i64 = 20;
 /// The initial send buffer. A batch is one datagram, so the buffer grows for a larger one.
 const SEND_BYTES: usize = 16 << 20;
 const RECEIVE_BYTES_MAX: usize = 4 << 20;
-/// A dump that the kernel marked as interrupted is read again this often.
+/// Maximum attempts for a dump that the kernel marks as interrupted.
 const DUMP_TRIES: u32 = 10;
 
-/// The upper half of the port id of every socket through which Skiff changes nftables ("SK"). The kernel assigns process ids and negative numbers.
+/// The upper half of the port id of every socket through which Skiff changes nftables ("SK"). The kernel assigns
+/// process ids and negative numbers.
 const PORT_TAG: u16 = 0x534b;
 /// Queued notifications: enough for another program that loads a few hundred thousand set elements in one transaction.
 const NOTIFICATION_BYTES_MAX: usize = 32 << 20;
@@ -32,7 +33,7 @@ const NLMSGERR_ATTR_MSG: u16 = 1;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What was asked of the kernel and why it refused, in its own words where it gave any.
+/// A failed operation, with the kernel's error message if there is one.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {reason}{}", if detail.is_empty() { String::new() } else { format!(" ({detail})") })]
 pub struct Error {
@@ -47,19 +48,14 @@ impl Error {
         Error { what: what.into(), reason: reason.into(), detail: String::new() }
     }
 
-    /// The system's error number; 0 when the failure was not the kernel's.
+    /// The errno, or 0 if the error did not come from the kernel.
     pub fn errno(&self) -> i32 {
         self.reason.raw_os_error().unwrap_or(0)
     }
 
-    /// Whether what should be removed is not there.
-    pub fn is_gone(&self) -> bool {
+    /// Whether the object does not exist.
+    pub fn is_not_found(&self) -> bool {
         [libc::ENOENT, libc::ESRCH, libc::ENODEV, libc::EADDRNOTAVAIL].contains(&self.errno())
-    }
-
-    /// Whether what should be made is there.
-    pub fn is_there(&self) -> bool {
-        self.errno() == libc::EEXIST
     }
 }
 
@@ -82,13 +78,13 @@ impl Socket {
         Socket::open(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket")
     }
 
-    /// The same, with a port id that [`Socket::ignore_tagged_senders`] recognises.
+    /// A netfilter socket with a port ID that [`Socket::ignore_tagged_senders`] recognises.
     pub(crate) fn netfilter_tagged() -> Result<Socket> {
         let ports = (0..=u16::MAX).map(|n| u32::from(PORT_TAG) << 16 | u32::from(n));
         Socket::open_at(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket", ports)
     }
 
-    /// Families that are found by name.
+    /// Generic netlink, whose families are looked up by name.
     pub fn generic() -> Result<Socket> {
         Socket::open(SockProtocol::NetlinkGeneric, "open a generic netlink socket")
     }
@@ -104,10 +100,11 @@ impl Socket {
         let (mut attempts, taken) =
             (ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0))), Err(nix::Error::EADDRINUSE));
         attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
-        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(ANSWER_WITHIN_S, 0)).map_err(fail)?;
+        setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_S, 0)).map_err(fail)?;
         setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(fail)?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(fail)?;
-        // Without these two an error is only a number, and carries the request back with it. Old kernels lack them; the number is enough then.
+        // These options add error messages and stop errors from echoing the request. Old kernels lack them and report
+        // only the errno.
         for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
             let _ = set_option(&fd, libc::SOL_NETLINK, option, &1);
         }
@@ -122,7 +119,8 @@ impl Socket {
             .map_err(|error| Error::new("subscribe to netlink notifications", error))
     }
 
-    /// Makes the kernel discard the notifications that Skiff's own changes cause, so that they neither wake the reader nor fill its buffer.
+    /// Makes the kernel discard the notifications that Skiff's own changes cause, so that they neither wake the reader
+    /// nor fill its buffer.
     pub(crate) fn ignore_tagged_senders(&self) -> Result<()> {
         let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
         // Classic BPF loads in network byte order; `nlmsg_pid` is in host byte order, at offset 12.
@@ -149,35 +147,35 @@ impl Socket {
         }
     }
 
-    /// Sends one message and waits for the kernel's yes or no. `what` names the attempt in an error.
+    /// Sends a message and waits for the acknowledgement. `what` describes the operation in errors.
     pub fn request(&mut self, what: &str, message: Message) -> Result<()> {
-        self.ask(what, message, |_| {})
+        self.query(what, message, |_| {})
     }
 
-    /// The same for a question about one object, whose payload `answer` sees.
-    pub fn ask(&mut self, what: &str, mut message: Message, mut answer: impl FnMut(&[u8])) -> Result<()> {
+    /// Like [`Socket::request`], and passes the response payload to `on_response`.
+    pub fn query(&mut self, what: &str, mut message: Message, mut on_response: impl FnMut(&[u8])) -> Result<()> {
         message.add_flags(libc::NLM_F_ACK);
         let sequence = self.next();
-        self.send(what, message.seal(sequence))?;
+        self.send(what, message.finish(sequence))?;
         loop {
             let length = self.receive(what)?;
             for got in wire::messages(&self.buffer[..length]).filter(|got| got.sequence == sequence) {
                 if got.kind == NLMSG_ERROR {
-                    return verdict(what, got);
+                    return parse_ack(what, got);
                 }
-                answer(got.payload);
+                on_response(got.payload);
             }
         }
     }
 
-    /// Asks for all objects of a kind; `each` sees the type and payload of every one.
+    /// Dumps all objects of a kind, passing each one's type and payload to `each`.
     pub fn dump(&mut self, what: &str, mut message: Message, mut each: impl FnMut(u16, &[u8])) -> Result<()> {
         message.add_flags(libc::NLM_F_DUMP);
         let mut seen: Vec<(u16, Vec<u8>)> = Vec::new();
         for _ in 0..DUMP_TRIES {
             seen.clear();
             let sequence = self.next();
-            self.send(what, message.seal(sequence))?;
+            self.send(what, message.finish(sequence))?;
             let mut interrupted = false;
             'answer: loop {
                 let length = self.receive(what)?;
@@ -188,7 +186,7 @@ impl Socket {
                     interrupted |= got.flags & NLM_F_DUMP_INTR != 0;
                     match got.kind {
                         NLMSG_DONE => break 'answer,
-                        NLMSG_ERROR => return verdict(what, got),
+                        NLMSG_ERROR => return parse_ack(what, got),
                         kind => seen.push((kind, got.payload.to_vec())),
                     }
                 }
@@ -200,44 +198,50 @@ impl Socket {
                 return Ok(());
             }
         }
-        Err(Error::new(what, io::Error::new(io::ErrorKind::Interrupted, "the kernel's list changed at every reading")))
+        Err(Error::new(
+            what,
+            io::Error::new(
+                io::ErrorKind::Interrupted,
+                "the dump was interrupted by concurrent changes on every attempt",
+            ),
+        ))
     }
 
-    /// Sends messages as one datagram in which the first and the last only mark a netfilter transaction: all of it happens, or none.
+    /// Sends `changes` in one datagram as an atomic netfilter transaction, delimited by `begin` and `end`.
     ///
-    /// Only the last change asks for an acknowledgement, so that the answers of a great batch cannot overflow the receive buffer; a refused change
-    /// answers unasked, and a refusal of the whole answers to the opening mark.
+    /// Only the last change requests an acknowledgement, so that a large batch cannot overflow the receive buffer. The
+    /// kernel always reports a failed change, and reports a failure of the entire batch against `begin`.
     pub fn batch(&mut self, what: &str, begin: Message, changes: Vec<Message>, end: Message) -> Result<()> {
         let Some(count) = changes.len().checked_sub(1) else { return Ok(()) };
         let first = self.next();
-        let mut bytes = begin.clone().seal(first).to_vec();
+        let mut bytes = begin.clone().finish(first).to_vec();
         let mut last = first;
         for (nth, mut message) in changes.into_iter().enumerate() {
             if nth == count {
                 message.add_flags(libc::NLM_F_ACK);
             }
             last = self.next();
-            bytes.extend_from_slice(message.seal(last));
+            bytes.extend_from_slice(message.finish(last));
         }
         let closing = self.next();
-        bytes.extend_from_slice(end.clone().seal(closing));
+        bytes.extend_from_slice(end.clone().finish(closing));
         if bytes.len() > SEND_BYTES {
             setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(what, error))?;
         }
         self.send(what, &bytes)?;
-        let mut refusal = None;
+        let mut first_error = None;
         loop {
             let length = self.receive(what)?;
             for got in wire::messages(&self.buffer[..length]) {
                 if got.kind != NLMSG_ERROR || got.sequence < first || got.sequence > closing {
                     continue;
                 }
-                if let Err(error) = verdict(what, got) {
+                if let Err(error) = parse_ack(what, got) {
                     let nth = got.sequence - first;
-                    refusal.get_or_insert(Error { what: format!("{what}, change {nth}"), ..error });
+                    first_error.get_or_insert(Error { what: format!("{what}, change {nth}"), ..error });
                 }
-                if got.sequence == last || (got.sequence == first && refusal.is_some()) {
-                    return refusal.map_or(Ok(()), Err);
+                if got.sequence == last || (got.sequence == first && first_error.is_some()) {
+                    return first_error.map_or(Ok(()), Err);
                 }
             }
         }
@@ -276,8 +280,8 @@ fn set_option<T>(fd: &OwnedFd, level: i32, option: i32, value: &T) -> nix::Resul
     nix::Error::result(result).map(drop)
 }
 
-/// What an NLMSG_ERROR says: an error number (0 is yes) and perhaps the kernel's sentence.
-fn verdict(what: &str, got: wire::Received<'_>) -> Result<()> {
+/// Parses an NLMSG_ERROR: an errno (0 for success) and an optional message.
+fn parse_ack(what: &str, got: wire::Received<'_>) -> Result<()> {
     let code = wire::number(got.payload).unwrap_or(0) as i32;
     if code == 0 {
         return Ok(());

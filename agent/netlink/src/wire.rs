@@ -1,5 +1,7 @@
-//! Netlink messages as bytes: a 16-byte header, a family's fixed part, and attributes in type-length-value form, padded to four bytes
-//! (netlink(7), and include/uapi/linux/netlink.h of the kernel).
+//! Netlink message encoding: a 16-byte header, a family-specific fixed part, and type-length-value attributes padded to
+//! four bytes.
+//!
+//! See netlink(7) and include/uapi/linux/netlink.h.
 
 use std::net::IpAddr;
 
@@ -24,20 +26,20 @@ impl Message {
         Message { bytes }
     }
 
-    /// Adds flags to those it has.
+    /// Adds flags to the header.
     pub fn add_flags(&mut self, flags: i32) {
         let now = u16::from_ne_bytes([self.bytes[6], self.bytes[7]]) | flags as u16;
         self.bytes[6..8].copy_from_slice(&now.to_ne_bytes());
     }
 
-    /// A family's fixed part, as it is.
+    /// Appends raw bytes, such as a family's fixed part.
     pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(bytes);
         self.pad();
         self
     }
 
-    /// One attribute. A value longer than 64 KiB cannot be said in netlink; callers split lists before.
+    /// Appends an attribute. Netlink limits values to 64 KiB, so callers must split long lists.
     pub fn attr(&mut self, kind: u16, value: &[u8]) -> &mut Self {
         debug_assert!(value.len() + 4 <= usize::from(u16::MAX), "attribute {kind} is {} bytes", value.len());
         self.bytes.extend_from_slice(&((value.len() + 4) as u16).to_ne_bytes());
@@ -45,19 +47,19 @@ impl Message {
         self.raw(value)
     }
 
-    /// A text, with the NUL that the kernel expects.
+    /// Appends a NUL-terminated string.
     pub fn text(&mut self, kind: u16, value: &str) -> &mut Self {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
         self.attr(kind, &bytes)
     }
 
-    /// A number in this machine's byte order, as rtnetlink has it.
+    /// Appends a number in host byte order, as rtnetlink uses.
     pub fn number(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attr(kind, &value.to_ne_bytes())
     }
 
-    /// A number in network byte order, as netfilter has it.
+    /// Appends a number in network byte order, as netfilter uses.
     pub fn number_be(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attr(kind, &value.to_be_bytes())
     }
@@ -66,7 +68,7 @@ impl Message {
         self.attr(kind, &skiff_types::cidr::octets(value))
     }
 
-    /// An attribute made of attributes.
+    /// Appends a nested attribute.
     pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Message)) -> &mut Self {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
@@ -78,8 +80,8 @@ impl Message {
         self
     }
 
-    /// The bytes to send under a sequence number.
-    pub fn seal(&mut self, sequence: u32) -> &[u8] {
+    /// Sets the length and sequence number and returns the bytes to send.
+    pub fn finish(&mut self, sequence: u32) -> &[u8] {
         let length = self.bytes.len() as u32;
         self.bytes[0..4].copy_from_slice(&length.to_ne_bytes());
         self.bytes[8..12].copy_from_slice(&sequence.to_ne_bytes());
@@ -91,7 +93,7 @@ impl Message {
     }
 }
 
-/// A message that the kernel sent: its type, flags and sequence, and what follows the header.
+/// A message from the kernel.
 #[derive(Debug, Clone, Copy)]
 pub struct Received<'a> {
     pub kind: u16,
@@ -100,7 +102,7 @@ pub struct Received<'a> {
     pub payload: &'a [u8],
 }
 
-/// The messages in a datagram. Ends at the first that is cut short.
+/// The messages in a datagram. Stops at the first truncated one.
 pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
     std::iter::from_fn(move || {
         let length = number(bytes)? as usize;
@@ -118,7 +120,7 @@ pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
     })
 }
 
-/// The attributes in `bytes`: type without flags, and value. Ends at the first that is cut short.
+/// The attributes in `bytes`, as type without flags and value. Stops at the first truncated one.
 pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let header = bytes.get(..4)?;
@@ -135,7 +137,7 @@ pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-/// The leading four bytes as a number of this machine.
+/// Reads the first four bytes in host byte order.
 pub fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?))
 }
@@ -150,7 +152,7 @@ pub fn family(address: IpAddr) -> u8 {
     (if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }) as u8
 }
 
-/// A text up to its NUL.
+/// Reads a NUL-terminated string.
 pub fn text(bytes: &[u8]) -> String {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     String::from_utf8_lossy(&bytes[..end]).into_owned()
@@ -161,12 +163,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn messages_round_trip() {
         let mut message = Message::new(7, 0);
         message.raw(&[1, 2, 3, 4]).text(1, "ab").nest(2, |inner| {
             inner.number(3, 9).attr(4, &[5]);
         });
-        let bytes = message.seal(11).to_vec();
+        let bytes = message.finish(11).to_vec();
         let got: Vec<_> = messages(&bytes).collect();
         assert_eq!((got.len(), got[0].kind, got[0].sequence), (1, 7, 11));
         let body = &got[0].payload[4..];
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_short_ends_quietly() {
+    fn truncated_input_yields_nothing() {
         for bytes in [&[][..], &[3, 0, 1, 0], &[40, 0, 1, 0, 9], &[0, 0, 0, 0]] {
             assert_eq!(attributes(bytes).count(), 0);
             assert_eq!(messages(bytes).count(), 0);

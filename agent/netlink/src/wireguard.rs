@@ -1,4 +1,4 @@
-//! The key and the peers of a device of the kernel's WireGuard, by generic netlink (include/uapi/linux/wireguard.h).
+//! Configures the key and peers of a kernel WireGuard device through generic netlink (include/uapi/linux/wireguard.h).
 
 use std::net::SocketAddr;
 
@@ -23,17 +23,17 @@ const ALLOWED_FAMILY: u16 = 1;
 const ALLOWED_ADDRESS: u16 = 2;
 const ALLOWED_PREFIX: u16 = 3;
 
-/// Either half of a pair of Curve25519.
+/// A public or private Curve25519 key.
 pub type Key = [u8; 32];
 
-/// Where the holder of a key is, and which addresses it may send from and is sent to.
+/// A peer's endpoint and allowed IPs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
     pub endpoint: SocketAddr,
     pub allowed: Vec<Cidr>,
 }
 
-/// A device, by its name in the namespace in which this was opened.
+/// A WireGuard device, by name, in the namespace in which this was opened.
 #[derive(Debug)]
 pub struct Wireguard {
     socket: Socket,
@@ -42,16 +42,16 @@ pub struct Wireguard {
 }
 
 impl Wireguard {
-    /// None where the kernel has no WireGuard; asking loads its module.
+    /// Returns `None` if the kernel has no WireGuard. The lookup loads the module.
     pub fn open(device: &'static str) -> Result<Option<Wireguard>> {
         let (mut socket, mut family) = (Socket::generic()?, None);
         let mut message = Message::new(libc::GENL_ID_CTRL as u16, 0);
         message.raw(&[libc::CTRL_CMD_GETFAMILY as u8, VERSION]).text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
         let id = |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
-        match socket
-            .ask("ask the kernel for WireGuard", message, |payload| family = id(payload).map(u16::from_ne_bytes))
-        {
-            Err(error) if !error.is_gone() => Err(error),
+        match socket.query("look up the WireGuard netlink family", message, |payload| {
+            family = id(payload).map(u16::from_ne_bytes)
+        }) {
+            Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(family.map(|family| Wireguard { socket, family, device })),
         }
     }
@@ -59,14 +59,14 @@ impl Wireguard {
     pub fn listen(&mut self, port: u16) -> Result<()> {
         let mut message = self.message(SET_DEVICE);
         message.attr(DEVICE_PORT, &port.to_ne_bytes());
-        self.socket.request(&format!("let {} listen at UDP port {port}", self.device), message)
+        self.socket.request(&format!("set the listen port of {} to {port}", self.device), message)
     }
 
-    /// The key that it has already changes nothing.
+    /// Sets the private key. Setting the current key is a no-op.
     pub fn set_key(&mut self, private: &Key) -> Result<()> {
         let mut message = self.message(SET_DEVICE);
         message.attr(DEVICE_PRIVATE_KEY, private);
-        self.socket.request(&format!("give {} its key", self.device), message)
+        self.socket.request(&format!("set the private key of {}", self.device), message)
     }
 
     pub fn peers(&mut self) -> Result<Vec<Key>> {
@@ -80,7 +80,7 @@ impl Wireguard {
         Ok(keys)
     }
 
-    /// Adds or changes a peer, whose session goes on; None removes it.
+    /// Adds or updates a peer without interrupting its session. `None` removes it.
     pub fn set_peer(&mut self, key: &Key, remote: Option<&Remote>) -> Result<()> {
         let mut message = self.message(SET_DEVICE);
         message.nest(DEVICE_PEERS, |peers| {
@@ -101,7 +101,7 @@ impl Wireguard {
 
 fn put_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
     let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
-    // struct sockaddr_in, or sockaddr_in6 with neither flow nor scope.
+    // struct sockaddr_in, or sockaddr_in6 with zero flow info and scope.
     let (before, after): (&[u8], &[u8]) = if endpoint.is_ipv4() { (&[], &[0; 8]) } else { (&[0; 4], &[0; 4]) };
     let (ip, port) = (endpoint.ip(), endpoint.port().to_be_bytes());
     peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, before, &octets(ip), after].concat());

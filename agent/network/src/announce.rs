@@ -1,6 +1,7 @@
-//! Addresses of load balancers for which this node answers on its segment.
+//! Announces `LoadBalancer` Service IPs on the local network with ARP and NDP.
 //!
-//! The kernel answers ARP and NDP, because the address is on the uplink. It is only lent: a node whose agent is gone stops by itself, and one whose agent restarts does not.
+//! The address is added to the uplink with a short lifetime, and the kernel responds for it. It expires if the agent
+//! dies but survives an agent restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
@@ -16,25 +17,23 @@ use skiff_netlink::route::{Address, Rt};
 
 use crate::peers::Uplink;
 
-/// How often [`crate::Network::announce`] must be called while there is an address.
-pub const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-const LENT_FOR_S: u32 = 10;
-/// Neighbours are told so many times: longer than whoever had the address before can still answer.
-const TELLINGS: u32 = LENT_FOR_S + 2;
+/// How often [`crate::Network::announce`] must be called to renew the addresses.
+pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+const ADDRESS_LIFETIME_S: u32 = 10;
+/// Number of gratuitous announcements, enough to outlast the previous owner's address lifetime.
+const ANNOUNCEMENTS: u32 = ADDRESS_LIFETIME_S + 2;
 
-/// The addresses that are lent, and how often neighbours were told of each.
+/// The announced addresses, with the number of announcements sent for each.
 #[derive(Debug, Default)]
-pub(crate) struct Announced(BTreeMap<IpAddr, (Address, u32)>);
+pub(crate) struct Announcer(BTreeMap<IpAddr, (Address, u32)>);
 
-impl Announced {
-    /// In the node's namespace. One address that fails does not keep the others from their turn.
-    pub fn follow(&mut self, rt: &mut Rt, uplinks: &[Uplink], wanted: &BTreeSet<IpAddr>) -> Result<()> {
-        // One that cannot be taken away runs out.
+impl Announcer {
+    /// Must run in the node's network namespace. A failure for one address does not affect the others.
+    pub fn reconcile(&mut self, rt: &mut Rt, uplinks: &[Uplink], wanted: &BTreeSet<IpAddr>) -> Result<()> {
+        // An address that cannot be deleted expires eventually.
         self.0.retain(|ip, (address, _)| wanted.contains(ip) || rt.delete_address(*address).is_err());
-        let each: Vec<_> = wanted
-            .iter()
-            .map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("answering for {ip}")))
-            .collect();
+        let each: Vec<_> =
+            wanted.iter().map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("announcing {ip}"))).collect();
         each.into_iter().collect()
     }
 
@@ -49,27 +48,27 @@ impl Announced {
                 .addresses()?
                 .iter()
                 .any(|has| has.ip == ip && (has.index, has.prefix) != (address.index, address.prefix));
-            ensure!(!is_own, "it is one of this machine's own: take it out of --load-balancer-pool");
+            ensure!(!is_own, "the address is already assigned to this machine; remove it from --load-balancer-pool");
         }
-        rt.lend_address(address, LENT_FOR_S)?;
-        let (_, told) = self.0.entry(ip).or_insert((address, 0));
-        if *told >= TELLINGS {
+        rt.add_expiring_address(address, ADDRESS_LIFETIME_S)?;
+        let (_, sent) = self.0.entry(ip).or_insert((address, 0));
+        if *sent >= ANNOUNCEMENTS {
             return Ok(());
         }
-        *told += 1;
+        *sent += 1;
         let mut links = nix::ifaddrs::getifaddrs()?.filter_map(|device| device.address?.as_link_addr().copied());
         let link = links
             .find(|link| link.ifindex() == uplink.device as usize)
             .context("the uplink has no link-layer address")?;
         match ip {
-            IpAddr::V4(ip) => tell_by_arp(&link, ip),
-            IpAddr::V6(ip) => tell_by_ndp(&link, ip),
+            IpAddr::V4(ip) => send_gratuitous_arp(&link, ip),
+            IpAddr::V6(ip) => send_unsolicited_na(&link, ip),
         }
     }
 }
 
-/// A question to all for one's own address (RFC 5227, 2.3).
-fn tell_by_arp(link: &LinkAddr, ip: Ipv4Addr) -> Result<()> {
+/// Sends a gratuitous ARP request (RFC 5227, 2.3).
+fn send_gratuitous_arp(link: &LinkAddr, ip: Ipv4Addr) -> Result<()> {
     const ARP_REQUEST_OVER_ETHERNET: &[u8] = &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
     let (mac, ip) = (link.addr().unwrap_or_default(), ip.octets());
     let frame = [&[0xff; 6], &mac, ARP_REQUEST_OVER_ETHERNET, &mac, &ip, &[0; 6], &ip].concat();
@@ -77,8 +76,8 @@ fn tell_by_arp(link: &LinkAddr, ip: Ipv4Addr) -> Result<()> {
     sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT).map(drop).context("sending ARP")
 }
 
-/// An advertisement to all that overrides what they knew (RFC 4861, 4.4 and 7.2.6).
-fn tell_by_ndp(link: &LinkAddr, ip: Ipv6Addr) -> Result<()> {
+/// Sends an unsolicited neighbour advertisement with the override flag (RFC 4861, 4.4 and 7.2.6).
+fn send_unsolicited_na(link: &LinkAddr, ip: Ipv6Addr) -> Result<()> {
     const OVERRIDING_ADVERTISEMENT: &[u8] = &[136, 0, 0, 0, 0x20, 0, 0, 0];
     let packet = [OVERRIDING_ADVERTISEMENT, &ip.octets(), &[2, 1], &link.addr().unwrap_or_default()].concat();
     let socket = socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)?;

@@ -1,4 +1,4 @@
-//! What leads from one program to another: the smallest transaction between them.
+//! Computes the minimal nftables transaction from one compiled Service ruleset (`Program`) to the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +9,15 @@ use skiff_netlink::octets;
 use skiff_routing::service_limits::ENDPOINTS_WITHOUT_MAP;
 
 use crate::config::Protocol;
-use crate::layout::{self, ENDPOINTS, HOST_PORTS, NODE_PORTS, REFUSE, SERVICE_IPS};
-use crate::program::{Affinity, Element, Line, Program};
+use crate::layout::{self, ENDPOINTS, HOST_PORTS, NODE_PORTS, REJECT_CHAIN, SERVICE_IPS};
+use crate::program::{Affinity, ChainRule, Element, Program};
 use crate::rules::Endpoint;
 
 const MAPS: [&str; 4] = [ENDPOINTS, SERVICE_IPS, NODE_PORTS, HOST_PORTS];
 
 type Entries = BTreeMap<Element, Data>;
 
-/// Adds to `batch` only what differs, in an order in which nothing refers to what is not there.
+/// Adds the differences to `batch`, ordered so that nothing references a missing object.
 pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     let (mut written, mut dead) = (Vec::new(), Vec::new());
     let mut touched: BTreeSet<_> = differences(&from.claims, &to.claims).map(|(element, _)| element).collect();
@@ -33,12 +33,12 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             _ => {}
         }
     }
-    let mut forgotten = Vec::new();
-    for difference in from.memories.diff(&to.memories) {
+    let mut removed_sets = Vec::new();
+    for difference in from.affinity_sets.diff(&to.affinity_sets) {
         match difference {
-            DiffItem::Add(name, _) => batch.add_memory(name),
+            DiffItem::Add(name, _) => batch.add_dynamic_set(name),
             DiffItem::Update { .. } => {}
-            DiffItem::Remove(name, _) => forgotten.push(name),
+            DiffItem::Remove(name, _) => removed_sets.push(name),
         }
     }
     let (before, after) = (entries(from, &touched), entries(to, &touched));
@@ -63,10 +63,10 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     for name in &dead {
         batch.delete_chain(name);
     }
-    forgotten.into_iter().for_each(|name| batch.delete_map(name));
+    removed_sets.into_iter().for_each(|name| batch.delete_map(name));
 }
 
-/// The keys whose values differ, with the one before and the one after.
+/// The keys whose values differ, with the old and new value.
 fn differences<'a, K: Ord, V: PartialEq>(
     from: &'a OrdMap<K, V>,
     to: &'a OrdMap<K, V>,
@@ -78,7 +78,7 @@ fn differences<'a, K: Ord, V: PartialEq>(
     })
 }
 
-/// What the maps hold for these elements of a program.
+/// The map entries for these elements of a program.
 fn entries(program: &Program, elements: &BTreeSet<&Element>) -> Entries {
     let mut all = Entries::new();
     for &element in elements {
@@ -104,11 +104,11 @@ fn numbered(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
     (0u32..).map(|nth| nth.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
 
-fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &Line) {
+fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &ChainRule) {
     // It always matches, but `nft -f` rejects a rule that translates a port without it.
     let is_protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
     match line {
-        Line::Balance { endpoints, sticky } => {
+        ChainRule::Balance { endpoints, sticky } => {
             let remembering = sticky.iter().filter(|affinity| affinity.seconds > 0);
             let mut rules: Vec<_> = remembering.flat_map(|affinity| sticky_rules(endpoints, affinity)).collect();
             match endpoints.len() {
@@ -117,24 +117,24 @@ fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &Line) {
             }
             rules.iter().for_each(|rule| batch.add_rule(chain, &[&is_protocol[..], rule].concat()));
         }
-        Line::From(range, other) => {
+        ChainRule::From(range, other) => {
             let mut rule = Expr::within(Load::Source, *range, true);
             rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
             batch.add_rule(chain, &rule);
         }
-        Line::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
-        Line::Host(address, to) => {
+        ChainRule::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
+        ChainRule::Host(address, to) => {
             let mut rule = address.map(|address| Expr::address_is(Load::Destination, address)).unwrap_or_default();
             rule.extend(is_protocol.into_iter().chain(send_to(*to)));
             batch.add_rule(chain, &rule);
         }
-        Line::Drop => batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]),
-        Line::Refuse => batch.add_rule(chain, &[Expr::Verdict(Verdict::Goto(REFUSE.to_owned()))]),
+        ChainRule::Drop => batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]),
+        ChainRule::Reject => batch.add_rule(chain, &[Expr::Verdict(Verdict::Goto(REJECT_CHAIN.to_owned()))]),
     }
 }
 
 pub(crate) fn send_to(to: Endpoint) -> [Expr; 3] {
-    let port = Family::of(to.ip).behind(REG_1);
+    let port = Family::of(to.ip).register_after(REG_1);
     [
         Expr::Put(REG_1, octets(to.ip)),
         Expr::Put(port, to.port.to_be_bytes().to_vec()),
@@ -142,7 +142,8 @@ pub(crate) fn send_to(to: Endpoint) -> [Expr; 3] {
     ]
 }
 
-/// A known client goes to its endpoint, and a new or expired one to a random endpoint. A client for which a set has no room goes on to the next rule.
+/// A known client goes to its endpoint, and a new or expired one to a random endpoint. If a set is full, the next rule
+/// applies.
 fn sticky_rules(endpoints: &[Endpoint], affinity: &Affinity) -> Vec<Vec<Expr>> {
     let known = endpoints.iter().map(|to| (to, vec![Expr::InSet(affinity.clients(to), REG_1)]));
     let chosen = |nth| one_in(endpoints.len() as u32 - nth);
@@ -157,14 +158,14 @@ fn sticky_rules(endpoints: &[Endpoint], affinity: &Affinity) -> Vec<Vec<Expr>> {
     rules.collect()
 }
 
-/// Matches one in so many connections.
+/// Matches one in `modulus` connections.
 fn one_in(modulus: u32) -> Vec<Expr> {
     vec![Expr::Random { register: REG_1, modulus }, Expr::Equal(REG_1, vec![0; 4])]
 }
 
 /// A rule for each endpoint. `sticky` chooses by the client's address instead of at random.
 fn balance_rules(family: Family, endpoints: &[Endpoint], sticky: bool) -> impl Iterator<Item = Vec<Expr>> {
-    let (modulus, hash) = (endpoints.len() as u32, family.behind(REG_1));
+    let (modulus, hash) = (endpoints.len() as u32, family.register_after(REG_1));
     (0..).zip(endpoints).map(move |(nth, to): (u32, _)| {
         let condition = match (modulus - nth, sticky) {
             (1, _) => Vec::new(),
@@ -183,15 +184,18 @@ fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Ve
     const TYPE_INTEGER: u32 = 4;
     let elements: Vec<_> = numbered(endpoints).collect();
     let modulus = elements.len() as u32;
-    let set =
-        batch.add_anonymous((TYPE_INTEGER, 4), layout::joined(&[batch.family().address(), layout::PORT]), &elements);
+    let set = batch.add_anonymous(
+        (TYPE_INTEGER, 4),
+        layout::concat_types(&[batch.family().address(), layout::PORT]),
+        &elements,
+    );
     let mut rule = match sticky {
         true => vec![Expr::Load(Load::Source, REG[1]), Expr::Hash { from: REG[1], to: REG[0], modulus }],
         false => vec![Expr::Random { register: REG[0], modulus }],
     };
     rule.extend([
         Expr::LookupAnonymous { set, from: REG[0], to: REG[0] },
-        Expr::DestinationNat { address: REG[0], port: batch.family().behind(REG[0]) },
+        Expr::DestinationNat { address: REG[0], port: batch.family().register_after(REG[0]) },
     ]);
     rule
 }
@@ -199,7 +203,7 @@ fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::{Choice, PortKey, ServicePort, ServiceState};
+    use crate::rules::{EndpointSet, PortKey, ServicePort, ServiceState};
     use std::net::IpAddr;
 
     fn state(count: u8, changed: Option<u8>) -> ServiceState {
@@ -208,7 +212,7 @@ mod tests {
             let key = PortKey { namespace: "d".into(), service: format!("s{n}"), protocol: Protocol::Tcp, port: 80 };
             let last = if changed == Some(n) { 9 } else { 2 };
             let endpoints = vec![Endpoint { ip: IpAddr::from([10, 42, n, last]), port: 8080 }];
-            let inside = Choice { endpoints, elsewhere: false };
+            let inside = EndpointSet { endpoints, has_remote_endpoints: false };
             state.insert(
                 key,
                 ServicePort { cluster_ips: vec![IpAddr::from([10, 43, 0, n])], inside, ..ServicePort::default() },
@@ -218,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_costs_what_changed() {
+    fn batch_size_is_proportional_to_change() {
         let program = |state: &ServiceState| Program::default().next(state, [], &["10.42.0.0/16".parse().unwrap()]);
         let cost = |from: &Program, to: &Program| {
             let mut batch = Batch::new(Family::Ipv4, "t");

@@ -1,4 +1,4 @@
-//! What a node's network is told.
+//! Configuration types for a node's network.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,75 +6,78 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use skiff_netlink::Cidr;
 
-/// A node's network.
+/// A node's network configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The node's name, as endpoints carry it.
+    /// The node name, as it appears in endpoints.
     pub node: String,
-    /// One for each family that pods have; a pod's first address is of the first.
+    /// One per IP family. The first is the pods' primary family.
     pub ranges: Vec<Ranges>,
-    /// The addresses by which other nodes reach this one, at most one of each family; devices here must hold them. The overlay runs between the first ones.
+    /// The node's addresses, at most one per family. They must be assigned to local devices. The overlay uses the
+    /// first.
     pub node_ips: Vec<IpAddr>,
-    /// Bytes; none: the uplink's, less the overlay's headers.
+    /// Pod MTU in bytes. Defaults to the uplink's MTU minus the overlay headers.
     pub mtu: Option<u32>,
-    /// The cluster DNS address, put on the node's loopback so that its pods' questions are answered here, without translation.
+    /// The cluster DNS address. It is added to the node's loopback so that pod queries are served locally, without NAT.
     pub dns_ip: Option<IpAddr>,
-    /// Where the little that the kernel does not remember is kept.
+    /// Directory for state that cannot be recovered from the kernel.
     pub state_dir: PathBuf,
     pub overlay: Overlay,
-    /// The cluster's ranges of pods, of both families, beside those of which this node has its share.
-    pub further: Vec<Cidr>,
-    /// Pods' links are made by [`crate::cni`], and so are none that policies could be held at.
+    /// Additional cluster pod CIDRs, of both families.
+    pub extra_cidrs: Vec<Cidr>,
+    /// Pod links are created by [`crate::cni`], so NetworkPolicies cannot be enforced on them.
     pub plugins: bool,
 }
 
 impl Config {
-    /// All pods' addresses in one family; never none.
+    /// All pod CIDRs of one family. Never empty.
     pub(crate) fn cluster(&self, Ranges { cluster, .. }: Ranges) -> Vec<Cidr> {
-        let further = self.further.iter().filter(|range| **range != cluster && range.is_of_family(cluster.base()));
-        [cluster].into_iter().chain(further.copied()).collect()
+        let extra_cidrs =
+            self.extra_cidrs.iter().filter(|range| **range != cluster && range.is_of_family(cluster.base()));
+        [cluster].into_iter().chain(extra_cidrs.copied()).collect()
     }
 }
 
-/// The addresses of one family.
+/// The address ranges of one IP family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ranges {
-    /// This node's share of the pod addresses: four of them at least.
+    /// This node's pod CIDR, with at least four addresses.
     pub pods: Cidr,
-    /// Of which that is a share; traffic from a pod to anything outside it and [`Config::further`] is masqueraded.
+    /// The cluster CIDR that contains `pods`. Pod traffic to anything outside it and [`Config::extra_cidrs`] is
+    /// masqueraded.
     pub cluster: Cidr,
     pub services: Cidr,
 }
 
-/// The address that a node itself has among its pods'. It answers there, and is known by it in a family of which it has no other.
+/// The node's own address in its pod CIDR. It also identifies the node in a family that has no node address.
 pub fn inner_address(pods: Cidr) -> IpAddr {
     pods.nth(1).unwrap_or(pods.base())
 }
 
-/// What a pod wants of its wire.
+/// A pod's network options.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wishes {
+pub struct PodNetworkOptions {
     pub host_ports: Vec<HostPort>,
-    /// The most that it receives, in bits a second.
+    /// Ingress limit in bits per second.
     pub ingress_bandwidth: Option<u64>,
-    /// The most that it sends.
+    /// Egress limit in bits per second.
     pub egress_bandwidth: Option<u64>,
 }
 
-/// How packets get to pods of other nodes.
+/// The transport for pod traffic between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlay {
     /// A plain route to nodes on the same link, VXLAN to others.
     #[default]
     Auto,
-    /// Plain routes only: the network between the nodes knows pods' subnets.
+    /// Direct routes only. The underlying network must route pod subnets.
     Direct,
     /// VXLAN always.
     Vxlan,
-    /// WireGuard always, and nothing beside it.
+    /// WireGuard only.
     Wireguard,
-    /// Somebody else leads them there: a CNI plugin.
+    /// A CNI plugin routes the traffic.
     None,
 }
 
@@ -84,11 +87,11 @@ pub struct Peer {
     pub name: String,
     pub node_ips: Vec<IpAddr>,
     pub pod_cidrs: Vec<Cidr>,
-    /// Its public key for WireGuard, where it has shown one to be its own.
+    /// Its WireGuard public key, if verified.
     pub key: Option<skiff_netlink::wireguard::Key>,
 }
 
-/// What a service port speaks.
+/// The transport protocol of a Service port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Protocol {
@@ -98,8 +101,8 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// From a Kubernetes object, where nothing means TCP.
-    pub fn named(name: Option<&str>) -> Option<Protocol> {
+    /// Parses a Kubernetes protocol name. The default is TCP.
+    pub fn from_name(name: Option<&str>) -> Option<Protocol> {
         match name {
             None | Some("TCP" | "") => Some(Protocol::Tcp),
             Some("UDP") => Some(Protocol::Udp),
@@ -122,7 +125,7 @@ impl Protocol {
     }
 }
 
-/// A port of the node that leads to a port of a pod.
+/// A node port that is forwarded to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPort {
     /// None: every address of the node.

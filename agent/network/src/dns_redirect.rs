@@ -1,6 +1,7 @@
-//! Redirects port 53 of the cluster DNS address to another port, for a host where a resolver holds port 53 of every address.
+//! Redirects port 53 of the cluster DNS address to another port, for hosts where a resolver has bound port 53 on all
+//! addresses.
 //!
-//! The rules have a table of their own, because the process that serves DNS maintains them, also while no agent runs.
+//! The rules are in a separate table, because the DNS process maintains them even while no agent runs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +13,7 @@ use crate::config::Protocol;
 
 const TABLE: &str = "skiff-dns";
 const DNS_PORT: u16 = 53;
-/// After the table `skiff`: a translation ends the NAT hook, and that table drops forged sources there.
+/// Runs after the table `skiff`, which must drop forged sources before a translation terminates the NAT hook.
 const PRIORITY: i32 = -99;
 
 /// The rules stay in the kernel when this is dropped.
@@ -22,7 +23,7 @@ pub struct DnsRedirect {
 }
 
 impl DnsRedirect {
-    /// Leads port 53 of the address of `to` to its port.
+    /// Redirects port 53 on the address of `to` to the port of `to`.
     pub fn install(to: SocketAddr) -> Result<DnsRedirect> {
         let mut redirect = DnsRedirect { nft: Nft::open()?, to };
         redirect.write()?;
@@ -31,7 +32,7 @@ impl DnsRedirect {
 
     /// Removes the rules that an earlier process installed, if there are any.
     pub fn remove(ip: IpAddr) -> Result<()> {
-        if let Some(mut nft) = Nft::open_if_there()?
+        if let Some(mut nft) = Nft::open_if_supported()?
             && nft.has_table(Family::of(ip), TABLE)?
         {
             nft.drop_table(Family::of(ip), TABLE)?;
@@ -50,7 +51,7 @@ impl DnsRedirect {
 
     fn write(&mut self) -> Result<()> {
         let (ip, family) = (self.to.ip(), Family::of(self.to.ip()));
-        let (mut batch, port_register) = (Batch::new(family, TABLE), family.behind(REG_1));
+        let (mut batch, port_register) = (Batch::new(family, TABLE), family.register_after(REG_1));
         batch.add_table();
         batch.delete_table();
         batch.add_table();

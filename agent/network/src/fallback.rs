@@ -1,8 +1,9 @@
-//! Moves a peer from its direct route to VXLAN when the network drops packets with pod addresses, as clouds with source checks do.
+//! Switches pod traffic to another node from direct routing to VXLAN when the network drops packets with pod IPs, as
+//! clouds with source checks do.
 //!
-//! Both nodes must switch, they cannot coordinate, and a peer that is only booting looks the same as one behind such a network. So a node whose direct
-//! route fails first routes only the address of the peer's VXLAN device through the tunnel. That address responds once the peer has done the same.
-//! Pod traffic moves only after that. A tunnel that stops working is given up in the same way.
+//! Both nodes must switch without coordinating, and a booting peer looks the same as one behind such a network. A node
+//! whose direct route fails therefore first tunnels only the address of the peer's VXLAN device, which responds once
+//! the peer has done the same. Pod traffic moves only after that. The same probes detect a tunnel that stops working.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,14 +15,14 @@ use skiff_netlink::Cidr;
 
 use crate::config::inner_address;
 use crate::network::{Inner, Network, if_alive};
-use crate::peers::Way;
-use crate::probe::{self, Trial};
+use crate::peers::PeerPath;
+use crate::probe::{self, PathProbe};
 use crate::routing::Detour;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Between two checks of a path that works.
-const RECHECK: Duration = Duration::from_secs(10);
-const AT_ONCE: usize = 16;
+/// Interval between checks of a working path.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CONCURRENCY: usize = 16;
 
 /// The address that is probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,24 +68,24 @@ impl Network {
 /// Checks the paths that are longest overdue. None when the network is gone.
 fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<()> {
     let mut paths = if_alive(inner, |inner| {
-        let all = inner.routing.trials(&inner.config, |_| true).into_iter();
+        let all = inner.routing.probes(&inner.config, |_| true).into_iter();
         let all = all.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
-        all.filter(|(detour, trial)| detour.is_some() || matches!(trial.way, Some(Way::Direct { .. })))
+        all.filter(|(detour, trial)| detour.is_some() || matches!(trial.path, Some(PeerPath::Direct { .. })))
             .collect::<Vec<_>>()
     })?;
     let now = Instant::now();
     *due = paths.iter().map(|(_, trial)| (trial.to, due.get(&trial.to).copied().unwrap_or(now))).collect();
     paths.retain(|(_, trial)| due[&trial.to] <= now);
     paths.sort_by_key(|(_, trial)| due[&trial.to]);
-    paths.truncate(AT_ONCE);
+    paths.truncate(CONCURRENCY);
     let outcomes: Vec<_> = std::thread::scope(|scope| {
-        let check = |(detour, trial): &(Option<Detour>, Trial)| decide(*detour, |target| responds(trial, target));
+        let check = |(detour, trial): &(Option<Detour>, PathProbe)| decide(*detour, |target| responds(trial, target));
         let threads: Vec<_> = paths.iter().map(|path| scope.spawn(move || check(path))).collect();
         threads.into_iter().map(|thread| thread.join().ok()).collect()
     });
     for ((before, trial), outcome) in paths.iter().zip(outcomes) {
         let Some((after, works)) = outcome else { continue };
-        due.insert(trial.to, Instant::now() + if works { RECHECK } else { TICK });
+        due.insert(trial.to, Instant::now() + if works { RECHECK_INTERVAL } else { TICK });
         if after != *before {
             if_alive(inner, |inner| switch(inner, trial, *before, after))?;
         }
@@ -92,16 +93,16 @@ fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Optio
     Some(())
 }
 
-fn responds(trial: &Trial, target: Target) -> bool {
+fn responds(trial: &PathProbe, target: Target) -> bool {
     let any = |like: IpAddr| Cidr::around(like, 0).base();
     match target {
         Target::Pods => probe::responds(inner_address(trial.from), inner_address(trial.to)),
-        Target::Machine => trial.way.is_some_and(|way| probe::responds(any(way.node_ip()), way.node_ip())),
+        Target::Machine => trial.path.is_some_and(|way| probe::responds(any(way.node_ip()), way.node_ip())),
         Target::Tunnel => probe::responds(trial.from.base(), trial.to.base()),
     }
 }
 
-fn switch(inner: &mut Inner, Trial { node, to, .. }: &Trial, before: Option<Detour>, after: Option<Detour>) {
+fn switch(inner: &mut Inner, PathProbe { node, to, .. }: &PathProbe, before: Option<Detour>, after: Option<Detour>) {
     inner.routing.detours.remove(to);
     inner.routing.detours.extend(after.map(|detour| (*to, detour)));
     match inner.routing.refresh(&mut inner.rt, &inner.config) {

@@ -1,4 +1,4 @@
-//! The record of pods' host ports: what a restarted agent needs until its pods are attached again, and the kernel does not say.
+//! Persists pods' host ports, which a restarted agent cannot read from the kernel before the pods are attached again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::config::HostPort;
 
 const FILE: &str = "host-ports.json";
 
-/// By the pods' uids. A damaged record only means that ports wait for their pods.
+/// Loads the host ports by pod UID. If the file is corrupt, ports are restored when their pods are attached.
 pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
     serde_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
 }

@@ -1,23 +1,26 @@
-//! The table `skiff`, of which each family of addresses has one: what is in it whatever services there are.
+//! Static chains, sets and maps of the nftables table `skiff`, which implements Services, host ports and masquerading
+//! for one IP family.
 //!
 //! ```text
-//! nat prerouting                                from a pod, by another's address       drop
-//! nat prerouting, nat output  ->  services:  @own-addresses        leave alone (cluster DNS answers here)
-//!                                            address.protocol.port  -> @service-ips   -> one-of/N -> @endpoints; or a chain of that service port
+//! nat prerouting                                from a pod, with a spoofed source      drop
+//! nat prerouting, nat output  ->  services:  @own-addresses        return (cluster DNS is served here)
+//!                                            address.protocol.port  -> @service-ips   -> one-of/N -> @endpoints
+//!                                            (or the service port's chain)
 //!                                            in the service range   -> refuse
 //!                                            protocol.port on an address of the node -> @node-ports, @host-ports
-//! nat postrouting  ->  postrouting:          a pod that meets itself       source: the node
+//! nat postrouting  ->  postrouting:          hairpin                       source: the node
 //!                                            marked, to another node       masquerade
 //!                                            translated, into VXLAN, not from a pod  masquerade
 //!                                            from a pod, out of the cluster  masquerade
-//! filter prerouting (`departed`)                TCP under way to a pod that is gone    reset
+//! filter prerouting (`reset_deleted_pods`)                established TCP to a deleted pod       reset
 //! ```
 //!
-//! nat chains see only a connection's first packet, so the others pay for the last line alone, and `refuse` may stand here too.
+//! NAT chains see only a connection's first packet. Later packets pay only for the last line, and the reject chain can
+//! be reached from the NAT hook.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict};
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict};
 use skiff_netlink::{Cidr, octets};
 
 use crate::config::Ranges;
@@ -29,7 +32,7 @@ pub const TABLE: &str = "skiff";
 pub const SERVICE_IPS: &str = "service-ips";
 /// address . protocol . port . number from 0 : address . port
 pub const ENDPOINTS: &str = "endpoints";
-/// There is a chain [`one_of`] for up to so many endpoints.
+/// The largest endpoint count with a [`one_of`] chain.
 pub const ONE_OF_MAX: usize = 32;
 /// protocol . port : verdict
 pub const NODE_PORTS: &str = "node-ports";
@@ -37,13 +40,13 @@ pub const NODE_PORTS: &str = "node-ports";
 pub const HOST_PORTS: &str = "host-ports";
 /// address . the same address, of this node's pods
 pub const OWN_PODS: &str = "own-pods";
-/// device . address, of this node's pods: by what each may send
+/// device . address: the source addresses that this node's pods may use
 pub const OWN_SOURCES: &str = "own-sources";
-/// Addresses of services that this node itself answers.
+/// Service addresses that this node serves itself.
 pub const OWN_ADDRESSES: &str = "own-addresses";
-/// Refuses at once: a reset for TCP, port unreachable for the rest.
-pub const REFUSE: &str = "refuse";
-/// Set on packets from outside that may be sent to another node, whose answer must come back here.
+/// The reject chain: a reset for TCP, port unreachable otherwise.
+pub const REJECT_CHAIN: &str = "refuse";
+/// Marks external packets that may be forwarded to another node and whose replies must return through this one.
 pub const MARK: u32 = 0x4000;
 
 /// `IPS_DST_NAT`: the destination of the connection was translated.
@@ -54,21 +57,21 @@ const SERVICES: &str = "services";
 const POSTROUTING: &str = "postrouting";
 const DEPARTED: &str = "departed";
 const SYN: u8 = 0x02;
-/// nft's number for a type, and the bytes that it takes among others.
+/// An nft type number, and its size in bytes within a concatenation.
 const PROTOCOL: (u32, u32) = (12, 4);
-/// That of a mark: nft joins no plain integers.
+/// Uses the mark type, because nft cannot concatenate plain integers.
 const NUMBER: (u32, u32) = (19, 4);
 pub(crate) const PORT: (u32, u32) = (13, 4);
 pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
-/// The same of types that are joined.
-pub fn joined(types: &[(u32, u32)]) -> (u32, u32) {
+/// The type number and size of a concatenation.
+pub fn concat_types(types: &[(u32, u32)]) -> (u32, u32) {
     types.iter().fold((0, 0), |all, one| ((all.0 << 6) | one.0, all.1 + one.1))
 }
 
 /// A set whose keys have these types.
 pub(crate) fn set(name: &str, types: &[(u32, u32)]) -> Map {
-    let (key_type, key_length) = joined(types);
+    let (key_type, key_length) = concat_types(types);
     Map { name: name.to_owned(), key_type, key_length, data: None }
 }
 
@@ -82,7 +85,7 @@ pub fn mark_bytes() -> [u8; 4] {
     MARK.to_ne_bytes()
 }
 
-/// Makes the table with no services in it.
+/// Creates the table without any Services.
 pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAddr) {
     batch.add_table();
     let address = batch.family().address();
@@ -92,33 +95,33 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAdd
     batch.add_map(&set(OWN_PODS, &[address, address]));
     batch.add_map(&set(OWN_ADDRESSES, &[address]));
     batch.add_map(&set(OWN_SOURCES, &[DEVICE, address]));
-    for name in [REFUSE, SERVICES] {
+    for name in [REJECT_CHAIN, SERVICES] {
         batch.add_chain(&Chain { name: name.to_owned(), hook: None });
     }
     for (name, number, priority) in [(PREROUTING, 0, -100), ("output", 3, -100), (POSTROUTING, 4, 100)] {
         let hook = Hook { kind: Kind::Nat, number, priority, device: None, drop: false };
         batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
     }
-    refuse(batch);
+    add_reject_rules(batch);
     balance(batch);
     services(batch, ranges.services);
-    own_sources_only(batch);
+    drop_spoofed_sources(batch);
     for name in [PREROUTING, "output"] {
         batch.add_rule(name, &[Expr::Verdict(Verdict::Jump(SERVICES.to_owned()))]);
     }
     postrouting(batch, ranges, cluster, node_ip);
 }
 
-/// Resets the connections of pods that are gone, as their own kernel would have. "No route" does not end one (RFC 1122, 4.2.3.9): its client would wait for
-/// minutes, the client's node would go on tracking it, and send the next connection from the same port where this one went.
-pub fn departed(batch: &mut Batch, own_range: Cidr) {
+/// Resets connections to deleted pods. "No route" does not close a connection (RFC 1122, 4.2.3.9), so the client would
+/// wait for minutes, and its node's conntrack entry would misroute the next connection from the same port.
+pub fn reset_deleted_pods(batch: &mut Batch, own_range: Cidr) {
     // After translation.
     let hook = Hook { kind: Kind::Filter, number: 0, priority: 0, device: None, drop: false };
     batch.add_chain(&Chain { name: DEPARTED.to_owned(), hook: Some(hook) });
     let mut rule = Expr::within(Load::Destination, own_range, true);
     rule.extend([
         Expr::Load(Load::Destination, REG_1),
-        Expr::Load(Load::Destination, batch.family().behind(REG_1)),
+        Expr::Load(Load::Destination, batch.family().register_after(REG_1)),
         Expr::NotInSet(OWN_PODS.to_owned(), REG_1),
         Expr::Load(Load::Protocol, REG_1),
         Expr::Equal(REG_1, vec![6]),
@@ -132,30 +135,31 @@ pub fn departed(batch: &mut Batch, own_range: Cidr) {
     batch.add_rule(DEPARTED, &rule);
 }
 
-/// Policies let in by addresses: nobody may send by one that is not its own.
-fn own_sources_only(batch: &mut Batch) {
+/// Drops spoofed pod traffic, because policies match on source addresses.
+fn drop_spoofed_sources(batch: &mut Batch) {
     batch.add_rule(
         PREROUTING,
         &[
             Expr::Load(Load::InputName, REG_1),
             Expr::Equal(REG_1, pods::DEVICES.as_bytes().to_vec()),
             Expr::NotEqual(REG_1, peers::DEVICES.as_bytes().to_vec()),
-            Expr::Load(Load::Source, REG_BEHIND_NAME),
+            Expr::Load(Load::Source, REG_AFTER_NAME),
             Expr::NotInSet(OWN_SOURCES.to_owned(), REG_1),
             Expr::Verdict(Verdict::Drop),
         ],
     );
 }
 
-/// The chain of all plain service ports that have so many endpoints. They are elements only, because the kernel goes through all rules when one is added,
-/// and through all maps for each new one.
+/// The chain shared by all plain Service ports with this many endpoints. Such ports are only map elements, because the
+/// kernel scans all rules for each new rule and all maps for each new map.
 pub fn one_of(endpoints: usize) -> String {
     format!("one-of/{endpoints}")
 }
 
 fn balance(batch: &mut Batch) {
-    let (address, behind) = (batch.family().address(), batch.family().behind(REG_1));
-    let map = Map { data: Some(Some(joined(&[address, PORT]))), ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER]) };
+    let (address, behind) = (batch.family().address(), batch.family().register_after(REG_1));
+    let map =
+        Map { data: Some(Some(concat_types(&[address, PORT]))), ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER]) };
     batch.add_map_with_typeof(&map, &skiff_netlink::nft::typeof_data::random_endpoint(batch.family()));
     for count in 1..=ONE_OF_MAX {
         let name = one_of(count);
@@ -169,18 +173,18 @@ fn balance(batch: &mut Batch) {
             Expr::DestinationNat { address: REG_1, port: behind },
         ];
         batch.add_rule(&name, &rule);
-        // For a packet that a change has overtaken between the two maps.
+        // Fallback for a packet that races with an update between the two map lookups.
         batch.add_rule(&name, &[Expr::Verdict(if count == 1 { Verdict::Drop } else { Verdict::Goto(one_of(1)) })]);
     }
 }
 
-fn refuse(batch: &mut Batch) {
-    batch.add_rule(REFUSE, &[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![6]), Expr::RejectTcp]);
-    batch.add_rule(REFUSE, &[Expr::Reject]);
+fn add_reject_rules(batch: &mut Batch) {
+    batch.add_rule(REJECT_CHAIN, &[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![6]), Expr::RejectTcp]);
+    batch.add_rule(REJECT_CHAIN, &[Expr::Reject]);
 }
 
 fn services(batch: &mut Batch, service_cidr: Cidr) {
-    let behind = batch.family().behind(REG_1);
+    let behind = batch.family().register_after(REG_1);
     let loopback = match batch.family() {
         Family::Ipv6 => Cidr::host(Ipv6Addr::LOCALHOST.into()),
         _ => Cidr::around(Ipv4Addr::LOCALHOST, 8),
@@ -202,9 +206,9 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
             Expr::Verdicts(SERVICE_IPS.to_owned(), REG[0]),
         ],
     );
-    // A service address that no service has must not wander on: the route to the range leads back here.
+    // Reject unassigned Service addresses, because the route for the range loops back here.
     let mut rule = Expr::within(Load::Destination, service_cidr, true);
-    rule.push(Expr::Verdict(Verdict::Goto(REFUSE.to_owned())));
+    rule.push(Expr::Verdict(Verdict::Goto(REJECT_CHAIN.to_owned())));
     batch.add_rule(SERVICES, &rule);
     for map in [NODE_PORTS, HOST_PORTS] {
         let mut rule = Expr::within(Load::Destination, loopback, false);
@@ -220,7 +224,7 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
 }
 
 fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAddr) {
-    let behind = batch.family().behind(REG_1);
+    let behind = batch.family().register_after(REG_1);
     batch.add_rule(
         POSTROUTING,
         &[
@@ -239,9 +243,10 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: Ip
     rule.extend(Expr::within(Load::Destination, ranges.pods, false));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
-    // With the node's own address as the source, the reply would bypass the tunnel: a source check or rp_filter would drop it.
+    // With the node's own address as the source, the reply would bypass the tunnel: a source check or rp_filter would
+    // drop it.
     let tunnelled = [
-        Expr::name_begins(Load::OutputName, peers::DEVICE),
+        Expr::name_starts_with(Load::OutputName, peers::DEVICE),
         Expr::any_bit(Load::ConnectionStatus, STATUS_DNAT),
         Expr::within(Load::Source, ranges.pods, false),
         vec![Expr::Masquerade],

@@ -1,21 +1,26 @@
-//! The pod network and the service rules of one node, all by netlink.
+//! Pod networking and Service rules for one node, programmed over netlink.
 //!
-//! - [`Network`] is the node's whole network: it attaches pods, knows the way to the other nodes, and programs services.
-//! - [`rules::ports`] decides, from a watched Service and its EndpointSlices, what the node should do with traffic to it. Pure.
-//! - [`program`] turns that into nftables chains and map elements, [`change`] two such values into the smallest batch between them. Pure.
-//! - [`policies`] holds pods to their NetworkPolicies, in a table of its own.
-//! - `stale_flows` finds conntrack entries that contradict a program; `loopback` serves host ports on loopback addresses.
-//! - `relay` carries out the same program where the kernel has no nftables.
-//! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
-//! - [`encrypted`] is WireGuard between nodes; [`cni`] has plugins make pods' links.
-//! - `repair` restores what other programs change in the kernel; [`firewall`] lets cluster traffic through the host's firewall.
+//! - [`Network`] is the entry point: it attaches pods, routes to other nodes and programs Services.
+//! - [`rules::ports`] derives the forwarding rules from a Service and its EndpointSlices. Pure.
+//! - [`program`] compiles them to nftables chains and map elements, and [`change`] computes the minimal batch between
+//!   two programs. Pure.
+//! - [`policies`] enforces NetworkPolicies in a separate table.
+//! - `stale_flows` finds conntrack entries that contradict a program; `loopback` serves host ports on loopback
+//!   addresses.
+//! - `relay` implements the same program in user space on kernels without nftables.
+//! - `stack` combines all of this for one IP family; a node has one or two. [`probe`] tests node-to-node paths.
+//! - [`encrypted`] sets up WireGuard between nodes; [`cni`] delegates pod links to CNI plugins.
+//! - `repair` restores kernel state that other programs change; [`firewall`] lets cluster traffic through the host's
+//!   firewall.
 //! - `saved` copies the tables to disk, for a restart without a server.
-//! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside a temporary pod.
-//! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
+//! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside
+//!   a temporary pod.
+//! - [`ipam`] allocates pod addresses; [`peers`] computes routes. Pure.
 //!
-//! How a packet goes: a pod has one /32 (or /128) address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
-//! /32 route to each pod. No bridge and no ARP take part. A connection's first packet passes chain `services`, where one map lookup finds its
-//! service port and another an endpoint, whatever the number of services; conntrack does the rest.
+//! Packet path: a pod has one /32 (or /128) address and a default route to a link-local gateway, which is only a static
+//! neighbour entry. The node has a /32 route to each pod, with no bridge and no ARP. A connection's first packet passes
+//! through the `services` chain, where one map lookup finds the Service port and another an endpoint, regardless of the
+//! number of Services. Conntrack handles the rest.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -28,12 +33,11 @@ pub mod encrypted;
 mod fallback;
 pub mod firewall;
 mod host_ports;
+pub mod ipam;
 pub mod layout;
-pub mod lease;
 mod loopback;
 mod network;
 mod observed;
-mod parameters;
 pub mod peers;
 pub mod pod_probe;
 mod pods;
@@ -49,10 +53,11 @@ pub mod rules;
 mod saved;
 mod stack;
 mod stale_flows;
+mod sysctl;
 
-pub use announce::ANNOUNCE_EVERY;
-pub use config::{Config, HostPort, Overlay, Peer, Protocol, Ranges, Wishes};
-pub use network::{Network, Pod};
-pub use ranges::{check_ranges, is_taken};
-pub use rules::{Protected, ServiceState};
+pub use announce::ANNOUNCE_INTERVAL;
+pub use config::{Config, HostPort, Overlay, Peer, PodNetworkOptions, Protocol, Ranges};
+pub use network::{AttachedPod, Network};
+pub use ranges::{check_ranges, has_other_network};
+pub use rules::{ProtectedAddresses, ServiceState};
 pub use skiff_netlink::Cidr;

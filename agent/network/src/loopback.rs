@@ -1,4 +1,5 @@
-//! The table `skiff-loopback`: host ports whose `hostIP` is a loopback address. It exists only while a pod has one.
+//! The nftables table `skiff-loopback`, which forwards pod host ports whose `hostIP` is a loopback address. It exists
+//! only while a pod has one.
 //!
 //! ```text
 //! output, before conntrack:  from localhost to such a port   source: the node's address in its pod range
@@ -6,7 +7,8 @@
 //! input, after NAT:          from such a port to that address   destination: localhost
 //! ```
 //!
-//! No packet with a loopback address crosses a device, so `route_localnet` stays off and the node's loopback stays private (CVE-2020-8558).
+//! No packet with a loopback address crosses a device, so `route_localnet` stays off and the node's loopback stays
+//! private (CVE-2020-8558).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,7 +22,8 @@ use crate::rules::Endpoint;
 
 pub const TABLE: &str = "skiff-loopback";
 
-/// Replaces the table with one for these pod addresses and their loopback ports. `inner` is the source that the pods see.
+/// Replaces the table with one for these pod addresses and their loopback ports. `inner` is the source that the pods
+/// see.
 pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Result<()> {
     let family = Family::of(inner);
     if ports.is_empty() {

@@ -1,4 +1,5 @@
-//! The node's network as one owner: its state and its kernel sockets behind one lock, each change made by a blocking task.
+//! The node's network manager (`Network`): attaches pods, routes to other nodes and programs Service rules. State and
+//! netlink sockets share one lock, and each change runs in a blocking task.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,31 +14,32 @@ use skiff_netlink::monitor::Monitor;
 use skiff_netlink::route::{Address, Link, Route, Rt};
 use skiff_netlink::{Cidr, netns};
 
-use crate::announce::Announced;
-use crate::config::{Config, HostPort, Peer, Wishes};
-use crate::encrypted::{self, keys::Pair};
+use crate::announce::Announcer;
+use crate::config::{Config, HostPort, Peer, PodNetworkOptions};
+use crate::encrypted::{self, keys::NodeKeyPair};
 use crate::peers::Uplink;
-use crate::pods::{self, PROTOCOL, Wire};
+use crate::pods::{self, PROTOCOL, VethSpec};
 use crate::policies::state::Policies;
-use crate::probe::{self, Passage};
+use crate::probe::{self, ProbeResult};
 use crate::routing::Routing;
 use crate::rules::ServiceState;
-use crate::stack::{Attached, Origin, Stack, Wanted};
-use crate::{host_ports, parameters, ranges, relay, saved};
+use crate::stack::{AttachArgs, DesiredNetwork, FamilyStack, PodAttachment};
+use crate::{host_ports, ranges, relay, saved, sysctl};
 
-/// Within a cluster a connection is answered within this time, or by nobody. Sooner than a client's first repetition (1 s, RFC 6298), so that it
-/// reaches another endpoint.
-const HANDSHAKE_MAX: Duration = Duration::from_millis(200);
+/// In-cluster handshakes complete within this time or not at all. It is shorter than the first SYN retransmission (1 s,
+/// RFC 6298), so the retry reaches another endpoint.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The network of one node, in the network namespace in which it was started. Cheap to clone; all clones are the same network.
+/// The network of one node, in the network namespace in which it was started. Cheap to clone; all clones are the same
+/// network.
 #[derive(Debug, Clone)]
 pub struct Network {
     pub(crate) inner: Arc<Mutex<Inner>>,
 }
 
-/// A pod that is attached.
+/// An attached pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pod {
+pub struct AttachedPod {
     pub uid: String,
     pub ips: Vec<IpAddr>,
 }
@@ -52,46 +54,46 @@ pub(crate) struct Inner {
     pub monitor: Option<Monitor>,
     /// Set by [`Network::teardown`]: background threads exit.
     pub is_torn_down: bool,
-    /// One for each of the node's addresses; never none.
+    /// One per node address. Never empty.
     pub uplinks: Vec<Uplink>,
-    pub stacks: Vec<Stack>,
-    pub wanted: Wanted,
-    announced: Announced,
+    pub stacks: Vec<FamilyStack>,
+    pub desired: DesiredNetwork,
+    announcer: Announcer,
     pub routing: Routing,
-    /// Since the last [`Network::settle`] some went away, or may have.
+    /// Endpoints may have been removed since the last [`Network::settle`].
     lost_endpoints: bool,
     /// The tables may have changed since the repair loop saved them.
     pub is_unsaved: bool,
 }
 
 impl Network {
-    /// Takes over the calling thread's network namespace: kernel parameters, the table `skiff`, and the pods that are attached already. Rules that
-    /// an earlier process left go on working until the first [`Network::set_services`] replaces them.
+    /// Takes over the calling thread's network namespace: sysctls, the table `skiff` and already attached pods. Rules
+    /// from an earlier process stay active until the first [`Network::set_services`].
     ///
     /// # Errors
-    /// No device holds the node's address; ranges overlap each other or the node's own link; the kernel refuses (its words are given).
+    /// No device has the node's address, ranges overlap each other or the node's link, or the kernel rejects a change.
     pub fn start(config: Config) -> Result<Network> {
         Ok(Network { inner: Arc::new(Mutex::new(Inner::start(config)?)) })
     }
 
-    /// Gives a pod its addresses, wire, routes and host ports. Asked again for the same pod and namespace it only confirms. Nothing passes over the wire before
-    /// [`Network::set_policies`] has named the pod.
-    pub async fn attach(&self, uid: &str, netns: &Path, wishes: Wishes) -> Result<Vec<IpAddr>> {
+    /// Sets up a pod's addresses, veth pair, routes and host ports. Idempotent for the same pod and namespace. No
+    /// traffic passes until [`Network::set_policies`] includes the pod.
+    pub async fn attach(&self, uid: &str, netns: &Path, options: PodNetworkOptions) -> Result<Vec<IpAddr>> {
         let (uid, netns) = (uid.to_owned(), netns.to_owned());
-        self.with(move |inner| inner.attach(&uid, &netns, wishes)).await
+        self.with(move |inner| inner.attach(&uid, &netns, options)).await
     }
 
-    /// Takes a pod's address and wire away. One that is not attached is not an error.
+    /// Releases a pod's addresses and veth pair. Idempotent.
     pub async fn detach(&self, uid: &str) -> Result<()> {
         let (uid, of) = (uid.to_owned(), uid.to_owned());
         let wire = move |inner: &mut Inner| {
-            let device = inner.wanted.pods.get_mut(&of).and_then(|pod| {
+            let device = inner.desired.pods.get_mut(&of).and_then(|pod| {
                 pod.origin = None;
                 pod.device
             });
             Ok((inner.namespace.try_clone()?, device))
         };
-        // The kernel waits some 30 ms for each device that goes, or for many together: not under the lock.
+        // Deleting a device takes about 30 ms, shared by concurrent deletions, so it runs outside the lock.
         if let (namespace, Some(device)) = self.with(wire).await? {
             let delete = move || netns::inside_file(&namespace, || Rt::open()?.delete_link(device))?;
             tokio::task::spawn_blocking(delete).await??;
@@ -100,27 +102,27 @@ impl Network {
     }
 
     /// The pods that are attached, by uid.
-    pub fn pods(&self) -> Vec<Pod> {
+    pub fn pods(&self) -> Vec<AttachedPod> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let real = inner.wanted.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
-        real.map(|(uid, pod)| Pod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
+        let real = inner.desired.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
+        real.map(|(uid, pod)| AttachedPod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
     }
 
-    /// What does not hold on this node for want of nftables, and what to do.
-    pub fn shortcoming(&self) -> Option<&'static str> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).stacks[0].relays().then_some(relay::WARNING)
+    /// A warning about the features that are unavailable without nftables, and the fix.
+    pub fn degraded_warning(&self) -> Option<&'static str> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).stacks[0].uses_relay().then_some(relay::WARNING)
     }
 
-    /// Tells all other nodes there are; opens and closes only the ways that differ.
+    /// Sets the full list of peers. Only changed routes are updated.
     pub async fn set_nodes(&self, peers: Vec<Peer>) -> Result<()> {
         self.with(move |inner| inner.routing.set_nodes(&mut inner.rt, &inner.config, peers.into())).await
     }
 
-    /// Tells the ranges that the cluster's pods have now. They hold for services from the next [`Network::set_services`] on.
+    /// Sets the cluster's pod CIDRs. Services use them from the next [`Network::set_services`].
     pub async fn set_ranges(&self, all: Vec<Cidr>) -> Result<()> {
         self.with(move |Inner { config, stacks, routing, namespace, .. }| {
-            config.further = all;
-            stacks.iter_mut().for_each(|stack| stack.follow_ranges(config));
+            config.extra_cidrs = all;
+            stacks.iter_mut().for_each(|stack| stack.set_ranges(config));
             if routing.encrypted.is_some() {
                 netns::inside_file(namespace, || encrypted::guard(config))?
             } else {
@@ -131,30 +133,30 @@ impl Network {
     }
 
     /// Gives the encrypted overlay this node's key.
-    pub async fn set_key(&self, pair: &Pair) -> Result<()> {
+    pub async fn set_key(&self, pair: &NodeKeyPair) -> Result<()> {
         let private = pair.private();
         self.with(move |inner| inner.routing.set_key(private)).await
     }
 
-    /// Whether this process encrypts, because the kernel cannot.
-    pub async fn encrypts_itself(&self) -> Result<bool> {
-        self.with(|inner| Ok(matches!(inner.routing.encrypted, Some(encrypted::Encrypted::Userspace(_))))).await
+    /// Whether WireGuard runs in user space because the kernel lacks it.
+    pub async fn uses_userspace_wireguard(&self) -> Result<bool> {
+        self.with(|inner| Ok(matches!(inner.routing.encrypted, Some(encrypted::WireguardOverlay::Userspace(_))))).await
     }
 
-    /// Takes in a pod whose link a plugin made, so that it meets itself by a Service and has these ports.
+    /// Registers a pod attached by a CNI plugin, for hairpin traffic and host ports.
     pub(crate) async fn adopt(&self, uid: &str, ips: Vec<IpAddr>, host_ports: Vec<HostPort>) -> Result<()> {
         let (uid, some_ports) = (uid.to_owned(), !host_ports.is_empty());
         self.with(move |inner| {
-            inner.wanted.pods.insert(
+            inner.desired.pods.insert(
                 uid.clone(),
-                Attached { ips: ips.clone(), device: None, is_open: true, host_ports, origin: None },
+                PodAttachment { ips: ips.clone(), device: None, is_open: true, host_ports, origin: None },
             );
-            inner.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(&uid, &ips, &inner.wanted))?;
+            inner.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(&uid, &ips, &inner.desired))?;
             if some_ports {
-                inner.follow_loopback()?;
+                inner.sync_loopback()?;
             }
-            // Rules that an earlier process left stay until the services are known.
-            if some_ports && inner.stacks.iter().all(Stack::is_programmed) {
+            // Rules from an earlier process stay until the Services are known.
+            if some_ports && inner.stacks.iter().all(FamilyStack::is_programmed) {
                 inner.reprogram().map(drop)
             } else {
                 Ok(())
@@ -163,55 +165,59 @@ impl Network {
         .await
     }
 
-    /// Holds the pods of this node to these policies: those that are attached, and others from their first packet on. Connections that are established go on.
+    /// Enforces these policies on attached pods, and on new pods from their first packet. Established connections
+    /// continue.
     pub async fn set_policies(&self, policies: Policies) -> Result<()> {
         self.with(move |inner| inner.set_policies(policies)).await
     }
 
-    /// Programs all services there are, in one transaction that holds only what changed. What `state` shares with the last one costs nothing.
+    /// Programs the full set of Services in one transaction that contains only the changes. Data shared with the
+    /// previous `state` costs nothing.
     pub async fn set_services(&self, state: ServiceState) -> Result<()> {
         self.with(move |inner| inner.set_services(state)).await
     }
 
-    /// Returns when no connection is being begun any more with an endpoint that [`Network::set_services`] has taken away: each was answered, or goes to
-    /// another with its next try. Only then may such a pod end; a busy one has dropped first packets, and would refuse their repetitions.
+    /// Waits until no handshake is pending with an endpoint that [`Network::set_services`] removed: each has completed
+    /// or will be retried elsewhere. Only then may the pod terminate, because a busy pod may have dropped SYNs and
+    /// would reset their retransmissions.
     pub async fn settle(&self) -> Result<()> {
-        let are_under_way = |inner: &mut Inner| match std::mem::take(&mut inner.lost_endpoints) {
-            true => inner.stacks.iter_mut().try_fold(false, |some, stack| Ok(some || stack.has_unanswered()?)),
+        let has_pending = |inner: &mut Inner| match std::mem::take(&mut inner.lost_endpoints) {
+            true => inner.stacks.iter_mut().try_fold(false, |some, stack| Ok(some || stack.has_unreplied_flows()?)),
             false => Ok(false),
         };
-        if self.with(are_under_way).await? {
-            tokio::time::sleep(HANDSHAKE_MAX).await;
-            self.with(|inner| inner.stacks.iter_mut().try_for_each(Stack::forget_unanswered)).await?;
+        if self.with(has_pending).await? {
+            tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
+            self.with(|inner| inner.stacks.iter_mut().try_for_each(FamilyStack::delete_unreplied_flows)).await?;
         }
         Ok(())
     }
 
-    /// Answers for these addresses on the node's segment, and for no others, for some seconds: call it again after [`crate::ANNOUNCE_EVERY`].
+    /// Announces exactly these addresses on the local segment. They expire unless this is called again every
+    /// [`crate::ANNOUNCE_INTERVAL`].
     pub async fn announce(&self, ips: BTreeSet<IpAddr>) -> Result<()> {
-        self.with(move |Inner { namespace, announced, rt, uplinks, .. }| {
-            netns::inside_file(namespace, || announced.follow(rt, uplinks, &ips))?
+        self.with(move |Inner { namespace, announcer, rt, uplinks, .. }| {
+            netns::inside_file(namespace, || announcer.reconcile(rt, uplinks, &ips))?
         })
         .await
     }
 
-    /// Tries the way to each other node's pods; it takes some seconds where something does not pass.
-    pub async fn probe(&self) -> Result<Vec<Passage>> {
+    /// Probes the path to each other node's pods. A failing path takes several seconds.
+    pub async fn probe(&self) -> Result<Vec<ProbeResult>> {
         let (namespace, trials) = self
-            .with(|inner| Ok((inner.namespace.try_clone()?, inner.routing.trials(&inner.config, |_| true))))
+            .with(|inner| Ok((inner.namespace.try_clone()?, inner.routing.probes(&inner.config, |_| true))))
             .await?;
         Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::all(&trials))).await??)
     }
 
-    /// The same for one node, after finding how large a packet its ways carry and holding them to that.
-    pub async fn survey(&self, node: String) -> Result<Vec<Passage>> {
+    /// Like [`Network::probe`] for one node, after discovering and applying the path MTU.
+    pub async fn probe_node(&self, node: String) -> Result<Vec<ProbeResult>> {
         let chosen = move |inner: &mut Inner| {
-            inner.keep_guard()?;
-            Ok((inner.namespace.try_clone()?, inner.routing.trials(&inner.config, |name| name == node)))
+            inner.ensure_guard()?;
+            Ok((inner.namespace.try_clone()?, inner.routing.probes(&inner.config, |name| name == node)))
         };
         let (namespace, trials) = self.with(chosen).await?;
         let inner = self.inner.clone();
-        let one = move |mut trial: probe::Trial| {
+        let one = move |mut trial: probe::PathProbe| {
             if let Some(mtu) = probe::path_mtu(&trial) {
                 trial.mtu = mtu;
                 let Inner { routing, rt, config, .. } = &mut *inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -225,7 +231,7 @@ impl Network {
         .await??
     }
 
-    /// Removes everything: pods' wires, routes, the overlay, the rules.
+    /// Removes all pod links, routes, rules and the overlay.
     pub async fn teardown(&self) -> Result<()> {
         self.with(Inner::teardown).await
     }
@@ -243,7 +249,7 @@ impl Network {
     ) -> Result<T> {
         let inner = self.inner.clone();
         let task = tokio::task::spawn_blocking(move || work(&mut inner.lock().unwrap_or_else(PoisonError::into_inner)));
-        task.await.context("the network task ended early")?
+        task.await.context("the network task exited unexpectedly")?
     }
 }
 
@@ -255,7 +261,7 @@ impl Inner {
         );
         let mut rt = Rt::open()?;
         let (links, addresses, routes) = (rt.links()?, rt.addresses()?, rt.routes()?);
-        // Plugins have routes of their own among the pods' addresses.
+        // CNI plugins add routes inside the pod CIDR.
         let foreign = if config.plugins { &[] } else { &routes[..] };
         config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, foreign))?;
         let loopback = rt.link("lo")?.context("there is no loopback device")?.index;
@@ -267,31 +273,31 @@ impl Inner {
             monitor: Some(Monitor::nftables()?.with_routes(PROTOCOL)?),
             is_torn_down: false,
             uplinks: config.node_ips.iter().map(|ip| uplink(*ip, &addresses, &links)).collect::<Result<_>>()?,
-            stacks: config.ranges.iter().map(|ranges| Stack::open(*ranges, &config)).collect::<Result<_>>()?,
-            wanted: Wanted::default(),
-            announced: Announced::default(),
+            stacks: config.ranges.iter().map(|ranges| FamilyStack::open(*ranges, &config)).collect::<Result<_>>()?,
+            desired: DesiredNetwork::default(),
+            announcer: Announcer::default(),
             routing: Routing::default(),
             lost_endpoints: false,
             is_unsaved: false,
             config,
         };
-        // An earlier version did not.
+        // Devices created by an earlier version may still accept router advertisements.
         links
             .iter()
-            .filter(|link| pods::labelled(link).is_some())
-            .try_for_each(|link| pods::hear_no_router(&link.name))?;
+            .filter(|link| pods::parse_label(link).is_some())
+            .try_for_each(|link| pods::disable_accept_ra(&link.name))?;
         inner.adopt_pods(&links, &routes);
         inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
         for stack in &mut inner.stacks {
-            parameters::forward(stack.family, &links)?;
-            // Without running pods the copy is from before a reboot.
-            if inner.wanted.pods.is_empty() {
+            sysctl::enable_forwarding(stack.family, &links)?;
+            // Without running pods, the saved tables predate a reboot.
+            if inner.desired.pods.is_empty() {
                 saved::remove(&inner.config.state_dir, stack.family)?;
             }
             stack.load(&inner.config.state_dir)?;
-            stack.begin(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.wanted)?;
+            stack.setup(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.desired)?;
         }
-        if let Err(error) = inner.follow_loopback() {
+        if let Err(error) = inner.sync_loopback() {
             tracing::warn!("host ports on the loopback are not served: {error:#}");
         }
         Ok(inner)
@@ -300,57 +306,66 @@ impl Inner {
     fn adopt_pods(&mut self, links: &[Link], routes: &[Route]) {
         let remembered = host_ports::load(&self.config.state_dir);
         for link in links {
-            let Some((uid, ips)) = pods::labelled(link) else { continue };
+            let Some((uid, ips)) = pods::parse_label(link) else { continue };
             if ips.iter().all(|ip| self.stacks.iter_mut().any(|stack| stack.pool.adopt(*ip))) {
                 let host_ports = remembered.get(&uid).cloned().unwrap_or_default();
                 let is_open = ips.iter().all(|ip| pods::is_open(routes, link.index, *ip));
-                self.wanted
+                self.desired
                     .pods
-                    .insert(uid, Attached { ips, device: Some(link.index), is_open, host_ports, origin: None });
+                    .insert(uid, PodAttachment { ips, device: Some(link.index), is_open, host_ports, origin: None });
             } else {
                 tracing::warn!(
                     uid,
                     ?ips,
-                    "a pod's device carries an address that is not of this node's range, or another pod's; left alone"
+                    "ignoring pod device: its address is outside this node's range or belongs to another pod"
                 );
             }
         }
     }
 
-    fn attach(&mut self, uid: &str, path: &Path, wishes: Wishes) -> Result<Vec<IpAddr>> {
+    fn attach(&mut self, uid: &str, path: &Path, options: PodNetworkOptions) -> Result<Vec<IpAddr>> {
         let namespace = netns::open(path)?;
         let origin =
-            Some(Origin { netns: path.to_owned(), inode: namespace.metadata()?.ino(), wishes: wishes.clone() });
-        if let Some(pod) = self.wanted.pods.get_mut(uid) {
+            Some(AttachArgs { netns: path.to_owned(), inode: namespace.metadata()?.ino(), options: options.clone() });
+        if let Some(pod) = self.desired.pods.get_mut(uid) {
             let ips = pod.ips.clone();
             if pods::is_connected(&namespace, &ips)? {
                 pod.origin = origin;
-                if pod.host_ports != wishes.host_ports {
-                    pod.host_ports = wishes.host_ports;
-                    self.follow_host_ports()?;
+                if pod.host_ports != options.host_ports {
+                    pod.host_ports = options.host_ports;
+                    self.sync_host_ports()?;
                 }
                 return Ok(ips);
             }
             self.detach(uid)?;
         }
-        ensure!(!self.stacks[0].policies.cannot_hold(uid), "a NetworkPolicy isolates this pod, but {}", relay::WARNING);
-        let ips = self.take()?;
-        let wire = Wire {
+        ensure!(
+            !self.stacks[0].policies.cannot_enforce(uid),
+            "a NetworkPolicy isolates this pod, but {}",
+            relay::WARNING
+        );
+        let ips = self.allocate_ips()?;
+        let wire = VethSpec {
             uid,
             node: &self.namespace,
             pod: &namespace,
             ips: &ips,
             mtu: self.routing.pod_mtu(&self.config),
-            wishes: &wishes,
+            options: &options,
         };
         let connected = pods::connect(&mut self.rt, &wire);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
-        let some_ports = !wishes.host_ports.is_empty();
-        let pod =
-            Attached { ips: ips.clone(), device: Some(device), is_open: false, host_ports: wishes.host_ports, origin };
-        self.wanted.pods.insert(uid.to_owned(), pod);
+        let some_ports = !options.host_ports.is_empty();
+        let pod = PodAttachment {
+            ips: ips.clone(),
+            device: Some(device),
+            is_open: false,
+            host_ports: options.host_ports,
+            origin,
+        };
+        self.desired.pods.insert(uid.to_owned(), pod);
         if let Err(error) =
-            self.enforce_policies().and_then(|()| if some_ports { self.follow_host_ports() } else { Ok(()) })
+            self.enforce_policies().and_then(|()| if some_ports { self.sync_host_ports() } else { Ok(()) })
         {
             self.detach(uid)?;
             return Err(error);
@@ -358,13 +373,13 @@ impl Inner {
         Ok(ips)
     }
 
-    /// An address of each family, or none at all.
-    fn take(&mut self) -> Result<Vec<IpAddr>> {
-        let ips: Vec<_> = self.stacks.iter_mut().map_while(|stack| stack.pool.take()).collect();
+    /// Allocates one address per family, or none.
+    fn allocate_ips(&mut self) -> Result<Vec<IpAddr>> {
+        let ips: Vec<_> = self.stacks.iter_mut().map_while(|stack| stack.pool.allocate()).collect();
         let Some(full) = self.stacks.get(ips.len()) else { return Ok(ips) };
         let (all, range) = (full.pool.capacity(), full.ranges.pods);
         self.free(&ips);
-        anyhow::bail!("all {all} pod addresses of {range} are taken: fewer pods, or a wider range a node")
+        anyhow::bail!("all {all} pod addresses of {range} are taken; run fewer pods or use a larger per-node range")
     }
 
     fn free(&mut self, ips: &[IpAddr]) {
@@ -372,16 +387,16 @@ impl Inner {
     }
 
     fn detach(&mut self, uid: &str) -> Result<()> {
-        let Some(pod) = self.wanted.pods.get(uid) else { return Ok(()) };
+        let Some(pod) = self.desired.pods.get(uid) else { return Ok(()) };
         let (ips, some_ports) = (pod.ips.clone(), !pod.host_ports.is_empty());
         if let Some(device) = pod.device {
             self.rt.delete_link(device)?;
         }
-        self.wanted.pods.remove(uid);
+        self.desired.pods.remove(uid);
         self.free(&ips);
-        self.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(uid, &ips, &self.wanted))?;
+        self.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(uid, &ips, &self.desired))?;
         self.enforce_policies()?;
-        if some_ports { self.follow_host_ports() } else { Ok(()) }
+        if some_ports { self.sync_host_ports() } else { Ok(()) }
     }
 
     fn set_policies(&mut self, policies: Policies) -> Result<()> {
@@ -389,27 +404,27 @@ impl Inner {
         self.enforce_policies()
     }
 
-    /// Brings the rules of policies in step with the pods that are here, and then admits those that waited for them.
+    /// Updates the policy rules for the attached pods, then admits the pods that were waiting for them.
     fn enforce_policies(&mut self) -> Result<()> {
         self.is_unsaved = true;
-        self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.wanted))?;
-        let is_unheld = |uid: &str| self.stacks[0].policies.cannot_hold(uid);
-        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(uid, _)| is_unheld(uid)) {
+        self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.desired))?;
+        let is_unenforceable = |uid: &str| self.stacks[0].policies.cannot_enforce(uid);
+        for (uid, pod) in self.desired.pods.iter_mut().filter(|(uid, _)| is_unenforceable(uid)) {
             let Some(device) = pod.device else { continue };
             self.rt.set_down(device)?;
             if std::mem::take(&mut pod.is_open) {
                 tracing::warn!(uid, "a NetworkPolicy isolates this pod now, but {}", relay::WARNING);
             }
         }
-        let is_known = |uid: &str| !is_unheld(uid) && self.stacks.iter().all(|stack| stack.policies.knows(uid));
-        let waiting = self.wanted.pods.iter().filter(|(uid, pod)| !pod.is_open && is_known(uid));
+        let is_known = |uid: &str| !is_unenforceable(uid) && self.stacks.iter().all(|stack| stack.policies.knows(uid));
+        let waiting = self.desired.pods.iter().filter(|(uid, pod)| !pod.is_open && is_known(uid));
         let waiting: Vec<_> =
             waiting.filter_map(|(uid, pod)| Some((uid.clone(), pod.device?, pod.ips.clone()))).collect();
         for (uid, device, ips) in waiting {
-            // First, because a table that is made again has those that are open.
-            self.wanted.pods.entry(uid.clone()).and_modify(|pod| pod.is_open = true);
+            // Set first, because a rebuilt table includes only open pods.
+            self.desired.pods.entry(uid.clone()).and_modify(|pod| pod.is_open = true);
             if let Err(error) = self.admit(&uid, device, &ips) {
-                self.wanted.pods.entry(uid).and_modify(|pod| pod.is_open = false);
+                self.desired.pods.entry(uid).and_modify(|pod| pod.is_open = false);
                 return Err(error);
             }
         }
@@ -417,23 +432,23 @@ impl Inner {
     }
 
     fn admit(&mut self, uid: &str, device: u32, ips: &[IpAddr]) -> Result<()> {
-        self.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(uid, ips, &self.wanted))?;
-        // It is down if it could not be held to its policies before.
-        let raised = pods::raise(&mut self.rt, device, ips);
+        self.stacks.iter_mut().try_for_each(|stack| stack.sync_pod(uid, ips, &self.desired))?;
+        // The device is down if its policies could not be enforced earlier.
+        let raised = pods::bring_up(&mut self.rt, device, ips);
         match raised.and_then(|()| ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip))) {
-            // A pod that died has taken its wire along.
-            Err(error) if error.is_gone() => Ok(()),
-            opened => opened.with_context(|| format!("lead packets to pod {uid}")),
+            // The veth pair disappears when the pod dies.
+            Err(error) if error.is_not_found() => Ok(()),
+            opened => opened.with_context(|| format!("add route to pod {uid}")),
         }
     }
 
     fn set_services(&mut self, state: ServiceState) -> Result<()> {
-        self.wanted.services = state;
+        self.desired.services = state;
         self.lost_endpoints |= self.reprogram()?;
         Ok(())
     }
 
-    fn keep_guard(&self) -> Result<()> {
+    fn ensure_guard(&self) -> Result<()> {
         match self.routing.encrypted {
             Some(_) => netns::inside_file(&self.namespace, || encrypted::keep_guard(&self.config))?,
             None => Ok(()),
@@ -442,53 +457,53 @@ impl Inner {
 
     fn reprogram(&mut self) -> Result<bool> {
         self.is_unsaved = true;
-        self.keep_guard()?;
-        self.stacks.iter_mut().try_fold(false, |lost, stack| Ok(stack.reprogram(&self.wanted)? || lost))
+        self.ensure_guard()?;
+        self.stacks.iter_mut().try_fold(false, |lost, stack| Ok(stack.reprogram(&self.desired)? || lost))
     }
 
-    fn follow_host_ports(&mut self) -> Result<()> {
-        let all = self.wanted.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
+    fn sync_host_ports(&mut self) -> Result<()> {
+        let all = self.desired.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
         host_ports::save(&self.config.state_dir, &all.filter(|(_, ports)| !ports.is_empty()).collect())?;
-        self.follow_loopback()?;
+        self.sync_loopback()?;
         self.reprogram().map(drop)
     }
 
-    fn follow_loopback(&mut self) -> Result<()> {
-        self.stacks.iter_mut().try_for_each(|stack| stack.follow_loopback(&self.wanted))
+    fn sync_loopback(&mut self) -> Result<()> {
+        self.stacks.iter_mut().try_for_each(|stack| stack.sync_loopback(&self.desired))
     }
 
     fn teardown(&mut self) -> Result<()> {
         self.is_torn_down = true;
-        for device in std::mem::take(&mut self.wanted).pods.into_values().filter_map(|pod| pod.device) {
+        for device in std::mem::take(&mut self.desired).pods.into_values().filter_map(|pod| pod.device) {
             self.rt.delete_link(device)?;
         }
-        netns::inside_file(&self.namespace, || self.routing.end(&mut self.rt))??;
+        netns::inside_file(&self.namespace, || self.routing.teardown(&mut self.rt))??;
         for route in self.rt.routes()?.iter().filter(|route| route.protocol == PROTOCOL) {
             self.rt.delete_route(route)?;
         }
-        self.stacks.iter_mut().try_for_each(|stack| stack.end(&mut self.rt, self.loopback))?;
+        self.stacks.iter_mut().try_for_each(|stack| stack.teardown(&mut self.rt, self.loopback))?;
         self.stacks.iter().try_for_each(|stack| saved::remove(&self.config.state_dir, stack.family))?;
         host_ports::remove(&self.config.state_dir)
     }
 }
 
 /// The uplink of a stack's family, or else the first.
-pub(crate) fn uplink_device(uplinks: &[Uplink], stack: &Stack) -> u32 {
+pub(crate) fn uplink_device(uplinks: &[Uplink], stack: &FamilyStack) -> u32 {
     uplinks.iter().find(|uplink| stack.family.has(uplink.subnet.base())).unwrap_or(&uplinks[0]).device
 }
 
-/// Runs `work` on a network that still exists, for a background thread that must not keep it alive.
+/// Runs `work` if the network still exists. For background threads, which hold only a weak reference.
 pub(crate) fn if_alive<T>(inner: &Weak<Mutex<Inner>>, work: impl FnOnce(&mut Inner) -> T) -> Option<T> {
     let inner = inner.upgrade()?;
     let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
     (!inner.is_torn_down).then(|| work(&mut inner))
 }
 
-/// Where one of the node's addresses is.
+/// Finds the device and subnet of a node address.
 pub(crate) fn uplink(ip: IpAddr, addresses: &[Address], links: &[Link]) -> Result<Uplink> {
     let held = addresses.iter().find(|address| address.ip == ip).with_context(|| {
         format!(
-            "no network device here has the node's address {ip}: give the address by which other nodes reach this one"
+            "no network device has the node's address {ip}; specify the address by which other nodes reach this one"
         )
     })?;
     let link = links.iter().find(|link| link.index == held.index).context("a network device vanished")?;

@@ -1,4 +1,4 @@
-//! The kernel's links, addresses, routes and neighbours at one moment, and the record of one pass that repairs them.
+//! Snapshot of the kernel's links, addresses, routes and neighbours, and the result of a repair pass.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Address, Link, Neighbour, Route, Rt};
 
-/// The most items that one log line names.
+/// Maximum items listed in one log line.
 const NAMED_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,8 @@ impl Observed {
         self.addresses.iter().any(|address| (address.index, address.ip) == (device, ip))
     }
 
-    /// Whether a route with this destination and next hop exists. The kernel lists an unreachable IPv6 route on the loopback device.
+    /// Whether a route with this destination and next hop exists. The kernel lists an unreachable IPv6 route on the
+    /// loopback device.
     pub fn has_route(&self, wanted: &Route) -> bool {
         self.routes.get(&wanted.to).into_iter().flatten().any(|route| {
             (route.kind, route.via) == (wanted.kind, wanted.via)

@@ -1,4 +1,4 @@
-//! The way to the other nodes' pods: which routes there should be, and what to change.
+//! Routes to the pods of other nodes: direct, VXLAN or WireGuard.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,20 +10,20 @@ use skiff_netlink::{Cidr, Result, octets};
 use crate::config::{Config, Overlay, Peer};
 use crate::pods::PROTOCOL;
 
-/// How the names of overlays' devices begin.
+/// Name prefix of overlay devices.
 pub const DEVICES: &str = "skiff.";
 /// The overlay's device, VXLAN network and UDP port (IANA's, RFC 7348).
 pub const DEVICE: &str = "skiff.vx";
 const NETWORK_ID: u32 = 0x5f;
 pub const UDP_PORT: u16 = 4789;
 
-/// What the overlay adds to a packet: IP and UDP, then WireGuard's header and tag, or VXLAN's header and Ethernet.
+/// Per-packet overlay overhead: IP and UDP, then WireGuard's header and tag, or VXLAN's header and Ethernet.
 pub fn overhead_bytes(config: &Config) -> u32 {
     let outer = if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 48 } else { 28 };
     outer + if config.overlay == Overlay::Wireguard { 32 } else { 22 }
 }
 
-/// Where one of this node's addresses is.
+/// The device and subnet of a node address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Uplink {
     pub device: u32,
@@ -31,53 +31,54 @@ pub struct Uplink {
     pub mtu: u32,
 }
 
-/// How to reach one node's pods of one family.
+/// The path to one node's pods of one IP family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum PeerPath {
     Direct { node_ip: IpAddr, device: u32 },
     Tunnel { node_ip: IpAddr, mac: Mac },
     Encrypted { node_ip: IpAddr },
 }
 
-impl Way {
-    /// The machine at its end.
+impl PeerPath {
+    /// The peer's node address.
     pub fn node_ip(self) -> IpAddr {
-        let (Way::Direct { node_ip, .. } | Way::Tunnel { node_ip, .. } | Way::Encrypted { node_ip }) = self;
+        let (PeerPath::Direct { node_ip, .. } | PeerPath::Tunnel { node_ip, .. } | PeerPath::Encrypted { node_ip }) =
+            self;
         node_ip
     }
 }
 
-/// The ways there should be, by the range of pods they lead to. This node itself, ranges that overlap its own, and families that it has not are left out.
-pub fn ways(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, Way> {
+/// The desired paths by pod CIDR. Skips this node, ranges that overlap its own, and families that it lacks.
+pub fn desired_paths(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, PeerPath> {
     let is_other =
         |peer: &&Peer| peer.name != config.node && !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip));
     let all = peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to)));
     all.filter(|(_, to)| own_pods(config, *to).is_some_and(|own| !own.overlaps(to)))
-        .filter_map(|(peer, to)| Some((to, way(config.overlay, uplinks, peer, to)?)))
+        .filter_map(|(peer, to)| Some((to, peer_path(config.overlay, uplinks, peer, to)?)))
         .collect()
 }
 
 /// A plain route needs both nodes to have an address of the pods' family; the overlay carries either.
-fn way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<Way> {
+fn peer_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<PeerPath> {
     let address = |uplink: &Uplink| peer.node_ips.iter().copied().find(|ip| uplink.subnet.is_of_family(*ip));
     if let Some(uplink) = uplinks.iter().find(|uplink| uplink.subnet.is_of_family(to.base()))
         && let Some(node_ip) = address(uplink)
         && (overlay == Overlay::Direct || overlay == Overlay::Auto && uplink.subnet.contains(node_ip))
     {
-        return Some(Way::Direct { node_ip, device: uplink.device });
+        return Some(PeerPath::Direct { node_ip, device: uplink.device });
     }
-    overlay_way(overlay, uplinks, peer)
+    overlay_path(overlay, uplinks, peer)
 }
 
 /// The path to a peer through the overlay, if there can be one.
-pub(crate) fn overlay_way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) -> Option<Way> {
+pub(crate) fn overlay_path(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) -> Option<PeerPath> {
     // Each node's overlay listens in its first family only.
     let node_ip =
         *peer.node_ips.first().filter(|ip| uplinks.first().is_some_and(|own| own.subnet.is_of_family(**ip)))?;
     match overlay {
         Overlay::None => None,
-        Overlay::Wireguard => Some(Way::Encrypted { node_ip }),
-        _ => Some(Way::Tunnel { node_ip, mac: tunnel_mac(*peer.pod_cidrs.first()?) }),
+        Overlay::Wireguard => Some(PeerPath::Encrypted { node_ip }),
+        _ => Some(PeerPath::Tunnel { node_ip, mac: tunnel_mac(*peer.pod_cidrs.first()?) }),
     }
 }
 
@@ -86,18 +87,18 @@ pub(crate) fn own_pods(config: &Config, others: Cidr) -> Option<Cidr> {
     config.ranges.iter().map(|ranges| ranges.pods).find(|own| own.is_of_family(others.base()))
 }
 
-/// The link-layer address of a node's overlay device follows from its first range of pods, so that nobody has to ask.
+/// Derives the overlay device's MAC address from the node's first pod CIDR, so that it need not be published.
 pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
     let mut mac = [0x0e, 0x5c, 0, 0, 0, 0];
     match pod_cidr.base() {
         IpAddr::V4(base) => mac[2..].copy_from_slice(&base.octets()),
-        // Parts of several ranges may differ in any of their bits.
+        // Subnets of different IPv6 ranges may differ in any bit.
         base => mac[1..].copy_from_slice(&Sha256::digest(octets(base))[..5]),
     }
     mac
 }
 
-/// Makes the overlay's device, or finds it.
+/// Creates the overlay device if needed, and returns its index.
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
     if let ([local, ..], [first, ..]) = (&config.node_ips[..], &config.ranges[..]) {
         let (found, mac) = (rt.link(DEVICE)?, tunnel_mac(first.pods));
@@ -109,7 +110,7 @@ pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
     bring_up(rt, config, DEVICE, mtu)
 }
 
-/// Gives an overlay's device the addresses by which the node itself speaks to others' pods.
+/// Brings up an overlay device, with the source addresses that the node uses to reach remote pods.
 pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> Result<u32> {
     let index = rt.link(device)?.map(|link| link.index).unwrap_or_default();
     rt.set_mtu(index, mtu)?;
@@ -120,40 +121,41 @@ pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> 
     Ok(index)
 }
 
-/// What the other end of the overlay is called: only a neighbour entry knows it. IPv6 takes nothing but a link-local address on trust.
+/// The overlay next hop, which exists only as a neighbour entry. For IPv6 it must be link-local.
 pub(crate) fn gateway(to: Cidr) -> IpAddr {
     let link_local: u128 = 0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |all, byte| all << 8 | u128::from(byte));
     if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
 }
 
-pub(crate) fn route(tunnel: u32, to: Cidr, way: Way) -> Route {
-    match way {
-        Way::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
-        Way::Encrypted { .. } => Route::direct(to, tunnel, PROTOCOL),
-        Way::Tunnel { .. } => {
+pub(crate) fn route(tunnel: u32, to: Cidr, peer_path: PeerPath) -> Route {
+    match peer_path {
+        PeerPath::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
+        PeerPath::Encrypted { .. } => Route::direct(to, tunnel, PROTOCOL),
+        PeerPath::Tunnel { .. } => {
             Route { via: Some(gateway(to)), onlink: to.base().is_ipv4(), ..Route::direct(to, tunnel, PROTOCOL) }
         }
     }
 }
 
-/// Opens a way, in place of any other to that range. `tunnel`: the overlay's device. Who sends more than `mtu` is told so by this node.
-pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, way: Way, mtu: Option<u32>) -> Result<()> {
-    let mut route = Route { mtu, ..route(tunnel, to, way) };
-    if let Way::Tunnel { node_ip, mac } = way {
+/// Installs a path, replacing any other to that range. `tunnel` is the overlay device. This node sends ICMP errors for
+/// packets larger than `mtu`.
+pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, peer_path: PeerPath, mtu: Option<u32>) -> Result<()> {
+    let mut route = Route { mtu, ..route(tunnel, to, peer_path) };
+    if let PeerPath::Tunnel { node_ip, mac } = peer_path {
         rt.add_forwarding(tunnel, mac, node_ip)?;
         rt.add_neighbour(tunnel, gateway(to), mac)?;
     }
-    if !matches!(way, Way::Direct { .. }) {
+    if !matches!(peer_path, PeerPath::Direct { .. }) {
         route.source = own_pods(config, to).map(|own| own.base());
     }
     rt.add_route(&route)
 }
 
-/// Closes a way.
-pub fn close(rt: &mut Rt, tunnel: u32, to: Cidr, way: Way) -> Result<()> {
-    rt.delete_route(&route(tunnel, to, way))?;
-    match way {
-        Way::Tunnel { node_ip, mac } if tunnel != 0 => {
+/// Removes a path.
+pub fn close(rt: &mut Rt, tunnel: u32, to: Cidr, peer_path: PeerPath) -> Result<()> {
+    rt.delete_route(&route(tunnel, to, peer_path))?;
+    match peer_path {
+        PeerPath::Tunnel { node_ip, mac } if tunnel != 0 => {
             rt.delete_neighbour(tunnel, gateway(to))?;
             rt.delete_forwarding(tunnel, mac, node_ip)
         }
@@ -167,7 +169,7 @@ mod tests {
     use crate::config::Ranges;
 
     #[test]
-    fn a_node_on_the_link_is_reached_directly() {
+    fn on_link_node_uses_direct_route() {
         let cidrs = |text: &str| Cidr::of_each_family(text).unwrap();
         let ips = |text: &str| text.split(',').map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
         let check = |overlay, own: &str, (node_ips, pod_cidrs): (&str, &str), expect: &str| {
@@ -185,18 +187,21 @@ mod tests {
                 dns_ip: None,
                 state_dir,
                 overlay,
-                further: vec![],
+                extra_cidrs: vec![],
                 plugins: false,
             };
             let uplinks: Vec<_> =
                 ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
             let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), key: None };
-            let word = |way| match way {
-                Way::Direct { node_ip, .. } => format!("by {node_ip}"),
-                Way::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
-                Way::Encrypted { node_ip } => format!("encrypted to {node_ip}"),
+            let word = |peer_path| match peer_path {
+                PeerPath::Direct { node_ip, .. } => format!("by {node_ip}"),
+                PeerPath::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
+                PeerPath::Encrypted { node_ip } => format!("encrypted to {node_ip}"),
             };
-            assert_eq!(ways(&config, &uplinks, &[peer]).into_values().map(word).collect::<Vec<_>>().join(", "), expect);
+            assert_eq!(
+                desired_paths(&config, &uplinks, &[peer]).into_values().map(word).collect::<Vec<_>>().join(", "),
+                expect
+            );
         };
         let (own, four, both) = ("172.31.0.1,fd31::1", "10.42.2.0/24", "10.42.2.0/24,fd42:2::/64");
         check(Overlay::Auto, own, ("172.31.0.2", four), "by 172.31.0.2");

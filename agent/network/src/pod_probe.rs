@@ -1,7 +1,8 @@
 //! Tests the network from inside a pod, for `skiff doctor`.
 //!
-//! A probe pod is a network namespace without a process. It is attached like any other pod, so its packets cross the same veth pair, Service rules,
-//! firewall chains and routes. It listens on one TCP port, as a target for the probe pods of other nodes.
+//! A probe pod is a network namespace without a process. It is attached like any other pod, so its packets cross the
+//! same veth pair, Service rules, firewall chains and routes. It listens on one TCP port, as a target for the probe
+//! pods of other nodes.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use skiff_netlink::{Cidr, netns};
 
-use crate::config::Wishes;
+use crate::config::PodNetworkOptions;
 use crate::network::Network;
 use crate::{pods, probe};
 
@@ -48,7 +49,7 @@ impl ProbePod {
         ensure!(!network.with(|inner| Ok(inner.config.plugins)).await?, "CNI plugins manage this node's pod network");
         let (uid, namespace) = (format!("{}{id}", pods::PROBE_UID), netns::create()?);
         let path = format!("/proc/self/fd/{}", namespace.as_raw_fd());
-        let ips = network.attach(&uid, path.as_ref(), Wishes::default()).await?;
+        let ips = network.attach(&uid, path.as_ref(), PodNetworkOptions::default()).await?;
         let listen = || ips.iter().map(|ip| TcpListener::bind((*ip, PORT))).collect::<io::Result<Vec<_>>>();
         match netns::inside_file(&namespace, listen).map_err(anyhow::Error::from).and_then(|bound| Ok(bound?)) {
             Ok(_listeners) => Ok(ProbePod { ips, uid, network: network.clone(), namespace, _listeners }),
@@ -60,7 +61,7 @@ impl ProbePod {
         self.network.detach(&self.uid).await
     }
 
-    /// Runs the checks concurrently. Returns for each why it failed, if it did.
+    /// Runs the checks concurrently, and returns the error of each, if any.
     pub async fn run(&self, checks: Vec<Check>) -> Result<Vec<Option<String>>> {
         let settings = self.network.with(|inner| Ok((inner.config.dns_ip, inner.routing.pod_mtu(&inner.config))));
         let ((dns_ip, mtu), namespace) = (settings.await?, self.namespace.try_clone()?);

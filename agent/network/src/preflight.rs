@@ -1,10 +1,10 @@
-//! Checks that the kernel supports the pod network, by building one in a throwaway network namespace.
+//! Preflight check of kernel support, which builds a pod network in a temporary network namespace.
 
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_netlink::netns;
-use skiff_netlink::route::{Address, End, Rt};
+use skiff_netlink::route::{Address, Rt, VethEnd};
 
 use crate::config::{Config, Overlay, Ranges};
 use crate::network::Network;
@@ -17,7 +17,7 @@ use crate::peers;
 pub fn kernel_support() -> Result<()> {
     netns::inside_file(&netns::create()?, || {
         let (mut rt, node_ip) = (Rt::open()?, IpAddr::from([192, 0, 2, 1]));
-        let [one, other] = ["one", "other"].map(|name| End { name, mac: None, namespace: None });
+        let [one, other] = ["one", "other"].map(|name| VethEnd { name, mac: None, namespace: None });
         rt.add_veth(one, other, 1500, "").context("pods need veth devices (modprobe veth)")?;
         let index = rt.link("one")?.context("the new veth device vanished")?.index;
         rt.add_address(Address { index, ip: node_ip, prefix: 24, scope: libc::RT_SCOPE_UNIVERSE })?;
@@ -35,10 +35,10 @@ pub fn kernel_support() -> Result<()> {
             dns_ip: None,
             state_dir: "/nonexistent".into(),
             overlay: Overlay::Vxlan,
-            further: Vec::new(),
+            extra_cidrs: Vec::new(),
             plugins: false,
         };
-        let has_nftables = skiff_netlink::nft::Nft::open_if_there()?.is_some();
+        let has_nftables = skiff_netlink::nft::Nft::open_if_supported()?.is_some();
         ensure!(has_nftables, "NetworkPolicies and masquerading need nftables (modprobe nf_tables)");
         Network::start(config.clone())
             .context("Services need the modules nft_nat, nft_masq, nft_fib, nft_numgen and nft_reject")?;

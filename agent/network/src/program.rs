@@ -1,7 +1,7 @@
-//! Services and host ports as nftables chains and map elements.
+//! Compiles Services and host ports to an nftables ruleset (`Program`) of chains and map elements.
 //!
-//! A program is a value: a copy shares with it what did not change, and what a service port needs is replaced by itself. So a change costs what it
-//! concerns, whatever the number of services.
+//! A program is immutable, and clones share unchanged data. Each Service port is replaced independently, so the cost of
+//! a change does not depend on the number of Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,25 +15,25 @@ use skiff_netlink::{Cidr, octets};
 
 use crate::config::{HostPort, Protocol};
 use crate::layout::{HOST_PORTS, NODE_PORTS, ONE_OF_MAX, SERVICE_IPS};
-use crate::rules::{Choice, Endpoint, PortKey, ServicePort, ServiceState};
+use crate::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
 
-/// A chain, by what it is for. Where two claim the same address and port, the first in this order keeps it: cluster addresses are allocated, while
-/// anybody may write what is outside.
+/// Identifies a chain. If two claim the same address and port, the first in this order wins, because cluster IPs are
+/// allocated while external addresses are user-specified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChainId {
     /// Connections to a cluster address.
-    Inside(PortKey),
+    ClusterIp(PortKey),
     /// Connections to a node port or an external address.
-    Outside(PortKey),
-    /// Connections to a load balancer's address, to which not everybody may come.
-    Guarded(PortKey),
+    External(PortKey),
+    /// Connections to a load balancer address with source ranges.
+    SourceRestricted(PortKey),
     Host(Protocol, u16),
 }
 
 impl ChainId {
     pub(crate) fn protocol(&self) -> Protocol {
         match self {
-            ChainId::Inside(key) | ChainId::Outside(key) | ChainId::Guarded(key) => key.protocol,
+            ChainId::ClusterIp(key) | ChainId::External(key) | ChainId::SourceRestricted(key) => key.protocol,
             ChainId::Host(protocol, _) => *protocol,
         }
     }
@@ -42,9 +42,9 @@ impl ChainId {
 impl fmt::Display for ChainId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, key) = match self {
-            ChainId::Inside(key) => ("svc", key),
-            ChainId::Outside(key) => ("ext", key),
-            ChainId::Guarded(key) => ("from", key),
+            ChainId::ClusterIp(key) => ("svc", key),
+            ChainId::External(key) => ("ext", key),
+            ChainId::SourceRestricted(key) => ("from", key),
             ChainId::Host(protocol, port) => return write!(f, "host/{}/{port}", protocol.as_str()),
         };
         write!(f, "{kind}/{}/{}/{}/{}", key.namespace, key.service, key.protocol.as_str(), key.port)
@@ -53,23 +53,23 @@ impl fmt::Display for ChainId {
 
 /// One rule of a chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Line {
-    /// Send to one of the endpoints; a sticky client to the one that it had.
+pub enum ChainRule {
+    /// Send to one of the endpoints. A client with affinity goes to its previous one.
     Balance {
         endpoints: Vec<Endpoint>,
         sticky: Option<Affinity>,
     },
-    /// Connections from this range are another chain's.
+    /// Send connections from this range to another chain.
     From(Cidr, ChainId),
-    /// The answer must come back through this node.
+    /// Mark for masquerading, so that replies return through this node.
     Mark,
-    /// To a pod's port, when the packet is for this address of the node (any, when none).
+    /// Send to a pod's port if the destination is this node address (any, if `None`).
     Host(Option<IpAddr>, Endpoint),
     Drop,
-    Refuse,
+    Reject,
 }
 
-/// Each endpoint of a service port has a set of the clients that were sent to it lately.
+/// Session affinity: each endpoint of a Service port has a set of its recent clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Affinity {
     key: PortKey,
@@ -79,14 +79,14 @@ pub struct Affinity {
 impl Affinity {
     /// The set's name.
     pub fn clients(&self, of: &Endpoint) -> String {
-        format!("{}/{}/{}", ChainId::Inside(self.key.clone()), of.ip.to_string().replace(':', "-"), of.port)
+        format!("{}/{}/{}", ChainId::ClusterIp(self.key.clone()), of.ip.to_string().replace(':', "-"), of.port)
     }
 }
 
-impl Line {
-    /// The sets of clients that it needs.
-    fn memories(&self) -> Vec<String> {
-        let Line::Balance { endpoints, sticky: Some(affinity @ Affinity { seconds: 1.., .. }) } = self else {
+impl ChainRule {
+    /// The affinity sets that the rule needs.
+    fn affinity_sets(&self) -> Vec<String> {
+        let ChainRule::Balance { endpoints, sticky: Some(affinity @ Affinity { seconds: 1.., .. }) } = self else {
             return Vec::new();
         };
         endpoints.iter().map(|endpoint| affinity.clients(endpoint)).collect()
@@ -94,9 +94,9 @@ impl Line {
 
     fn endpoints(&self) -> &[Endpoint] {
         match self {
-            Line::Balance { endpoints, .. } => endpoints,
-            Line::Host(_, endpoint) => std::slice::from_ref(endpoint),
-            Line::From(..) | Line::Mark | Line::Drop | Line::Refuse => &[],
+            ChainRule::Balance { endpoints, .. } => endpoints,
+            ChainRule::Host(_, endpoint) => std::slice::from_ref(endpoint),
+            ChainRule::From(..) | ChainRule::Mark | ChainRule::Drop | ChainRule::Reject => &[],
         }
     }
 }
@@ -104,36 +104,37 @@ impl Line {
 /// A map of the table, and a key in it.
 pub type Element = (&'static str, Vec<u8>);
 
-/// A chain's rules, and the elements that should lead to it.
+/// A chain's rules, and the map elements that point to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Body {
-    pub lines: Vec<Line>,
+pub struct ChainBody {
+    pub lines: Vec<ChainRule>,
     pub(crate) elements: Vec<Element>,
-    /// Nothing but a cluster address leads to it.
+    /// The chain is reached only through cluster IPs.
     by_address_only: bool,
 }
 
-impl Body {
-    /// The endpoints of one that needs no chain of its own (`layout::one_of`).
+impl ChainBody {
+    /// The endpoints, if a shared chain (`layout::one_of`) can be used instead.
     pub(crate) fn plain(&self) -> Option<&[Endpoint]> {
-        let [Line::Balance { endpoints, sticky: None }] = self.lines.as_slice() else { return None };
+        let [ChainRule::Balance { endpoints, sticky: None }] = self.lines.as_slice() else { return None };
         (self.by_address_only && endpoints.len() <= ONE_OF_MAX).then_some(endpoints)
     }
 }
 
-/// All that the table holds beside its layout.
+/// The dynamic content of the table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Program {
-    /// From which the chains of services follow.
+    /// The input for the Service chains.
     services: ServiceState,
-    pub(crate) chains: OrdMap<ChainId, Arc<Body>>,
-    /// Which chains an element should lead to, sorted; the first has it. There is nearly always one, for which a set would take ten times the memory.
+    pub(crate) chains: OrdMap<ChainId, Arc<ChainBody>>,
+    /// The chains that claim each element, sorted; the first wins. There is almost always one, and a set would use ten
+    /// times the memory.
     pub(crate) claims: OrdMap<Element, Vec<ChainId>>,
     /// The sets of [`Affinity`], and how many rules need each.
-    pub(crate) memories: OrdMap<String, usize>,
+    pub(crate) affinity_sets: OrdMap<String, usize>,
 }
 
-/// Counts one less; what nobody has any more goes.
+/// Decrements a count, and removes it at zero.
 fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
     match counts.get_mut(&key) {
         Some(count) if *count > 1 => *count -= 1,
@@ -142,7 +143,7 @@ fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
 }
 
 impl Program {
-    /// The program for these services, and for the host ports of this node's pods, that follows on this one. It is for the family of `cluster`, the pods' ranges.
+    /// Derives the next program from these Services and host ports, for the IP family of the pod CIDRs in `cluster`.
     pub fn next<'a>(
         &self,
         services: &ServiceState,
@@ -153,9 +154,9 @@ impl Program {
         for (key, port) in self.services.differences(services) {
             let port = port.and_then(|port| port.of_family(Family::of(cluster.first()?.base())));
             let port = port.as_ref();
-            next.put(ChainId::Inside(key.clone()), port.map(|port| inside(key, port)));
-            next.put(ChainId::Outside(key.clone()), port.and_then(|port| outside(key, port, cluster)));
-            next.put(ChainId::Guarded(key.clone()), port.and_then(|port| guarded(key, port)));
+            next.put(ChainId::ClusterIp(key.clone()), port.map(|port| inside(key, port)));
+            next.put(ChainId::External(key.clone()), port.and_then(|port| outside(key, port, cluster)));
+            next.put(ChainId::SourceRestricted(key.clone()), port.and_then(|port| guarded(key, port)));
         }
         let hosts = host_chains(hosts);
         let first = ChainId::Host(Protocol::Tcp, 0);
@@ -169,8 +170,8 @@ impl Program {
         next
     }
 
-    /// The endpoints to which the table sends a client's new connection: empty if it drops or rejects it, None if it leaves it alone.
-    /// `is_local`: the destination is an address of this node.
+    /// The endpoints for a client's new connection: empty if the table drops or rejects it, `None` if no rule applies.
+    /// `is_local` means that the destination is an address of this node.
     pub(crate) fn backends(
         &self,
         protocol: Protocol,
@@ -185,11 +186,11 @@ impl Program {
         let mut lines = lines_of(elements.find_map(|element| self.claims.get(&element)?.first())?)?;
         loop {
             match lines.next()? {
-                Line::Host(ip, endpoint) if ip.map_or(!to.ip().is_loopback(), |ip| ip == to.ip()) => {
+                ChainRule::Host(ip, endpoint) if ip.map_or(!to.ip().is_loopback(), |ip| ip == to.ip()) => {
                     return Some(std::slice::from_ref(endpoint));
                 }
-                Line::From(range, other) if range.contains(client) => lines = lines_of(other)?,
-                Line::Host(..) | Line::From(..) | Line::Mark => {}
+                ChainRule::From(range, other) if range.contains(client) => lines = lines_of(other)?,
+                ChainRule::Host(..) | ChainRule::From(..) | ChainRule::Mark => {}
                 last => return Some(last.endpoints()),
             }
         }
@@ -197,7 +198,8 @@ impl Program {
 
     /// Whether a UDP chain differs in `later`, and whether any chain has lost an endpoint there.
     pub(crate) fn changes(&self, later: &Program) -> (bool, bool) {
-        let endpoints = |body: &Body| body.lines.iter().flat_map(Line::endpoints).copied().collect::<BTreeSet<_>>();
+        let endpoints =
+            |body: &ChainBody| body.lines.iter().flat_map(ChainRule::endpoints).copied().collect::<BTreeSet<_>>();
         self.chains.diff(&later.chains).fold((false, false), |(udp, lost), difference| {
             let (id, loses) = match difference {
                 DiffItem::Add(id, _) => (id, false),
@@ -208,14 +210,14 @@ impl Program {
         })
     }
 
-    /// The services' addresses, once for each port.
+    /// The cluster IPs, once per port.
     pub(crate) fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
-        let inside = self.chains.iter().filter(|(id, _)| matches!(id, ChainId::Inside(_)));
-        inside.flat_map(|(_, body)| &body.elements).filter_map(|element| place_of(element).0)
+        let inside = self.chains.iter().filter(|(id, _)| matches!(id, ChainId::ClusterIp(_)));
+        inside.flat_map(|(_, body)| &body.elements).filter_map(|element| address_and_port(element).0)
     }
 
-    /// Replaces a chain with all that belongs to it.
-    fn put(&mut self, id: ChainId, body: Option<Body>) {
+    /// Replaces a chain with its elements and affinity sets.
+    fn put(&mut self, id: ChainId, body: Option<ChainBody>) {
         let before = self.chains.get(&id).cloned();
         if before.as_deref() == body.as_ref() {
             return;
@@ -228,7 +230,11 @@ impl Program {
                     self.claims.remove(element);
                 }
             }
-            before.lines.iter().flat_map(Line::memories).for_each(|name| uncount(&mut self.memories, name));
+            before
+                .lines
+                .iter()
+                .flat_map(ChainRule::affinity_sets)
+                .for_each(|name| uncount(&mut self.affinity_sets, name));
             self.chains.remove(&id);
         }
         if let Some(body) = body {
@@ -238,55 +244,62 @@ impl Program {
                     claims.insert(at, id.clone());
                 }
             }
-            body.lines.iter().flat_map(Line::memories).for_each(|name| *self.memories.entry(name).or_default() += 1);
+            body.lines
+                .iter()
+                .flat_map(ChainRule::affinity_sets)
+                .for_each(|name| *self.affinity_sets.entry(name).or_default() += 1);
             self.chains.insert(id, Arc::new(body));
         }
     }
 }
 
-fn inside(key: &PortKey, port: &ServicePort) -> Body {
+fn inside(key: &PortKey, port: &ServicePort) -> ChainBody {
     let elements = port.cluster_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
-    Body {
+    ChainBody {
         lines: vec![balance(key, &port.inside, port.sticky)],
         elements: elements.collect(),
-        by_address_only: !port.keep_client,
+        by_address_only: !port.preserve_client_ip,
     }
 }
 
-/// None for a port that is not to be had from outside.
-fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<Body> {
+/// `None` if the port is not exposed externally.
+fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<ChainBody> {
     let open = port.balancer_ips.iter().filter(|_| port.allowed.is_none());
     let external = port.external_ips.iter().chain(open);
     let external = external.map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let node_port = port.node_port.map(|number| (NODE_PORTS, port_key(key.protocol, number)));
     let elements: Vec<_> = external.chain(node_port).collect();
-    let from_pods = cluster.iter().map(|range| Line::From(*range, ChainId::Inside(key.clone())));
-    let mut lines = if port.keep_client { from_pods.collect() } else { vec![Line::Mark] };
+    let from_pods = cluster.iter().map(|range| ChainRule::From(*range, ChainId::ClusterIp(key.clone())));
+    let mut lines = if port.preserve_client_ip { from_pods.collect() } else { vec![ChainRule::Mark] };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
     is_wanted.then(|| {
         lines.push(balance(key, &port.outside, port.sticky));
-        Body { lines, elements, by_address_only: false }
+        ChainBody { lines, elements, by_address_only: false }
     })
 }
 
-/// None for a port to which everybody may come.
-fn guarded(key: &PortKey, port: &ServicePort) -> Option<Body> {
+/// `None` if the port has no source range restriction.
+fn guarded(key: &PortKey, port: &ServicePort) -> Option<ChainBody> {
     let allowed = port.allowed.as_ref().filter(|_| !port.balancer_ips.is_empty())?;
     let elements = port.balancer_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
-    let lines = allowed.iter().map(|range| Line::From(*range, ChainId::Outside(key.clone())));
-    Some(Body { lines: lines.chain([Line::Drop]).collect(), elements: elements.collect(), by_address_only: false })
+    let lines = allowed.iter().map(|range| ChainRule::From(*range, ChainId::External(key.clone())));
+    Some(ChainBody {
+        lines: lines.chain([ChainRule::Drop]).collect(),
+        elements: elements.collect(),
+        by_address_only: false,
+    })
 }
 
 /// Several pods may have the same port, at different addresses of the node.
-fn host_chains<'a>(hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>) -> BTreeMap<ChainId, Body> {
-    let mut chains: BTreeMap<ChainId, Body> = BTreeMap::new();
+fn host_chains<'a>(hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>) -> BTreeMap<ChainId, ChainBody> {
+    let mut chains: BTreeMap<ChainId, ChainBody> = BTreeMap::new();
     for (pod, port) in hosts.into_iter().flat_map(|(pod, ports)| ports.iter().map(move |port| (pod, port))) {
         if port.host_ip.is_some_and(|ip| !Family::of(pod).has(ip)) {
             continue;
         }
         let chain = chains.entry(ChainId::Host(port.protocol, port.host_port)).or_default();
         chain.elements = vec![(HOST_PORTS, port_key(port.protocol, port.host_port))];
-        chain.lines.push(Line::Host(
+        chain.lines.push(ChainRule::Host(
             port.host_ip.filter(|ip| !ip.is_unspecified()),
             Endpoint { ip: pod, port: port.container_port },
         ));
@@ -294,12 +307,12 @@ fn host_chains<'a>(hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>) ->
     chains
 }
 
-fn balance(key: &PortKey, choice: &Choice, sticky: Option<u32>) -> Line {
+fn balance(key: &PortKey, choice: &EndpointSet, sticky: Option<u32>) -> ChainRule {
     let sticky = sticky.map(|seconds| Affinity { key: key.clone(), seconds });
-    match (choice.endpoints.is_empty(), choice.elsewhere) {
-        (false, _) => Line::Balance { endpoints: choice.endpoints.clone(), sticky },
-        (true, true) => Line::Drop,
-        (true, false) => Line::Refuse,
+    match (choice.endpoints.is_empty(), choice.has_remote_endpoints) {
+        (false, _) => ChainRule::Balance { endpoints: choice.endpoints.clone(), sticky },
+        (true, true) => ChainRule::Drop,
+        (true, false) => ChainRule::Reject,
     }
 }
 
@@ -309,8 +322,8 @@ fn address_key(ip: IpAddr, protocol: Protocol, port: u16) -> Vec<u8> {
     key
 }
 
-/// The address that an element is for, unless that is any of the node's, and the port.
-pub(crate) fn place_of((_, key): &Element) -> (Option<IpAddr>, u16) {
+/// The address and port of an element. The address is `None` for any node address.
+pub(crate) fn address_and_port((_, key): &Element) -> (Option<IpAddr>, u16) {
     let Some((ip, [_, _, _, _, high, low, _, _])) = key.split_last_chunk() else { return (None, 0) };
     let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or(<[u8; 16]>::try_from(ip).map(IpAddr::from));
     (ip.ok(), u16::from_be_bytes([*high, *low]))
@@ -330,8 +343,8 @@ mod tests {
         (key, ServicePort { cluster_ips: vec![cluster_ip], ..ServicePort::default() })
     }
 
-    /// The chain that has an element.
-    fn kept(ports: [(PortKey, ServicePort); 2], element: Element) -> String {
+    /// The chain that wins an element.
+    fn winning_chain(ports: [(PortKey, ServicePort); 2], element: Element) -> String {
         let mut state = ServiceState::default();
         for (key, port) in ports {
             state.insert(key, port);
@@ -344,18 +357,18 @@ mod tests {
     fn an_external_address_never_shadows_a_cluster_address() {
         let victim = IpAddr::from([10, 43, 0, 1]);
         let mut ports = [port("s0", IpAddr::from([10, 43, 0, 0])), port("s1", victim)];
-        // The first by name claims what the second was given.
+        // The Service that sorts first claims the other's cluster IP.
         ports[0].1.external_ips = vec![victim];
-        assert_eq!(kept(ports, (SERVICE_IPS, address_key(victim, Protocol::Tcp, 80))), "svc/d/s1/tcp/80");
+        assert_eq!(winning_chain(ports, (SERVICE_IPS, address_key(victim, Protocol::Tcp, 80))), "svc/d/s1/tcp/80");
     }
 
     #[test]
-    fn who_may_come_to_a_load_balancer_is_asked_first() {
+    fn load_balancer_checks_source_ranges_first() {
         let (balancer, range) = (IpAddr::from([192, 0, 2, 1]), "198.51.100.0/24".parse().unwrap());
         let check = |allowed: Option<Vec<Cidr>>, expect: &str| {
             let mut ports = [0, 1].map(|n| port(&format!("s{n}"), IpAddr::from([10, 43, 0, n])));
             (ports[0].1.balancer_ips, ports[0].1.allowed) = (vec![balancer], allowed);
-            assert_eq!(kept(ports, (SERVICE_IPS, address_key(balancer, Protocol::Tcp, 80))), expect);
+            assert_eq!(winning_chain(ports, (SERVICE_IPS, address_key(balancer, Protocol::Tcp, 80))), expect);
         };
         check(None, "ext/d/s0/tcp/80");
         check(Some(vec![range]), "from/d/s0/tcp/80");
@@ -363,9 +376,9 @@ mod tests {
     }
 
     #[test]
-    fn two_claims_to_a_port_keep_the_first() {
+    fn first_claim_to_port_wins() {
         let mut ports = [0, 1].map(|n| port(&format!("s{n}"), IpAddr::from([10, 43, 0, n])));
         ports.iter_mut().for_each(|(_, port)| port.node_port = Some(30001));
-        assert_eq!(kept(ports, (NODE_PORTS, port_key(Protocol::Tcp, 30001))), "ext/d/s0/tcp/80");
+        assert_eq!(winning_chain(ports, (NODE_PORTS, port_key(Protocol::Tcp, 30001))), "ext/d/s0/tcp/80");
     }
 }

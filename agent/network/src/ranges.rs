@@ -1,4 +1,4 @@
-//! Which ranges a cluster may use on this host. A range that the host already routes elsewhere would take that traffic, or lose its own.
+//! Validates cluster CIDRs against the host's routes. An overlap would hijack the host's traffic or lose the cluster's.
 
 use anyhow::{Result, bail};
 use skiff_netlink::Cidr;
@@ -7,41 +7,42 @@ use skiff_netlink::route::{Route, Rt};
 use crate::config::Ranges;
 use crate::pods::PROTOCOL;
 
-/// Checks a new cluster's ranges for pods and services against each other and against what this host routes.
+/// Checks a new cluster's pod and Service CIDRs against each other and the host's routes.
 ///
 /// # Errors
-/// The ranges overlap each other, or one that a route of this host leads to; the message names both.
+/// The ranges overlap each other or a host route. The message names both.
 pub fn check_ranges(pods: Cidr, services: Cidr) -> Result<()> {
-    check_apart(pods, services)?;
+    check_disjoint(pods, services)?;
     check_host(pods, services, &Rt::open()?.routes()?)
 }
 
-/// The same for a node, with its own share.
+/// Like [`check_ranges`], and also checks the node's pod CIDR.
 pub(crate) fn check_node(Ranges { pods, cluster, services }: Ranges, routes: &[Route]) -> Result<()> {
     if !cluster.contains(pods.base()) || pods.prefix() < cluster.prefix() {
         bail!("the node's pod range {pods} is not within the cluster's {cluster}");
     }
     if pods.size() < 4 {
-        bail!("the node's pod range {pods} has no room for a pod: it needs four addresses at least");
+        bail!("the node's pod range {pods} is too small: it needs at least four addresses");
     }
-    check_apart(cluster, services)?;
+    check_disjoint(cluster, services)?;
     check_host(cluster, services, routes)
 }
 
-fn check_apart(pods: Cidr, services: Cidr) -> Result<()> {
+fn check_disjoint(pods: Cidr, services: Cidr) -> Result<()> {
     if pods.overlaps(&services) {
-        bail!("the pods' range {pods} and the services' {services} overlap: choose ranges apart");
+        bail!("the pod range {pods} and the service range {services} overlap: choose separate ranges");
     }
     Ok(())
 }
 
-/// Our own routes and host routes do not conflict. Neither does a wider route (a default route, a VPN): our more specific ones take precedence.
+/// Our own routes and host routes do not conflict. Neither does a wider route (a default route, a VPN): our more
+/// specific ones take precedence.
 fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
     let foreign = || routes.iter().filter(|r| r.protocol != PROTOCOL && r.to.prefix() > 0 && r.to.size() > 1);
-    for (range, whose) in [(pods, "pods"), (services, "services")] {
+    for (range, purpose) in [(pods, "pods"), (services, "services")] {
         if let Some(route) = foreign().find(|route| route.to.overlaps(&range) && route.to.prefix() >= range.prefix()) {
             bail!(
-                "the range {range} for {whose} overlaps {}, which this host has a route to: choose another range",
+                "the range {range} for {purpose} overlaps {}, which this host has a route to: choose another range",
                 route.to
             );
         }
@@ -49,11 +50,11 @@ fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
     Ok(())
 }
 
-/// Whether this host has a network of ours with other ranges: there can be one.
+/// Whether the host already has a Skiff network with different ranges. Only one is supported.
 ///
 /// # Errors
-/// The kernel does not say.
-pub fn is_taken(pods: Cidr, services: Cidr) -> Result<bool> {
+/// The routes cannot be read.
+pub fn has_other_network(pods: Cidr, services: Cidr) -> Result<bool> {
     Ok(has_other(pods, services, &Rt::open()?.routes()?))
 }
 
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_network_a_host() {
+    fn detects_other_network_on_host() {
         let cidr = |text: &str| text.parse::<Cidr>().unwrap();
         let check = |to: &str, protocol: u8, expect: bool| {
             let routes = [Route::direct(cidr(to), 1, protocol)];
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_the_host_routes_elsewhere_is_refused() {
+    fn rejects_range_overlapping_host_route() {
         let cidr = |text: &str| text.parse::<Cidr>().unwrap();
         let check = |to: &str, protocol: u8, expect: bool| {
             let routes = [Route::direct(cidr(to), 1, protocol)];
@@ -97,6 +98,6 @@ mod tests {
         check("10.43.0.0/16", kernel, false);
         check("10.42.7.0/24", PROTOCOL, true);
         check("10.42.0.5/32", kernel, true);
-        assert!(check_apart(cidr("10.42.0.0/16"), cidr("10.42.128.0/17")).is_err());
+        assert!(check_disjoint(cidr("10.42.0.0/16"), cidr("10.42.128.0/17")).is_err());
     }
 }

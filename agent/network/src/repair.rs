@@ -1,9 +1,11 @@
-//! Restores the node's network after other software has changed it: a firewall reload, a link flap, a restart of systemd-networkd.
+//! Restores the node's network after other software has changed it: a firewall reload, a link flap, a restart of
+//! systemd-networkd.
 //!
-//! One thread waits for netlink notifications. Links, addresses, routes, neighbours and sysctls are read back and compared after each relevant
-//! notification and on a period. An nftables table is too large for that, and does not need it: the kernel reports every change with its author, or an
-//! overrun. A table that another program has touched is replaced in one transaction. Skiff's own changes cause no notification here, and a
-//! comparison that finds no difference writes nothing, so the loop cannot trigger itself.
+//! One thread waits for netlink notifications. Links, addresses, routes, neighbours and sysctls are compared with the
+//! desired state after each relevant notification and periodically. nftables tables are too large to compare, but the
+//! kernel reports every change with its author, or an overrun. A table that another program has changed is replaced in
+//! one transaction. Skiff's own changes cause no notification here, and a pass that finds no difference writes nothing,
+//! so the loop cannot trigger itself.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,10 +21,10 @@ use skiff_netlink::route::Neighbour;
 use crate::config::Overlay;
 use crate::network::{self, Inner, Network, if_alive};
 use crate::observed::{Observed, Repairs, summary};
-use crate::pods::{self, Wire};
+use crate::pods::{self, VethSpec};
 use crate::saved::Copies;
-use crate::stack::Attached;
-use crate::{encrypted, layout, loopback, parameters, policies};
+use crate::stack::PodAttachment;
+use crate::{encrypted, layout, loopback, policies, sysctl};
 
 const PERIOD: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
@@ -31,11 +33,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause after saving the tables is at least this many times the duration of reading them.
 const SAVE_PAUSE_FACTOR: u32 = 100;
-/// Beyond this many repairs in a minute, another program is undoing them, and logging stops for the rest of that minute.
+/// Beyond this many repairs in a minute, another program is undoing them, and logging stops for the rest of that
+/// minute.
 const LOGGED_PER_MINUTE: u32 = 30;
 
 impl Network {
-    /// Starts the repair loop, which runs until the network is dropped or torn down. Each repair is logged once and passed to `on_repair`.
+    /// Starts the repair loop, which runs until the network is dropped or torn down. Each repair is logged once and
+    /// passed to `on_repair`.
     pub fn start_repairs(&self, on_repair: impl Fn(String) + Send + 'static) -> Result<()> {
         let monitor = self.inner.lock().unwrap_or_else(PoisonError::into_inner).monitor.take();
         let monitor = monitor.context("the repair loop is already running")?;
@@ -48,11 +52,11 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(Stri
     let mut log = Log { since: Instant::now(), count: 0, failure: String::new() };
     loop {
         let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
-        let began = Instant::now();
+        let started = Instant::now();
         let pass = |inner: &mut Inner| {
             let mut repairs = Repairs::default();
             inner.repair_tables(&changes, &mut damaged, &mut repairs);
-            let compares = began >= due || inner.is_affected_by(&changes);
+            let compares = started >= due || inner.is_affected_by(&changes);
             if compares && let Err(error) = inner.repair_routing(&mut repairs) {
                 repairs.failed.push(format!("{error:#}"));
             }
@@ -65,16 +69,17 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(Stri
             due = Instant::now() + PERIOD;
         }
         log.write(&repairs, compared, on_repair);
-        std::thread::sleep((4 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        std::thread::sleep((4 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
         if damaged.is_empty() && Instant::now() >= save_due {
             save_due = save(inner).unwrap_or(save_due);
         }
     }
 }
 
-/// Saves the tables if they have changed, and returns the earliest time for the next copy. The disk is written without the lock.
+/// Saves the tables if they have changed, and returns the earliest time for the next copy. The disk is written without
+/// the lock.
 fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
-    let began = Instant::now();
+    let started = Instant::now();
     let read = |inner: &mut Inner| {
         std::mem::take(&mut inner.is_unsaved).then(|| {
             let (mut copies, dir) = (Copies::default(), &inner.config.state_dir);
@@ -83,7 +88,7 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
         })
     };
     let copies = if_alive(inner, read)??;
-    let next = began + (SAVE_PAUSE_FACTOR * began.elapsed()).max(PERIOD / 2);
+    let next = started + (SAVE_PAUSE_FACTOR * started.elapsed()).max(PERIOD / 2);
     if let Err(error) = copies.and_then(Copies::write) {
         tracing::warn!("cannot save a copy of the nftables tables: {error:#}");
     }
@@ -93,7 +98,7 @@ fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
 struct Log {
     since: Instant,
     count: u32,
-    /// The last one that was logged.
+    /// The last failure that was logged.
     failure: String,
 }
 
@@ -126,7 +131,8 @@ impl Log {
 }
 
 impl Inner {
-    /// Replaces the tables that another program changed. `damaged` carries those that could not be replaced over to the next pass.
+    /// Replaces the tables that another program changed. `damaged` carries those that could not be replaced over to the
+    /// next pass.
     fn repair_tables(&mut self, changes: &Changes, damaged: &mut BTreeSet<Table>, repairs: &mut Repairs) {
         let guard = (self.config.overlay == Overlay::Wireguard).then_some(encrypted::GUARD_TABLE);
         let cause = match &changes.process {
@@ -142,9 +148,9 @@ impl Inner {
                     continue;
                 }
                 let outcome = match name {
-                    layout::TABLE => stack.restore(&self.wanted),
-                    loopback::TABLE => stack.restore_loopback(&self.wanted),
-                    policies::TABLE => stack.restore_policies(&self.wanted),
+                    layout::TABLE => stack.restore(&self.desired),
+                    loopback::TABLE => stack.restore_loopback(&self.desired),
+                    policies::TABLE => stack.restore_policies(&self.desired),
                     _ => encrypted::guard(&self.config),
                 };
                 damaged.extend(outcome.is_err().then(|| table.clone()));
@@ -154,7 +160,7 @@ impl Inner {
     }
 
     fn is_affected_by(&self, changes: &Changes) -> bool {
-        let mut devices = self.wanted.pods.values().filter_map(|pod| pod.device).chain([self.routing.tunnel]);
+        let mut devices = self.desired.pods.values().filter_map(|pod| pod.device).chain([self.routing.tunnel]);
         changes.links_or_routes || devices.any(|device| changes.neighbours.contains(&device))
     }
 
@@ -163,7 +169,7 @@ impl Inner {
         let mut observed = Observed::read(&mut self.rt)?;
         let links: Vec<_> = observed.links.values().cloned().collect();
         for stack in &self.stacks {
-            match parameters::forward(stack.family, &links) {
+            match sysctl::enable_forwarding(stack.family, &links) {
                 Ok(changed) => repairs.restored.extend(changed),
                 Err(error) => repairs.failed.push(error.to_string()),
             }
@@ -171,7 +177,7 @@ impl Inner {
         if !observed.is_up(self.loopback) {
             repairs.note("device lo".into(), self.rt.set_up(self.loopback));
         }
-        // The node's address may have moved to another device. While it is on none, the last one stands.
+        // The node's address may have moved to another device. While it is on none, the last uplink is used.
         let moved = self.config.node_ips.iter().map(|ip| network::uplink(*ip, &observed.addresses, &links));
         let uplinks: Vec<_> = moved.zip(&self.uplinks).map(|(now, before)| now.unwrap_or(*before)).collect();
         let mut is_outdated = uplinks != self.uplinks;
@@ -199,16 +205,16 @@ impl Inner {
 
     fn repair_pods(&mut self, observed: &Observed, repairs: &mut Repairs) {
         let mtu = self.routing.pod_mtu(&self.config);
-        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(_, pod)| pod.is_open) {
+        for (uid, pod) in self.desired.pods.iter_mut().filter(|(_, pod)| pod.is_open) {
             let Some(mut device) = pod.device.filter(|device| !is_connected(observed, *device, pod)) else { continue };
             let what = format!("link to pod {}", pod.ips[0]);
             if !observed.links.contains_key(&device) {
-                // A pod that has exited has no namespace any more.
+                // An exited pod has no namespace.
                 let Some(origin) = &pod.origin else { continue };
                 let is_same = |file: &std::fs::File| file.metadata().is_ok_and(|file| file.ino() == origin.inode);
                 let Some(inside) = netns::open(&origin.netns).ok().filter(is_same) else { continue };
                 let wire =
-                    Wire { uid, node: &self.namespace, pod: &inside, ips: &pod.ips, mtu, wishes: &origin.wishes };
+                    VethSpec { uid, node: &self.namespace, pod: &inside, ips: &pod.ips, mtu, options: &origin.options };
                 match pods::connect(&mut self.rt, &wire) {
                     Ok(index) => device = *pod.device.insert(index),
                     Err(error) => {
@@ -218,9 +224,9 @@ impl Inner {
                 }
             }
             let outcome = (self.rt.set_mac(device, pods::NODE_MAC))
-                .and_then(|()| pods::raise(&mut self.rt, device, &pod.ips))
+                .and_then(|()| pods::bring_up(&mut self.rt, device, &pod.ips))
                 .and_then(|()| pod.ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip)));
-            if !outcome.as_ref().is_err_and(skiff_netlink::Error::is_gone) {
+            if !outcome.as_ref().is_err_and(skiff_netlink::Error::is_not_found) {
                 repairs.note(what, outcome);
             }
         }
@@ -228,10 +234,11 @@ impl Inner {
 }
 
 /// Whether the node's end of a pod's veth pair is as it was configured.
-fn is_connected(observed: &Observed, device: u32, pod: &Attached) -> bool {
+fn is_connected(observed: &Observed, device: u32, pod: &PodAttachment) -> bool {
     let mac = pods::mac(&pod.ips);
     let is_routed = |ip: &std::net::IpAddr| {
-        observed.has_route(&pods::way(device, *ip)) && observed.neighbours.contains(&Neighbour { device, ip: *ip, mac })
+        observed.has_route(&pods::pod_route(device, *ip))
+            && observed.neighbours.contains(&Neighbour { device, ip: *ip, mac })
     };
     observed.links.get(&device).is_some_and(|link| link.up && link.mac == Some(pods::NODE_MAC))
         && pod.ips.iter().all(is_routed)

@@ -1,4 +1,4 @@
-//! The ways to other nodes as the kernel has them: opened and closed as nodes come and go, each as wide as it was found to be.
+//! Maintains the kernel routes to other nodes, each with its discovered path MTU.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,25 +9,25 @@ use skiff_netlink::route::{Neighbour, Route, Rt};
 use skiff_netlink::wireguard::Key;
 
 use crate::config::{Config, Overlay, Peer};
-use crate::encrypted::{self, Encrypted};
+use crate::encrypted::{self, WireguardOverlay};
 use crate::observed::{Observed, Repairs};
-use crate::peers::{self, Uplink, Way};
+use crate::peers::{self, PeerPath, Uplink};
 use crate::pods::PROTOCOL;
-use crate::probe::Trial;
+use crate::probe::PathProbe;
 
 /// The state of a peer on the same subnet that its direct route does not reach (see `fallback`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detour {
     /// Only the address of the peer's VXLAN device is routed through the tunnel.
     Testing,
-    /// Its whole pod range is.
+    /// The entire pod CIDR is routed through the tunnel.
     Tunnelled,
 }
 
 /// A private key that debug output does not show.
-struct Private(Key);
+struct PrivateKey(Key);
 
-impl std::fmt::Debug for Private {
+impl std::fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("(private key)")
     }
@@ -35,28 +35,29 @@ impl std::fmt::Debug for Private {
 
 #[derive(Debug, Default)]
 pub struct Routing {
-    pub encrypted: Option<Encrypted>,
+    pub encrypted: Option<WireguardOverlay>,
     uplinks: Vec<Uplink>,
     /// The overlay's device; 0 while there is none.
     pub tunnel: u32,
-    /// For a WireGuard device that has to be created again.
-    key: Option<Private>,
-    /// None until the servers have named them.
+    /// Stored in case the WireGuard device must be recreated.
+    key: Option<PrivateKey>,
+    /// `None` until the first node list arrives.
     pub peers: Option<Arc<[Peer]>>,
     pub detours: BTreeMap<Cidr, Detour>,
-    ways: BTreeMap<Cidr, Way>,
-    /// The MTUs of those that carry less than their devices say.
-    narrow: BTreeMap<Cidr, u32>,
+    paths: BTreeMap<Cidr, PeerPath>,
+    /// Path MTUs that are below the device MTU.
+    path_mtus: BTreeMap<Cidr, u32>,
 }
 
 impl Routing {
-    /// Takes over what an earlier process left in the calling thread's namespace, but for the device of another overlay.
+    /// Adopts the routes that an earlier process left in the calling thread's namespace, and removes any other
+    /// overlay's device.
     pub fn start(rt: &mut Rt, config: &Config, uplinks: &[Uplink]) -> Result<Routing> {
         let mut routing = Routing { uplinks: uplinks.to_vec(), ..Routing::default() };
         let vxlan = rt.link(peers::DEVICE)?.map(|link| link.index);
         if config.overlay == Overlay::Wireguard {
             vxlan.map_or(Ok(()), |index| rt.delete_link(index))?;
-            routing.encrypted = Some(Encrypted::start(rt, config).context("start the encrypted overlay")?);
+            routing.encrypted = Some(WireguardOverlay::start(rt, config).context("start the encrypted overlay")?);
             routing.tunnel = peers::bring_up(rt, config, encrypted::DEVICE, routing.tunnel_mtu(config))?;
         } else {
             encrypted::remove(rt)?;
@@ -66,66 +67,66 @@ impl Routing {
         let observed = Observed::read(rt)?;
         let unknown = Cidr::around(config.node_ips[0], 0).base();
         for route in observed.routes.values().flatten().filter(|route| route.protocol == PROTOCOL) {
-            let way = match (route.via, route.device, route.device == Some(routing.tunnel)) {
-                (None, _, true) => Way::Encrypted { node_ip: unknown },
+            let path = match (route.via, route.device, route.device == Some(routing.tunnel)) {
+                (None, _, true) => PeerPath::Encrypted { node_ip: unknown },
                 (Some(_), _, true) => match inherited_tunnel(&observed, route) {
-                    Some(way) => way,
+                    Some(path) => path,
                     None => continue,
                 },
-                (Some(node_ip), Some(device), _) => Way::Direct { node_ip, device },
+                (Some(node_ip), Some(device), _) => PeerPath::Direct { node_ip, device },
                 _ => continue,
             };
-            if matches!(way, Way::Tunnel { .. }) {
+            if matches!(path, PeerPath::Tunnel { .. }) {
                 routing.detours.insert(route.to, Detour::Tunnelled);
             }
-            routing.ways.insert(route.to, way);
-            routing.narrow.extend(route.mtu.map(|mtu| (route.to, mtu)));
+            routing.paths.insert(route.to, path);
+            routing.path_mtus.extend(route.mtu.map(|mtu| (route.to, mtu)));
         }
         Ok(routing)
     }
 
     pub fn set_nodes(&mut self, rt: &mut Rt, config: &Config, peers: Arc<[Peer]>) -> Result<()> {
-        let mut wanted = peers::ways(config, &self.uplinks, &peers);
-        self.add_detours(config, &peers, &mut wanted);
-        // What one node says of itself must not cost the ways to the others.
-        let mut outcome = self.encrypted.as_mut().map_or(Ok(()), |device| device.set_peers(config, &peers, &wanted));
+        let mut desired = peers::desired_paths(config, &self.uplinks, &peers);
+        self.add_detours(config, &peers, &mut desired);
+        // One node's invalid data must not break the routes to the others.
+        let mut outcome = self.encrypted.as_mut().map_or(Ok(()), |device| device.set_peers(config, &peers, &desired));
         self.peers = Some(peers);
-        if wanted.values().any(|way| matches!(way, Way::Tunnel { .. })) {
+        if desired.values().any(|path| matches!(path, PeerPath::Tunnel { .. })) {
             let before = self.tunnel;
             self.tunnel = peers::tunnel_device(rt, config, self.tunnel_mtu(config))?;
             // A new device has no routes yet.
-            self.ways.retain(|_, way| self.tunnel == before || !matches!(way, Way::Tunnel { .. }));
+            self.paths.retain(|_, path| self.tunnel == before || !matches!(path, PeerPath::Tunnel { .. }));
         }
-        // A way that changes is replaced, not closed first: no packet finds none.
+        // Changed routes are replaced in place, so that there is never a gap.
         let stale: Vec<_> =
-            self.ways.iter().filter(|(to, _)| !wanted.contains_key(to)).map(|(to, way)| (*to, *way)).collect();
-        for (to, way) in stale {
-            peers::close(rt, self.tunnel, to, way)?;
-            self.ways.remove(&to);
-            self.narrow.remove(&to);
-            // Another route through the tunnel to that node has lost the entries that the two shared.
-            self.ways.retain(|to, other| *other != way || !wanted.contains_key(to));
+            self.paths.iter().filter(|(to, _)| !desired.contains_key(to)).map(|(to, path)| (*to, *path)).collect();
+        for (to, path) in stale {
+            peers::close(rt, self.tunnel, to, path)?;
+            self.paths.remove(&to);
+            self.path_mtus.remove(&to);
+            // Other tunnel routes to that node shared the deleted entries and must be reinstalled.
+            self.paths.retain(|to, other| *other != path || !desired.contains_key(to));
         }
-        for (to, way) in wanted {
-            if self.ways.get(&to) != Some(&way) {
-                let mtu = self.narrow.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, way));
-                match peers::open(rt, config, self.tunnel, to, way, mtu) {
-                    Ok(()) => drop(self.ways.insert(to, way)),
-                    failed => outcome = failed.with_context(|| format!("open the way to {to}")),
+        for (to, path) in desired {
+            if self.paths.get(&to) != Some(&path) {
+                let mtu = self.path_mtus.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, path));
+                match peers::open(rt, config, self.tunnel, to, path, mtu) {
+                    Ok(()) => drop(self.paths.insert(to, path)),
+                    failed => outcome = failed.with_context(|| format!("add route to {to}")),
                 }
             }
         }
         outcome
     }
 
-    /// Applies the detours to the direct routes among `ways`, and forgets the others.
-    fn add_detours(&mut self, config: &Config, peers: &[Peer], ways: &mut BTreeMap<Cidr, Way>) {
+    /// Applies the detours to the direct routes in `paths`, and drops the other detours.
+    fn add_detours(&mut self, config: &Config, peers: &[Peer], paths: &mut BTreeMap<Cidr, PeerPath>) {
         self.detours.retain(|to, detour| {
-            let is_direct = config.overlay == Overlay::Auto && matches!(ways.get(to), Some(Way::Direct { .. }));
+            let is_direct = config.overlay == Overlay::Auto && matches!(paths.get(to), Some(PeerPath::Direct { .. }));
             let peer = peers.iter().filter(|_| is_direct).find(|peer| peer.pod_cidrs.contains(to));
-            let tunnel = peer.and_then(|peer| peers::overlay_way(config.overlay, &self.uplinks, peer));
+            let tunnel = peer.and_then(|peer| peers::overlay_path(config.overlay, &self.uplinks, peer));
             let through = if *detour == Detour::Testing { Cidr::host(to.base()) } else { *to };
-            ways.extend(tunnel.map(|way| (through, way)));
+            paths.extend(tunnel.map(|path| (through, path)));
             tunnel.is_some()
         });
     }
@@ -136,7 +137,7 @@ impl Routing {
     }
 
     pub fn set_key(&mut self, private: Key) -> Result<()> {
-        self.key = Some(Private(private));
+        self.key = Some(PrivateKey(private));
         self.encrypted.as_mut().context("the overlay is not encrypted")?.set_key(private)
     }
 
@@ -151,7 +152,7 @@ impl Routing {
         let has_addresses = config.ranges.iter().all(|ranges| observed.has_address(self.tunnel, ranges.pods.base()));
         let is_encrypted = config.overlay == Overlay::Wireguard;
         let has_mac = is_encrypted || link.and_then(|link| link.mac) == Some(peers::tunnel_mac(config.ranges[0].pods));
-        let is_needed = is_encrypted || self.ways.values().any(|way| matches!(way, Way::Tunnel { .. }));
+        let is_needed = is_encrypted || self.paths.values().any(|path| matches!(path, PeerPath::Tunnel { .. }));
         let mtu = self.tunnel_mtu(config);
         if !is_needed || link.is_some_and(|link| link.up && link.mtu == mtu) && has_addresses && has_mac {
             return false;
@@ -170,39 +171,39 @@ impl Routing {
     fn restart_encryption(&mut self, rt: &mut Rt, config: &Config) -> Result<u32> {
         // The userspace implementation must release its port first.
         self.encrypted = None;
-        let device = self.encrypted.insert(Encrypted::start(rt, config)?);
+        let device = self.encrypted.insert(WireguardOverlay::start(rt, config)?);
         self.key.as_ref().map_or(Ok(()), |key| device.set_key(key.0))?;
-        device.set_peers(config, self.peers.as_deref().unwrap_or_default(), &self.ways)?;
+        device.set_peers(config, self.peers.as_deref().unwrap_or_default(), &self.paths)?;
         Ok(peers::bring_up(rt, config, encrypted::DEVICE, self.tunnel_mtu(config))?)
     }
 
     /// Restores the routes to other nodes, with their neighbour and forwarding entries.
     pub fn repair_routes(&self, rt: &mut Rt, config: &Config, observed: &Observed, repairs: &mut Repairs) {
-        for (&to, &way) in &self.ways {
-            let (route, device) = (peers::route(self.tunnel, to, way), self.tunnel);
-            let has_entries = match way {
-                Way::Tunnel { node_ip, mac } => {
+        for (&to, &path) in &self.paths {
+            let (route, device) = (peers::route(self.tunnel, to, path), self.tunnel);
+            let has_entries = match path {
+                PeerPath::Tunnel { node_ip, mac } => {
                     observed.neighbours.contains(&Neighbour { device, ip: peers::gateway(to), mac })
                         && observed.forwardings.contains(&Neighbour { device, ip: node_ip, mac })
                 }
                 _ => true,
             };
-            // A link that is down takes no routes. Its return is another notification.
+            // Routes cannot be added to a link that is down. Another notification arrives when it comes up.
             if !(has_entries && observed.has_route(&route)) && route.device.is_some_and(|index| observed.is_up(index)) {
-                let mtu = self.narrow.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, way));
-                repairs.note(format!("route to {to}"), peers::open(rt, config, self.tunnel, to, way, mtu));
+                let mtu = self.path_mtus.get(&to).copied().filter(|mtu| *mtu < self.mtu_max(config, path));
+                repairs.note(format!("route to {to}"), peers::open(rt, config, self.tunnel, to, path, mtu));
             }
         }
     }
 
-    /// The ways to the nodes whose names are chosen.
-    pub fn trials(&self, config: &Config, is_chosen: impl Fn(&str) -> bool) -> Vec<Trial> {
+    /// Probes for the paths to the selected nodes.
+    pub fn probes(&self, config: &Config, is_chosen: impl Fn(&str) -> bool) -> Vec<PathProbe> {
         let pod_mtu = self.pod_mtu(config);
         let trial = |(peer, to): (&Peer, Cidr)| {
-            let (from, way) = (peers::own_pods(config, to)?, self.ways.get(&to).copied());
-            let mtu_max = way.map_or(pod_mtu, |way| self.mtu_max(config, way));
-            let mtu = self.narrow.get(&to).map_or(pod_mtu, |found| pod_mtu.min(*found));
-            Some(Trial { node: peer.name.clone(), from, to, way, mtu, mtu_max })
+            let (from, path) = (peers::own_pods(config, to)?, self.paths.get(&to).copied());
+            let mtu_max = path.map_or(pod_mtu, |path| self.mtu_max(config, path));
+            let mtu = self.path_mtus.get(&to).map_or(pod_mtu, |found| pod_mtu.min(*found));
+            Some(PathProbe { node: peer.name.clone(), from, to, path, mtu, mtu_max })
         };
         let others = self
             .peers
@@ -214,39 +215,39 @@ impl Routing {
         chosen.flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to))).filter_map(trial).collect()
     }
 
-    /// Holds a way to the MTU that was found, unless it has become another meanwhile.
-    pub fn set_mtu(&mut self, rt: &mut Rt, config: &Config, trial: &Trial) -> Result<()> {
-        let Trial { node, to, mtu, mtu_max, .. } = trial;
-        let narrow = (mtu < mtu_max).then_some(mtu);
-        let way = trial.way.filter(|way| self.ways.get(to) == Some(way) && self.narrow.get(to) != narrow);
-        let Some(way) = way else { return Ok(()) };
-        peers::open(rt, config, self.tunnel, *to, way, narrow.copied())?;
-        tracing::info!("the way to {node} ({to}) carries packets of {mtu} bytes; its device says {mtu_max}");
-        self.narrow.remove(to);
-        self.narrow.extend(narrow.map(|mtu| (*to, *mtu)));
+    /// Applies a discovered path MTU, unless the path has changed since the probe.
+    pub fn set_mtu(&mut self, rt: &mut Rt, config: &Config, trial: &PathProbe) -> Result<()> {
+        let PathProbe { node, to, mtu, mtu_max, .. } = trial;
+        let path_mtus = (mtu < mtu_max).then_some(mtu);
+        let path = trial.path.filter(|path| self.paths.get(to) == Some(path) && self.path_mtus.get(to) != path_mtus);
+        let Some(path) = path else { return Ok(()) };
+        peers::open(rt, config, self.tunnel, *to, path, path_mtus.copied())?;
+        tracing::info!("path MTU to {node} ({to}) is {mtu} bytes; the device MTU is {mtu_max}");
+        self.path_mtus.remove(to);
+        self.path_mtus.extend(path_mtus.map(|mtu| (*to, *mtu)));
         Ok(())
     }
 
     pub fn pod_mtu(&self, config: &Config) -> u32 {
         let wraps = matches!(config.overlay, Overlay::Vxlan | Overlay::Wireguard)
-            || self.ways.iter().any(|(to, way)| matches!(way, Way::Tunnel { .. }) && to.size() > 1);
-        let room = if wraps { peers::overhead_bytes(config) } else { 0 };
+            || self.paths.iter().any(|(to, path)| matches!(path, PeerPath::Tunnel { .. }) && to.size() > 1);
+        let overhead = if wraps { peers::overhead_bytes(config) } else { 0 };
         let narrowest = self.uplinks.iter().map(|uplink| uplink.mtu).min().unwrap_or_default();
-        config.mtu.unwrap_or(narrowest.saturating_sub(room))
+        config.mtu.unwrap_or(narrowest.saturating_sub(overhead))
     }
 
     fn tunnel_mtu(&self, config: &Config) -> u32 {
         self.uplinks[0].mtu.saturating_sub(peers::overhead_bytes(config))
     }
 
-    /// What the device of a way takes.
-    fn mtu_max(&self, config: &Config, way: Way) -> u32 {
-        let is_taken = |uplink: &&Uplink| matches!(way, Way::Direct { device, .. } if device == uplink.device);
-        self.uplinks.iter().find(is_taken).map_or(self.tunnel_mtu(config), |uplink| uplink.mtu).min(u16::MAX.into())
+    /// The MTU of a path's device.
+    fn mtu_max(&self, config: &Config, path: PeerPath) -> u32 {
+        let is_used = |uplink: &&Uplink| matches!(path, PeerPath::Direct { device, .. } if device == uplink.device);
+        self.uplinks.iter().find(is_used).map_or(self.tunnel_mtu(config), |uplink| uplink.mtu).min(u16::MAX.into())
     }
 
     /// Removes the overlay from the calling thread's namespace.
-    pub fn end(&mut self, rt: &mut Rt) -> Result<()> {
+    pub fn teardown(&mut self, rt: &mut Rt) -> Result<()> {
         *self = Routing { uplinks: self.uplinks.clone(), ..Routing::default() };
         rt.link(peers::DEVICE)?.map_or(Ok(()), |link| rt.delete_link(link.index))?;
         encrypted::remove(rt)
@@ -254,9 +255,9 @@ impl Routing {
 }
 
 /// The tunnel behind a route that an earlier process left, from the kernel's neighbour and forwarding entries.
-fn inherited_tunnel(observed: &Observed, route: &Route) -> Option<Way> {
+fn inherited_tunnel(observed: &Observed, route: &Route) -> Option<PeerPath> {
     let on_device = |entry: &&Neighbour| Some(entry.device) == route.device;
     let mac = observed.neighbours.iter().filter(on_device).find(|entry| Some(entry.ip) == route.via)?.mac;
     let node_ip = observed.forwardings.iter().filter(on_device).find(|entry| entry.mac == mac)?.ip;
-    Some(Way::Tunnel { node_ip, mac })
+    Some(PeerPath::Tunnel { node_ip, mac })
 }

@@ -1,7 +1,8 @@
-//! What a node should do with traffic to services, decided from Services and EndpointSlices.
+//! Derives a node's Service forwarding rules from Services and EndpointSlices.
 //!
-//! The rules of choice are Kubernetes' ("Virtual IPs and Service Proxies" in its reference): endpoints that are ready; when there is none, those
-//! that still serve while they terminate; a `Local` traffic policy keeps to endpoints on this node, and drops when it has none here.
+//! Endpoint selection follows the Kubernetes reference, "Virtual IPs and Service Proxies": ready endpoints, or else
+//! terminating ones that are still serving. A `Local` traffic policy uses only this node's endpoints, and drops traffic
+//! if there are none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,12 +20,13 @@ use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_p
 
 use crate::config::Protocol;
 
-/// Clients are remembered for services with so many endpoints times ports at most: each is a set in every node's kernel.
-const REMEMBERED_MAX: usize = 256;
-/// A Service or an EndpointSlice with one of these labels gets no rules. Source: Kubernetes documentation, "Well-Known Labels".
+/// Maximum endpoints times ports for stateful session affinity. Each pair needs a kernel set on every node.
+const AFFINITY_SETS_MAX: usize = 256;
+/// A Service or an EndpointSlice with one of these labels gets no rules. Source: Kubernetes documentation, "Well-Known
+/// Labels".
 const NOT_PROXIED: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
-/// Names one port of one service.
+/// Identifies one port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PortKey {
     pub namespace: String,
@@ -33,36 +35,38 @@ pub struct PortKey {
     pub port: u16,
 }
 
-/// Where a connection may be sent.
+/// A backend address and port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Endpoint {
     pub ip: IpAddr,
     pub port: u16,
 }
 
-/// One port of one service, decided for this node.
+/// This node's forwarding rules for one Service port.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServicePort {
     pub cluster_ips: Vec<IpAddr>,
-    /// Addresses outside the cluster's ranges that lead here.
+    /// The Service's `externalIPs`.
     pub external_ips: Vec<IpAddr>,
-    /// The same of a load balancer, to which not everybody may come.
+    /// Load balancer addresses, subject to `allowed`.
     pub balancer_ips: Vec<IpAddr>,
-    /// Who may come to the load balancer (`loadBalancerSourceRanges`); None: everybody.
+    /// The `loadBalancerSourceRanges`. `None` allows all sources.
     pub allowed: Option<Vec<Cidr>>,
     pub node_port: Option<u16>,
-    /// A client keeps its endpoint (`sessionAffinity: ClientIP`) for so many seconds after its last connection. With 0, as long as the endpoints stay the same.
+    /// The `sessionAffinity: ClientIP` timeout in seconds. With 0, clients are hashed, so affinity lasts while the
+    /// endpoints are unchanged.
     pub sticky: Option<u32>,
     /// For connections to a cluster IP.
-    pub inside: Choice,
+    pub inside: EndpointSet,
     /// For connections to a node port or an external IP.
-    pub outside: Choice,
-    /// The client's address must stay visible: outside traffic goes to this node's endpoints only (`externalTrafficPolicy: Local`).
-    pub keep_client: bool,
+    pub outside: EndpointSet,
+    /// Preserves the client address by sending external traffic only to local endpoints (`externalTrafficPolicy:
+    /// Local`).
+    pub preserve_client_ip: bool,
 }
 
 impl ServicePort {
-    /// What of it concerns one family; None where the service has no address of that.
+    /// Filters the port to one IP family. `None` if the Service has no cluster IP in it.
     pub(crate) fn of_family(&self, family: Family) -> Option<ServicePort> {
         let mut port = self.clone();
         for ips in [&mut port.cluster_ips, &mut port.external_ips, &mut port.balancer_ips] {
@@ -71,37 +75,37 @@ impl ServicePort {
         for choice in [&mut port.inside, &mut port.outside] {
             choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
         }
-        // A list without a range of this family lets nobody of it in.
+        // A list with no range in this family denies the entire family.
         port.allowed.iter_mut().for_each(|all| all.retain(|range| family.has(range.base())));
         (!port.cluster_ips.is_empty()).then_some(port)
     }
 }
 
-/// The node that is decided for.
+/// The node that the rules are for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Here {
+pub struct LocalNode {
     pub node: String,
     pub zone: Option<String>,
 }
 
-impl Here {
-    /// In no zone.
-    pub fn node(name: &str) -> Here {
-        Here { node: name.to_owned(), zone: None }
+impl LocalNode {
+    /// A node without a zone.
+    pub fn node(name: &str) -> LocalNode {
+        LocalNode { node: name.to_owned(), zone: None }
     }
 }
 
 /// The endpoints to balance over.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Choice {
+pub struct EndpointSet {
     pub endpoints: Vec<Endpoint>,
-    /// With no endpoints: silently drop, for there are some on other nodes (otherwise: refuse).
-    pub elsewhere: bool,
+    /// With no endpoints, drop instead of reject, because other nodes have some.
+    pub has_remote_endpoints: bool,
 }
 
-impl Choice {
-    /// Keeps at most so many endpoints of each family, counted from an offset.
-    fn limited(self, most: usize, offset: usize) -> Choice {
+impl EndpointSet {
+    /// Limits the endpoints per family, starting from an offset.
+    fn limited(self, most: usize, offset: usize) -> EndpointSet {
         let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|one| one.ip.is_ipv4());
         let endpoints = [four, six].into_iter().flat_map(|mut all| {
             if all.len() > most {
@@ -110,34 +114,34 @@ impl Choice {
             }
             all.into_iter().take(most)
         });
-        Choice { endpoints: endpoints.collect(), elsewhere: self.elsewhere }
+        EndpointSet { endpoints: endpoints.collect(), has_remote_endpoints: self.has_remote_endpoints }
     }
 }
 
-/// All service ports of the cluster, decided for one node. A copy shares with it what did not change.
+/// This node's rules for all Service ports. Clones share unchanged data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceState {
     ports: OrdMap<PortKey, Arc<ServicePort>>,
 }
 
-/// Addresses that no service takes over by naming them as its own (CVE-2020-8554 is that fault): whoever may write a
-/// Service would get the connections of others.
+/// Addresses that a Service may not claim as external IPs. Otherwise any Service author could intercept traffic
+/// (CVE-2020-8554).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Protected {
-    /// The cluster's ranges: services' and pods' addresses, cluster DNS among them.
+pub struct ProtectedAddresses {
+    /// The pod and Service CIDRs, which include cluster DNS.
     pub ranges: Vec<Cidr>,
     /// The nodes and the servers.
     pub addresses: BTreeSet<IpAddr>,
-    /// The other nodes: what a load balancer leads to one of them is served there.
+    /// Addresses of other nodes, which handle load balancer traffic sent to them.
     pub others: BTreeSet<IpAddr>,
     /// The addresses in the status of load balancers, and the namespaces that they are assigned to.
     pub assigned: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
-impl Protected {
-    /// Whether an external address may lead to a service on this node. `by_status`: a load balancer's controller gave it, whose right
-    /// that is, also for the node's own address.
-    fn leaves(&self, ip: IpAddr, by_status: bool) -> bool {
+impl ProtectedAddresses {
+    /// Whether an external address may be forwarded on this node. `by_status` means that a load balancer controller
+    /// assigned it, which also permits this node's own address.
+    fn permits(&self, ip: IpAddr, by_status: bool) -> bool {
         let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         let special = ip.is_loopback()
             || ip.is_unspecified()
@@ -150,15 +154,15 @@ impl Protected {
 }
 
 impl ServiceState {
-    /// Takes in what `node` should do with traffic to a service, as [`ports`] decides it; nothing, where the service is gone.
+    /// Replaces a Service's rules with the result of [`ports`]. An empty list removes the Service.
     pub fn set(&mut self, namespace: &str, service: &str, ports: Vec<(PortKey, ServicePort)>) {
         let first =
             PortKey { namespace: namespace.to_owned(), service: service.to_owned(), protocol: Protocol::Tcp, port: 0 };
         let known = self.ports.range(first..).map(|(key, _)| key);
         let known: Vec<_> =
             known.take_while(|key| key.namespace == namespace && key.service == service).cloned().collect();
-        let kept: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
-        for gone in known.iter().filter(|key| !kept.contains(key)) {
+        let retained: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
+        for gone in known.iter().filter(|key| !retained.contains(key)) {
             self.ports.remove(gone);
         }
         for (key, port) in ports {
@@ -172,7 +176,7 @@ impl ServiceState {
         }
     }
 
-    /// The ports that are not the same in `later`, as they are there.
+    /// The ports that differ in `later`, with their new values.
     pub fn differences<'a>(
         &'a self,
         later: &'a ServiceState,
@@ -184,13 +188,13 @@ impl ServiceState {
     }
 }
 
-/// What a node should do with traffic to a service, whose slices these are. Headless services and services of other kinds of address have no ports here, and
-/// external addresses that are `protected` are left out. The result stays within [`skiff_routing::service_limits`].
+/// Computes a node's rules for a Service and its slices. Headless and ExternalName Services have none, and `protected`
+/// external addresses are skipped. The result stays within [`skiff_routing::service_limits`].
 pub fn ports(
     service: &Service,
     slices: &[Arc<EndpointSlice>],
-    here: &Here,
-    protected: &Protected,
+    here: &LocalNode,
+    protected: &ProtectedAddresses,
 ) -> Vec<(PortKey, ServicePort)> {
     let Some(spec) = service.spec.as_ref().filter(|_| is_proxied(&service.metadata)) else { return Vec::new() };
     let cluster_ips = cluster_ips(service);
@@ -199,13 +203,13 @@ pub fn ports(
     }
     let count = spec.ports.as_ref().map_or(0, Vec::len);
     let external = External::of(service, count, protected);
-    let keep_client = spec.external_traffic_policy.as_deref() == Some("Local");
+    let preserve_client_ip = spec.external_traffic_policy.as_deref() == Some("Local");
     let inside_local = spec.internal_traffic_policy.as_deref() == Some("Local");
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let sticky =
         (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
     let endpoints: usize = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
-    let sticky = sticky.map(|seconds| if endpoints * count > REMEMBERED_MAX { 0 } else { seconds });
+    let sticky = sticky.map(|seconds| if endpoints * count > AFFINITY_SETS_MAX { 0 } else { seconds });
     let preferred = match spec.traffic_distribution.as_deref() {
         Some("PreferSameNode") => Distance::Node,
         Some("PreferSameZone" | "PreferClose") => Distance::Zone,
@@ -214,7 +218,7 @@ pub fn ports(
     let proxied: Vec<_> = slices.iter().filter(|slice| is_proxied(&slice.metadata)).cloned().collect();
     let mut by_port = candidates(&proxied, here, |_| true);
     let decide = |port: &SpecPort| {
-        let protocol = Protocol::named(port.protocol.as_deref())?;
+        let protocol = Protocol::from_name(port.protocol.as_deref())?;
         let key = PortKey {
             namespace: service.metadata.namespace.clone().unwrap_or_default(),
             service: service.metadata.name.clone().unwrap_or_default(),
@@ -223,7 +227,7 @@ pub fn ports(
         };
         let name = (port.name.clone().unwrap_or_default(), protocol);
         let candidates = by_port.remove(&name).unwrap_or_default();
-        // Ports spread over all endpoints, unless a client is to find the same one at each.
+        // Ports use different endpoint subsets, unless affinity needs the same subset on each.
         let offset = if sticky.is_some() { 0 } else { key.port.into() };
         let choice = |local| choose(&candidates, local, preferred).limited(endpoints_per_port(count), offset);
         let decided = ServicePort {
@@ -234,8 +238,8 @@ pub fn ports(
             node_port: port.node_port.and_then(number),
             sticky,
             inside: choice(inside_local),
-            outside: choice(keep_client),
-            keep_client,
+            outside: choice(preserve_client_ip),
+            preserve_client_ip,
         };
         Some((key, decided))
     };
@@ -249,7 +253,8 @@ fn is_proxied(metadata: &ObjectMeta) -> bool {
 /// The ports of one load balancer address; None means all.
 type PortSet = Option<BTreeSet<(i32, Protocol)>>;
 
-/// A Service's addresses outside the cluster. A list over its limit is treated as empty, which for source ranges admits nobody.
+/// A Service's external addresses. A list over its limit is treated as empty, which for source ranges denies all
+/// clients.
 struct External {
     named: Vec<IpAddr>,
     balancer: Vec<(IpAddr, PortSet)>,
@@ -257,19 +262,19 @@ struct External {
 }
 
 impl External {
-    fn of(service: &Service, ports: usize, protected: &Protected) -> External {
+    fn of(service: &Service, ports: usize, protected: &ProtectedAddresses) -> External {
         fn limited<T>(ports: usize, list: Vec<T>) -> Vec<T> {
             if fits(ports, list.len()) { list } else { Vec::new() }
         }
         let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
         let is_own = |ip: &IpAddr| protected.assigned.get(ip).is_none_or(|owners| owners.contains(namespace));
         let mut named = limited(ports, external_ips(service).collect());
-        named.retain(|ip| protected.leaves(*ip, false) && is_own(ip));
+        named.retain(|ip| protected.permits(*ip, false) && is_own(ip));
         let given = balancer(service).filter_map(|given| {
-            let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.leaves(*ip, true))?;
+            let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.permits(*ip, true))?;
             let listed = given.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
                 let working = ports.iter().filter(|one| one.error.is_none());
-                working.filter_map(|one| Some((one.port, Protocol::named(Some(&one.protocol))?))).collect()
+                working.filter_map(|one| Some((one.port, Protocol::from_name(Some(&one.protocol))?))).collect()
             });
             Some((ip, listed))
         });
@@ -284,15 +289,15 @@ impl External {
     }
 }
 
-/// Who may come to a load balancer; None where no range is named.
+/// Parses load balancer source ranges. `None` if there are none.
 fn allowed(ranges: &[String]) -> Option<Vec<Cidr>> {
     (!ranges.is_empty()).then(|| ranges.iter().filter_map(|range| Cidr::lenient(range)).collect())
 }
 
-/// The port at which load balancers ask whether this node has endpoints of a service (`healthCheckNodePort`), and how many ready ones it has.
-pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &Here) -> Option<(u16, usize)> {
+/// The Service's `healthCheckNodePort` and its number of ready local endpoints.
+pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &LocalNode) -> Option<(u16, usize)> {
     let spec = service.spec.as_ref().filter(|_| is_proxied(&service.metadata))?;
-    // Earlier servers took any number here: no Service gets a port of the machine by that.
+    // Older servers accepted any port here. The range check stops a Service from claiming arbitrary host ports.
     let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let all =
         slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(|one| candidate(one, 0, here));
@@ -301,7 +306,7 @@ pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &Here) -> 
     Some((port, four.len().max(six.len())))
 }
 
-/// The service's cluster addresses; none for a headless one.
+/// The cluster IPs. Empty for a headless Service.
 pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let many = spec.cluster_ips.iter().flatten();
@@ -309,12 +314,12 @@ pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     set.into_iter().collect()
 }
 
-/// Whether a service names addresses outside of the cluster: which ones it gets depends on what is protected.
+/// Whether the Service has external addresses, so that its rules depend on the protected set.
 pub fn is_external(service: &Service) -> bool {
     external_ips(service).next().is_some() || balancer(service).next().is_some()
 }
 
-/// The addresses outside of the cluster that a service names itself.
+/// The Service's `externalIPs`.
 fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     let named = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
     named.filter_map(|ip| ip.parse().ok())
@@ -330,23 +335,23 @@ pub fn assigned_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     balancer(service).filter_map(|given| given.ip.as_ref()?.parse().ok())
 }
 
-/// The addresses of a load balancer for which a node may answer.
-pub fn announceable(service: &Service, protected: &Protected) -> Vec<IpAddr> {
-    assigned_ips(service).filter(|ip| protected.leaves(*ip, false)).collect()
+/// The load balancer addresses that a node may announce.
+pub fn announceable(service: &Service, protected: &ProtectedAddresses) -> Vec<IpAddr> {
+    assigned_ips(service).filter(|ip| protected.permits(*ip, false)).collect()
 }
 
-/// Where a connection to a port of a service may be sent, for who goes there without its address.
+/// The endpoints of a Service port, for callers that bypass the cluster IP.
 pub fn endpoints(port: &SpecPort, slices: &[Arc<EndpointSlice>]) -> Vec<Endpoint> {
-    let Some(protocol) = Protocol::named(port.protocol.as_deref()) else { return Vec::new() };
+    let Some(protocol) = Protocol::from_name(port.protocol.as_deref()) else { return Vec::new() };
     let name = port.name.clone().unwrap_or_default();
-    let found = candidates(slices, &Here::default(), |offered| offered == name).remove(&(name, protocol));
+    let found = candidates(slices, &LocalNode::default(), |offered| offered == name).remove(&(name, protocol));
     let all = choose(&found.unwrap_or_default(), false, Distance::Cluster).endpoints;
     // A pod with two addresses is one endpoint.
     let (four, six): (Vec<_>, Vec<_>) = all.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
     if four.is_empty() { six } else { four }
 }
 
-/// The least that this node and an endpoint have in common.
+/// The smallest topology scope that this node and an endpoint share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Distance {
     Node,
@@ -363,10 +368,11 @@ struct Candidate {
     distance: Distance,
 }
 
-/// The endpoints of the wanted ports, by name and protocol. Over [`ENDPOINT_ENTRIES_MAX`], each slice contributes its share, ready and near endpoints first.
+/// The endpoints of the wanted ports, by name and protocol. Over [`ENDPOINT_ENTRIES_MAX`], each slice contributes its
+/// share, ready and near endpoints first.
 fn candidates(
     slices: &[Arc<EndpointSlice>],
-    here: &Here,
+    here: &LocalNode,
     is_wanted: impl Fn(&str) -> bool,
 ) -> BTreeMap<(String, Protocol), Vec<Candidate>> {
     let entries = |slice: &Arc<EndpointSlice>| {
@@ -380,7 +386,7 @@ fn candidates(
         all.truncate((all.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
         for offered in slice.ports.iter().flatten() {
             let name = offered.name.as_deref().unwrap_or_default();
-            let usable = Protocol::named(offered.protocol.as_deref()).zip(offered.port.and_then(number));
+            let usable = Protocol::from_name(offered.protocol.as_deref()).zip(offered.port.and_then(number));
             let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
             let at_port = all.iter().map(|one| Candidate { at: Endpoint { port, ..one.at }, ..*one });
             found.entry((name.to_owned(), protocol)).or_default().extend(at_port);
@@ -389,8 +395,8 @@ fn candidates(
     found
 }
 
-fn candidate(endpoint: &SliceEndpoint, port: u16, here: &Here) -> Option<Candidate> {
-    // Every address of an endpoint leads to the same place; clients take the first (EndpointSlice v1).
+fn candidate(endpoint: &SliceEndpoint, port: u16, here: &LocalNode) -> Option<Candidate> {
+    // An endpoint's addresses are interchangeable, and clients use the first (EndpointSlice v1).
     let ip = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
@@ -407,8 +413,9 @@ fn candidate(endpoint: &SliceEndpoint, port: u16, here: &Here) -> Option<Candida
     })
 }
 
-/// `local`: only this node's. `preferred`: ready ones within this distance come before those further away (`trafficDistribution`).
-fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Choice {
+/// `local`: only this node's. `preferred`: ready ones within this distance come before those further away
+/// (`trafficDistribution`).
+fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> EndpointSet {
     let usable = || candidates.iter().filter(|one| one.ready || one.serving && one.terminating);
     let rank = |one: &Candidate| if one.ready { (0, one.distance.max(preferred)) } else { (1, Distance::Cluster) };
     let mut endpoints = BTreeSet::new();
@@ -417,7 +424,10 @@ fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Choice 
         let best = allowed().map(rank).min();
         endpoints.extend(allowed().filter(|one| Some(rank(one)) == best).map(|one| one.at));
     }
-    Choice { elsewhere: endpoints.is_empty() && usable().next().is_some(), endpoints: endpoints.into_iter().collect() }
+    EndpointSet {
+        has_remote_endpoints: endpoints.is_empty() && usable().next().is_some(),
+        endpoints: endpoints.into_iter().collect(),
+    }
 }
 
 fn number(port: i32) -> Option<u16> {
@@ -447,13 +457,13 @@ mod tests {
         let decided = ports(
             &service,
             &[slice(endpoints)],
-            &Here { zone: Some("z".into()), ..Here::node("n1") },
-            &Protected::default(),
+            &LocalNode { zone: Some("z".into()), ..LocalNode::node("n1") },
+            &ProtectedAddresses::default(),
         );
         decided.into_iter().next().map(|(_, port)| port)
     }
 
-    fn ips(choice: &Choice) -> Vec<String> {
+    fn ips(choice: &EndpointSet) -> Vec<String> {
         choice.endpoints.iter().map(|endpoint| format!("{}:{}", endpoint.ip, endpoint.port)).collect()
     }
 
@@ -490,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn near_endpoints_are_preferred_where_that_is_wished() {
+    fn traffic_distribution_prefers_near_endpoints() {
         const NEAR: &str = r#"{"addresses":["10.42.3.2"],"nodeName":"n3","zone":"z"}"#;
         const SIX: &str = r#"{"addresses":["fd42::2"],"nodeName":"n2"}"#;
         let check = |wish: &str, endpoints: &[&str], expect: &str| {
@@ -505,22 +515,26 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_remembered_unless_a_service_is_vast() {
+    fn affinity_falls_back_to_hash_for_large_services() {
         let sticky = |endpoints| one(r#","sessionAffinity":"ClientIP""#, &vec![A; endpoints].join(",")).unwrap().sticky;
         assert_eq!([256, 257].map(sticky), [Some(10_800), Some(0)]);
     }
 
     #[test]
-    fn what_is_nowhere_is_refused_and_what_is_elsewhere_is_dropped() {
-        assert!(!one("", UNREADY).unwrap().inside.elsewhere);
-        let kept = one(r#","externalTrafficPolicy":"Local""#, B).unwrap();
-        assert!(kept.outside.elsewhere && kept.keep_client && !kept.inside.elsewhere);
-        assert_eq!(kept.node_port, Some(30080));
+    fn rejects_without_endpoints_and_drops_without_local_ones() {
+        assert!(!one("", UNREADY).unwrap().inside.has_remote_endpoints);
+        let retained = one(r#","externalTrafficPolicy":"Local""#, B).unwrap();
+        assert!(
+            retained.outside.has_remote_endpoints
+                && retained.preserve_client_ip
+                && !retained.inside.has_remote_endpoints
+        );
+        assert_eq!(retained.node_port, Some(30080));
     }
 
     #[test]
-    fn no_service_takes_over_what_is_not_its_own() {
-        let protected = Protected {
+    fn service_cannot_claim_protected_addresses() {
+        let protected = ProtectedAddresses {
             ranges: vec!["10.42.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap()],
             addresses: [1, 2].map(|n| IpAddr::from([192, 0, 2, n])).into(),
             others: [IpAddr::from([192, 0, 2, 2])].into(),
@@ -531,7 +545,7 @@ mod tests {
                 let text = format!(
                     r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}]{spec}}}{status}}}"#
                 );
-                let port = ports(&self::service(&text), &[], &Here::node("n1"), &protected).remove(0).1;
+                let port = ports(&self::service(&text), &[], &LocalNode::node("n1"), &protected).remove(0).1;
                 !port.external_ips.is_empty() || !port.balancer_ips.is_empty()
             };
             let by_spec = service(&format!(r#","externalIPs":["{ip}"]"#), "");
@@ -552,13 +566,14 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_gives_the_ports_that_it_names() {
+    fn load_balancer_forwards_only_listed_ports() {
         let check = |ports: &str, expect: bool| {
             let text = format!(
                 r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}],"loadBalancerSourceRanges":["198.51.100.0/24"]}},
                    "status":{{"loadBalancer":{{"ingress":[{{"ip":"192.0.2.1"{ports}}}]}}}}}}"#
             );
-            let port = self::ports(&service(&text), &[], &Here::node("n1"), &Protected::default()).remove(0).1;
+            let port =
+                self::ports(&service(&text), &[], &LocalNode::node("n1"), &ProtectedAddresses::default()).remove(0).1;
             assert_eq!((port.balancer_ips.len() == 1, port.allowed.map(|all| all.len())), (expect, Some(1)), "{ports}");
         };
         check("", true);
@@ -569,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_named_may_come_to_a_load_balancer_and_nobody_else() {
+    fn load_balancer_allows_only_source_ranges() {
         let check = |ranges: &str, expect: Option<&[&str]>| {
             let port =
                 one(&format!(r#","loadBalancerSourceRanges":{ranges}"#), A).unwrap().of_family(Family::Ipv4).unwrap();
@@ -588,7 +603,7 @@ mod tests {
         assert_eq!(one(r#","type":"ExternalName","externalName":"x.example""#, A), None);
         let headless =
             service(r#"{"metadata":{"name":"web","namespace":"d"},"spec":{"clusterIP":"None","ports":[{"port":80}]}}"#);
-        assert!(ports(&headless, &[], &Here::node("n1"), &Protected::default()).is_empty());
+        assert!(ports(&headless, &[], &LocalNode::node("n1"), &ProtectedAddresses::default()).is_empty());
     }
 
     #[test]
@@ -598,8 +613,9 @@ mod tests {
                 service(r#"{"metadata":{},"spec":{"clusterIP":"10.43.0.9","ports":[{"name":"http","port":80}]}}"#);
             let (labels, mut labelled) = (Some([(label.to_owned(), String::new())].into()), slice(A));
             Arc::make_mut(&mut labelled).metadata.labels.clone_from(&labels);
-            let decide =
-                |web: &Service| ports(web, &[labelled.clone(), slice(B)], &Here::node("n1"), &Protected::default());
+            let decide = |web: &Service| {
+                ports(web, &[labelled.clone(), slice(B)], &LocalNode::node("n1"), &ProtectedAddresses::default())
+            };
             assert_eq!(ips(&decide(&web)[0].1.inside), ["10.42.2.2:8080"], "{label}");
             web.metadata.labels = labels;
             assert_eq!(decide(&web), [], "{label}");
@@ -627,7 +643,8 @@ mod tests {
             let pods: Vec<_> = addresses(0x0a2a_0000, pods).map(|ip| json!({"addresses": [ip]})).collect();
             let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": list, "endpoints": pods});
             let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
-            let all = ports(&service(&web.to_string()), &slices, &Here::node("n1"), &Protected::default());
+            let all =
+                ports(&service(&web.to_string()), &slices, &LocalNode::node("n1"), &ProtectedAddresses::default());
             let sum = |of: fn(&ServicePort) -> usize| all.iter().map(|(_, port)| of(port)).sum::<usize>();
             let expect =
                 |list: u32| Some((count * list) as usize).filter(|all| *all <= EXTERNAL_ENTRIES_MAX).unwrap_or(0);

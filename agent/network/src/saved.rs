@@ -1,4 +1,5 @@
-//! Copies of the Service and policy tables on disk, for an agent that starts without a server after a firewall reload has flushed them.
+//! On-disk copies of the nftables rules for Services and NetworkPolicies, which an agent restores if it starts without
+//! a server after a firewall reload.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use skiff_netlink::nft::{Batch, Family, Nft, Table};
 
 use crate::{layout, policies};
 
-/// Policies come first, so that they hold before any Service leads to a pod.
+/// Policies come first, so that they are enforced before any Service forwards to a pod.
 const TABLES: [&str; 2] = [policies::TABLE, layout::TABLE];
 
 /// Files and their contents; None for a table that does not exist.
@@ -45,7 +46,8 @@ impl Copies {
     }
 }
 
-/// Loads the saved tables, if the Service table is missing. The policy table alone may be missing because no pod is isolated.
+/// Loads the saved tables, if the Service table is missing. The policy table alone may be missing because no pod is
+/// isolated.
 pub fn restore(nft: &mut Nft, dir: &Path, family: Family) -> Result<()> {
     for name in TABLES {
         if !nft.has_table(family, layout::TABLE)?

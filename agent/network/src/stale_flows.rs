@@ -1,7 +1,8 @@
-//! Decides which conntrack entries contradict the Service rules.
+//! Finds conntrack entries that contradict the Service rules.
 //!
-//! NAT is chosen once for a flow, so a UDP sender that keeps its socket never sees a rule change. As in kube-proxy, a flow is compared with the endpoints of the address and
-//! port that it was sent to. That also finds flows which began before the port existed and were never translated.
+//! NAT is chosen once per flow, so a UDP sender that reuses its socket never sees a rule change. As in kube-proxy, a
+//! flow is compared with the endpoints of its original destination. This also finds untranslated flows that predate the
+//! port.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -48,15 +49,19 @@ impl StaleFlows<'_> {
 mod tests {
     use super::*;
     use crate::config::HostPort;
-    use crate::rules::{Choice, PortKey, ServicePort, ServiceState};
+    use crate::rules::{EndpointSet, PortKey, ServicePort, ServiceState};
     use skiff_netlink::conntrack::Tuple;
     use std::net::SocketAddr;
 
-    /// The Service `n` is at 10.43.0.n:53, 198.51.100.n:53 and the node port 30000 + n. The pod 10.42.0.9 has the host port 8125.
+    /// The Service `n` is at 10.43.0.n:53, 198.51.100.n:53 and the node port 30000 + n. The pod 10.42.0.9 has the host
+    /// port 8125.
     fn program(backends: &[&str]) -> Program {
         let (mut state, protocol) = (ServiceState::default(), Protocol::Udp);
         for (n, ip) in (1..).zip(backends) {
-            let choice = Choice { endpoints: vec![Endpoint { ip: ip.parse().unwrap(), port: 53 }], elsewhere: false };
+            let choice = EndpointSet {
+                endpoints: vec![Endpoint { ip: ip.parse().unwrap(), port: 53 }],
+                has_remote_endpoints: false,
+            };
             let port = ServicePort {
                 cluster_ips: vec![[10, 43, 0, n].into()],
                 external_ips: vec![[198, 51, 100, n].into()],
@@ -92,7 +97,7 @@ mod tests {
                 source_port: from.port(),
                 destination_port: to.port(),
             };
-            let flow = Flow { original: tuple(client, to), reply: tuple(backend, client), answered: true };
+            let flow = Flow { original: tuple(client, to), reply: tuple(backend, client), replied: true };
             assert_eq!(stale.contains(&flow), expect, "{to} to {backend}");
         };
         check("10.43.0.1:53", "10.42.0.3:53", false);

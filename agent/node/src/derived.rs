@@ -1,32 +1,33 @@
-//! What the node's service rules, isolated pods and routes should be, as it follows from the tables.
+//! Desired network state of the node (Service rules, NetworkPolicy isolation and routes), derived from the agent's
+//! cached API objects (`Tables`).
 //!
-//! It is kept, not made anew: what differs between the tables that were taken in last and the newest says which services and nodes to look at, so that a
-//! change costs what it concerns. Nothing here remembers what happened: whatever came between, the same tables lead to the same.
+//! Updates are incremental: the diff between the previous and current tables selects the services and nodes to
+//! recompute. The result depends only on the current tables, not on the order of changes.
 
-use super::isolation::{Namespace, Traits};
+use super::isolation::{NamespaceEvaluator, PodTraits};
 use super::tables::Tables;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use skiff_daemon::supervise;
 use skiff_network::policies::state::{Member, Policies};
-use skiff_network::{Cidr, Peer, Protected, ServiceState, rules};
+use skiff_network::{Cidr, Peer, ProtectedAddresses, ServiceState, rules};
 use skiff_pods::{Key, PodEvent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// See the module.
-pub struct Derived {
-    here: rules::Here,
-    /// Up to where this is in step.
-    taken: Tables,
-    nodes: BTreeMap<String, Place>,
+/// The node's desired network state, updated incrementally from the tables.
+pub struct DerivedNetworkState {
+    here: rules::LocalNode,
+    /// The tables that were last applied.
+    applied: Tables,
+    nodes: BTreeMap<String, NodeAddresses>,
     servers: Vec<IpAddr>,
-    /// What no service may take over: the cluster's ranges, its nodes and its servers.
-    protected: Protected,
+    /// Addresses that no Service may claim: the cluster's ranges, nodes and servers.
+    protected: ProtectedAddresses,
     pub rules: ServiceState,
-    /// By Service: the addresses for which this node answers on its segment.
+    /// By Service: the addresses that this node announces on its L2 segment.
     pub announced: BTreeMap<Key, Vec<IpAddr>>,
-    /// What holds for the pods of this node.
+    /// NetworkPolicy state for this node's pods.
     pub policies: Policies,
     /// By pod uid: a warning for each pod whose policies are over a limit.
     pub policy_warnings: BTreeMap<String, PodEvent>,
@@ -36,16 +37,16 @@ pub struct Derived {
     pub peers: Arc<Vec<Peer>>,
 }
 
-/// Where a node is.
+/// A node's addresses and pod ranges.
 #[derive(Debug, PartialEq)]
-struct Place {
+struct NodeAddresses {
     addresses: Vec<IpAddr>,
-    /// None while it has no range of pods.
+    /// `None` until the node has a pod CIDR.
     peer: Option<Peer>,
 }
 
-impl Place {
-    fn of(node: &Node) -> Place {
+impl NodeAddresses {
+    fn of(node: &Node) -> NodeAddresses {
         let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let peer = || {
             let spec = node.spec.as_ref()?;
@@ -58,20 +59,20 @@ impl Place {
             };
             (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
         };
-        Place { addresses: addresses().filter_map(|a| a.address.parse().ok()).collect(), peer: peer() }
+        NodeAddresses { addresses: addresses().filter_map(|a| a.address.parse().ok()).collect(), peer: peer() }
     }
 }
 
-impl Derived {
-    /// Of no tables yet. `ranges`: the cluster's.
-    pub fn new(node: String, ranges: Vec<Cidr>) -> Derived {
-        Derived {
-            here: rules::Here { node, zone: None },
+impl DerivedNetworkState {
+    /// Creates an empty state. `ranges` are the cluster's CIDRs.
+    pub fn new(node: String, ranges: Vec<Cidr>) -> DerivedNetworkState {
+        DerivedNetworkState {
+            here: rules::LocalNode { node, zone: None },
             announced: BTreeMap::new(),
-            taken: Tables::default(),
+            applied: Tables::default(),
             nodes: BTreeMap::new(),
             servers: Vec::new(),
-            protected: Protected { ranges, ..Protected::default() },
+            protected: ProtectedAddresses { ranges, ..ProtectedAddresses::default() },
             rules: ServiceState::default(),
             policies: Policies::default(),
             policy_warnings: BTreeMap::new(),
@@ -80,12 +81,12 @@ impl Derived {
         }
     }
 
-    /// Brings everything in step with the tables and with where the servers are.
-    pub fn follow(&mut self, now: &Tables, servers: &[IpAddr]) {
-        self.follow_policies(now);
-        let mut services = self.taken.services_changed(now);
-        let is_reassigned = self.follow_assignments(now, &services);
-        if self.follow_nodes(now, servers) || is_reassigned {
+    /// Updates the state from the current tables and server addresses.
+    pub fn update(&mut self, now: &Tables, servers: &[IpAddr]) {
+        self.update_policies(now);
+        let mut services = self.applied.services_changed(now);
+        let is_reassigned = self.update_assignments(now, &services);
+        if self.update_nodes(now, servers) || is_reassigned {
             let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
             services.extend(now.desired.services.keys().filter(external).cloned());
         }
@@ -96,13 +97,14 @@ impl Derived {
             services.extend(now.desired.services.keys().cloned());
         }
         for key in &services {
-            // One that cannot be read must not keep the others from theirs.
-            let _ = supervise::caught("service", &format!("{}/{}", key.0, key.1), || self.follow_service(key, now));
+            // A malformed Service must not block the others.
+            let _ =
+                supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key, now));
         }
-        self.taken = now.clone();
+        self.applied = now.clone();
     }
 
-    fn follow_service(&mut self, key: &Key, now: &Tables) {
+    fn update_service(&mut self, key: &Key, now: &Tables) {
         let (namespace, name) = key;
         let (service, slices) = (now.desired.services.get(key), now.slices_of(key));
         let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
@@ -113,15 +115,15 @@ impl Derived {
         };
     }
 
-    fn follow_policies(&mut self, now: &Tables) {
-        let taken = self.taken.clone();
-        for ((group, _), before, after) in taken.peers.differences(&now.peers) {
+    fn update_policies(&mut self, now: &Tables) {
+        let applied = self.applied.clone();
+        for ((group, _), before, after) in applied.peers.differences(&now.peers) {
             self.policies.change_group(group, &members(before), &members(after));
         }
-        let (before, after) = (&taken.desired.pods, &now.desired.pods);
-        let policies = taken.policies.differences(&now.policies);
+        let (before, after) = (&applied.desired.pods, &now.desired.pods);
+        let policies = applied.policies.differences(&now.policies);
         let mut namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
-        let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), Traits::of(pod));
+        let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), PodTraits::of(pod));
         for ((namespace, _), was, is) in before.differences(after) {
             if was.map(input) != is.map(input) {
                 namespaces.insert(namespace);
@@ -131,21 +133,22 @@ impl Derived {
                 }
             }
         }
-        // The pods of a namespace share its limit, so they are decided together, oldest first.
+        // The pods of a namespace share its limit, so they are evaluated together, oldest first.
         for name in namespaces {
-            let mut namespace = Namespace::new(now.policies.namespace(name).map(|policy| &**policy).collect());
+            let mut namespace = NamespaceEvaluator::new(now.policies.namespace(name).map(|policy| &**policy).collect());
             let mut pods: Vec<_> = after.namespace(name).collect();
             pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
             pods.into_iter().for_each(|pod| self.isolate(&mut namespace, pod));
         }
     }
 
-    fn isolate(&mut self, policies: &mut Namespace<'_>, pod: &Pod) {
+    fn isolate(&mut self, policies: &mut NamespaceEvaluator<'_>, pod: &Pod) {
         let [namespace, name] =
             [&pod.metadata.namespace, &pod.metadata.name].map(|text| text.clone().unwrap_or_default());
-        let decided =
-            supervise::caught("pod", &format!("{namespace}/{name}"), || Some(policies.decide(&Traits::of(pod)?)));
-        // Of one that nothing can be said of, nothing passes.
+        let decided = supervise::catch_panic("pod", &format!("{namespace}/{name}"), || {
+            Some(policies.decide(&PodTraits::of(pod)?))
+        });
+        // If evaluation fails, the pod's traffic is denied.
         let (isolation, problem) = decided.ok().flatten().unzip();
         self.policies.set_pod(uid(pod), isolation);
         self.policy_warnings.remove(uid(pod));
@@ -157,8 +160,8 @@ impl Derived {
         }
     }
 
-    /// True when the addresses of load balancers have changed.
-    fn follow_assignments(&mut self, now: &Tables, changed: &BTreeSet<Key>) -> bool {
+    /// Returns true if load balancer addresses changed.
+    fn update_assignments(&mut self, now: &Tables, changed: &BTreeSet<Key>) -> bool {
         let mut differs = false;
         for key in changed {
             let ips: Vec<_> =
@@ -176,11 +179,11 @@ impl Derived {
         differs
     }
 
-    /// True when other addresses are protected than before.
-    fn follow_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
+    /// Returns true if the protected addresses changed.
+    fn update_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
         let mut moved = false;
-        for ((_, name), _, after) in self.taken.nodes.differences(&now.nodes) {
-            let place = after.map(|node| Place::of(node));
+        for ((_, name), _, after) in self.applied.nodes.differences(&now.nodes) {
+            let place = after.map(|node| NodeAddresses::of(node));
             if self.nodes.get(name) != place.as_ref() {
                 moved = true;
                 match place {
@@ -201,14 +204,14 @@ impl Derived {
         let addresses = nodes.chain(servers).copied().collect();
         let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
         let others = others.flat_map(|(_, place)| place.addresses.iter().copied()).collect();
-        let now = Protected { addresses, others, ..self.protected.clone() };
+        let now = ProtectedAddresses { addresses, others, ..self.protected.clone() };
         let before = std::mem::replace(&mut self.protected, now);
         before != self.protected
     }
 }
 
 fn uid(pod: &Pod) -> &str {
-    super::mirror::uid_here(pod)
+    super::mirror::local_uid(pod)
 }
 
 fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
@@ -218,7 +221,7 @@ fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dataplane::{Served, Update};
+    use crate::dataplane::{DataPlaneState, Update};
     use serde_json::{Value, json};
     use skiff_api::ingress::PORTS;
     use skiff_proto::fleet::Object;
@@ -233,12 +236,12 @@ mod tests {
         }
     }
 
-    fn empty() -> Derived {
-        Derived::new("n0".into(), vec!["10.42.0.0/15".parse().unwrap()])
+    fn empty() -> DerivedNetworkState {
+        DerivedNetworkState::new("n0".into(), vec!["10.42.0.0/15".parse().unwrap()])
     }
 
-    /// Numbers that look random, and are the same each time.
-    fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
+    /// A deterministic pseudo-random generator.
+    fn rng(seed: u64) -> impl FnMut(u64) -> u64 {
         let mut state = seed.wrapping_mul(2).wrapping_add(1);
         move |below| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -246,70 +249,71 @@ mod tests {
         }
     }
 
-    /// An object of few names that often meet: services take each other's addresses and ports, slices change hands, pods belong to several services.
-    fn any(dice: &mut impl FnMut(u64) -> u64) -> (&'static str, &'static str, String, Value) {
-        let namespace = ["a", "b"][dice(2) as usize];
-        match dice(11) {
+    /// Generates an object from a small name space, so that Services collide on addresses and ports, slices change
+    /// owners, and pods belong to several Services.
+    fn random_object(rng: &mut impl FnMut(u64) -> u64) -> (&'static str, &'static str, String, Value) {
+        let namespace = ["a", "b"][rng(2) as usize];
+        match rng(11) {
             0 | 1 => {
-                let name = format!("s{}", dice(4));
-                let ports = json!([{"name": "p", "port": 80 + dice(2), "nodePort": 30000 + dice(3)}]);
-                let spec = match dice(4) {
+                let name = format!("s{}", rng(4));
+                let ports = json!([{"name": "p", "port": 80 + rng(2), "nodePort": 30000 + rng(3)}]);
+                let spec = match rng(4) {
                     0 => json!({"clusterIP": "None", "ports": ports}),
                     1 => json!({"type": "ExternalName", "externalName": "example.com"}),
-                    2 => json!({"clusterIP": format!("10.43.0.{}", dice(5)), "ports": ports,
-                        "externalIPs": [format!("192.0.2.{}", dice(5))]}),
-                    _ => json!({"clusterIP": format!("10.43.0.{}", dice(5)), "ports": ports}),
+                    2 => json!({"clusterIP": format!("10.43.0.{}", rng(5)), "ports": ports,
+                        "externalIPs": [format!("192.0.2.{}", rng(5))]}),
+                    _ => json!({"clusterIP": format!("10.43.0.{}", rng(5)), "ports": ports}),
                 };
                 let metadata = json!({"name": name, "namespace": namespace});
-                let status = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", dice(9))}]}});
+                let status = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", rng(9))}]}});
                 ("services", namespace, name, json!({"metadata": metadata, "spec": spec, "status": status}))
             }
             2 | 3 => {
                 let endpoint = |n| json!({"addresses": [format!("10.42.0.{n}")], "conditions": {"ready": n % 3 != 0}});
-                let endpoints: Vec<_> = (0..dice(4)).map(|_| endpoint(dice(6))).collect();
-                let labels = json!({"kubernetes.io/service-name": format!("s{}", dice(4))});
+                let endpoints: Vec<_> = (0..rng(4)).map(|_| endpoint(rng(6))).collect();
+                let labels = json!({"kubernetes.io/service-name": format!("s{}", rng(4))});
                 let slice = json!({"metadata": {"labels": labels}, "addressType": "IPv4", "endpoints": endpoints,
                     "ports": [{"name": "p", "port": 8080}]});
-                ("endpointslices", namespace, format!("x{}", dice(5)), slice)
+                ("endpointslices", namespace, format!("x{}", rng(5)), slice)
             }
             4 | 5 => {
-                let name = format!("p{}", dice(4));
-                let uid = format!("{namespace}/{name}/{}", dice(3));
-                let metadata = json!({"namespace": namespace, "uid": uid, "labels": {"l": dice(3).to_string()}});
-                let ports = json!([{"name": "http", "containerPort": 80 + dice(2)}]);
-                let spec = json!({"hostNetwork": dice(5) == 0, "containers": [{"name": "c", "ports": ports}]});
+                let name = format!("p{}", rng(4));
+                let uid = format!("{namespace}/{name}/{}", rng(3));
+                let metadata = json!({"namespace": namespace, "uid": uid, "labels": {"l": rng(3).to_string()}});
+                let ports = json!([{"name": "http", "containerPort": 80 + rng(2)}]);
+                let spec = json!({"hostNetwork": rng(5) == 0, "containers": [{"name": "c", "ports": ports}]});
                 ("pods", namespace, name, json!({"metadata": metadata, "spec": spec}))
             }
             6 => {
                 let labels = |n: u64| json!({"matchLabels": {"l": n.to_string()}});
-                let ingress = json!([{"from": [{"podSelector": labels(dice(3))}], "ports": [{"port": "http"}]}]);
-                let spec = json!({"podSelector": labels(dice(3)), "policyTypes": ["Ingress"], "ingress": ingress});
+                let ingress = json!([{"from": [{"podSelector": labels(rng(3))}], "ports": [{"port": "http"}]}]);
+                let spec = json!({"podSelector": labels(rng(3)), "policyTypes": ["Ingress"], "ingress": ingress});
                 let policy = json!({"metadata": {"namespace": namespace}, "spec": spec});
-                ("networkpolicies", namespace, format!("y{}", dice(4)), policy)
+                ("networkpolicies", namespace, format!("y{}", rng(4)), policy)
             }
             7 => {
-                let part: Vec<_> = (0..1 + dice(3)).map(|_| format!("10.42.0.{}", dice(6))).collect();
-                ("peers", ["g", "h"][dice(2) as usize], format!("n{}", dice(3)), json!(part))
+                let part: Vec<_> = (0..1 + rng(3)).map(|_| format!("10.42.0.{}", rng(6))).collect();
+                ("peers", ["g", "h"][rng(2) as usize], format!("n{}", rng(3)), json!(part))
             }
             8 => {
-                let port = if dice(2) == 0 { json!({"name": "p"}) } else { json!({"number": 80}) };
-                let backend = json!({"service": {"name": format!("s{}", dice(4)), "port": port}});
-                let path = json!({"path": format!("/{}", dice(2)), "pathType": "Prefix", "backend": backend});
-                let rules = json!([{"host": format!("h{}", dice(2)), "http": {"paths": [path]}}]);
-                let spec = json!({"rules": rules, "tls": [{"secretName": format!("t{}", dice(2))}]});
-                let name = format!("i{}", dice(3));
+                let port = if rng(2) == 0 { json!({"name": "p"}) } else { json!({"number": 80}) };
+                let backend = json!({"service": {"name": format!("s{}", rng(4)), "port": port}});
+                let path = json!({"path": format!("/{}", rng(2)), "pathType": "Prefix", "backend": backend});
+                let rules = json!([{"host": format!("h{}", rng(2)), "http": {"paths": [path]}}]);
+                let spec = json!({"rules": rules, "tls": [{"secretName": format!("t{}", rng(2))}]});
+                let name = format!("i{}", rng(3));
                 let metadata = json!({"name": name, "namespace": namespace});
                 ("ingresses", namespace, name, json!({"metadata": metadata, "spec": spec}))
             }
             9 => {
-                let data = if dice(2) == 0 { json!({"tls.crt": "eA==", "tls.key": "eA=="}) } else { json!({}) };
-                ("secrets", namespace, format!("t{}", dice(2)), json!({"metadata": {}, "data": data}))
+                let data = if rng(2) == 0 { json!({"tls.crt": "eA==", "tls.key": "eA=="}) } else { json!({}) };
+                ("secrets", namespace, format!("t{}", rng(2)), json!({"metadata": {}, "data": data}))
             }
             _ => {
-                let name = format!("n{}", dice(3));
-                let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{}", dice(5))}]);
-                let spec = if dice(3) == 0 { json!({}) } else { json!({"podCIDR": format!("10.42.{}.0/24", dice(3))}) };
-                let ports = if dice(4) == 0 { "" } else { "80,443" };
+                let name = format!("n{}", rng(3));
+                let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{}", rng(5))}]);
+                let spec = if rng(3) == 0 { json!({}) } else { json!({"podCIDR": format!("10.42.{}.0/24", rng(3))}) };
+                let ports = if rng(4) == 0 { "" } else { "80,443" };
                 let metadata = json!({"name": name, "annotations": {PORTS: ports}});
                 let node = json!({"metadata": metadata, "spec": spec, "status": {"addresses": addresses}});
                 ("nodes", "", name, node)
@@ -317,20 +321,20 @@ mod tests {
         }
     }
 
-    /// Whatever happened, what is kept is what would be made anew from everything.
+    /// After any sequence of changes, the incremental state equals a full rebuild.
     #[test]
-    fn what_is_kept_is_what_would_be_made_anew() {
+    fn incremental_state_matches_full_rebuild() {
         for seed in 0..12 {
-            let mut dice = dice(seed);
+            let mut dice = rng(seed);
             let (mut tables, mut kept, mut servers) = (Tables::default(), empty(), Vec::new());
-            // The data plane process follows by deltas.
-            let served = || Served::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
+            // The data plane process is updated by deltas.
+            let served = || DataPlaneState::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
             let (mut fed, mut sent) = (served(), None);
             let mut there: BTreeMap<(&str, &str, String), Value> = BTreeMap::new();
             for step in 0..100 {
                 let mut news = Vec::new();
                 for _ in 0..dice(3) {
-                    let (resource, namespace, name, value) = any(&mut dice);
+                    let (resource, namespace, name, value) = random_object(&mut dice);
                     let gone = dice(4) == 0;
                     news.push(object(resource, namespace, &name, (!gone).then_some(&value)));
                     match gone {
@@ -349,14 +353,14 @@ mod tests {
                 if dice(10) == 0 {
                     servers = vec![IpAddr::from([192, 0, 2, dice(5) as u8])];
                 }
-                // Levels may be left out.
+                // Intermediate states may be skipped.
                 if dice(3) == 0 {
                     continue;
                 }
-                kept.follow(&tables, &servers);
+                kept.update(&tables, &servers);
                 let (mut whole, mut anew) = (Tables::default(), empty());
                 whole.apply(&all, step, true);
-                anew.follow(&whole, &servers);
+                anew.update(&whole, &servers);
                 let at = format!("seed {seed}, step {step}");
                 assert_eq!(kept.rules, anew.rules, "{at}");
                 assert_eq!(kept.peers, anew.peers, "{at}");
@@ -377,7 +381,7 @@ mod tests {
         let balancer = json!({"metadata": {}, "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}});
         for (namespace, service, expect) in [("a", Some(&naming), 1), ("b", Some(&balancer), 0), ("b", None, 1)] {
             tables.apply(&[object("services", namespace, "s", service)], 1, false);
-            derived.follow(&tables, &[]);
+            derived.update(&tables, &[]);
             let none = ServiceState::default();
             assert_eq!(none.differences(&derived.rules).next().unwrap().1.unwrap().external_ips.len(), expect);
         }

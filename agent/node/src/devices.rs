@@ -1,21 +1,18 @@
-//! Opens the node to device plugins, and keeps its status in step with what they offer.
+//! Device plugin registration, and reporting of device counts in the node status.
 
 use super::link::Link;
-use skiff_devices::Devices;
+use skiff_devices::DeviceManager;
 use std::path::Path;
 use std::time::Duration;
 
-/// Each change is a write to the store, and a plugin may change its mind all the time.
-const TELL_AT_MOST_EVERY: Duration = Duration::from_millis(500);
+/// Rate limit for status updates: each is a store write, and a plugin may flap.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node runs also where no plugin can reach it.
-pub fn start(link: &Link, dir: &Path) -> Devices {
-    let devices = Devices::open(link.dir().join("devices.json"), skiff_runtime::boot_id());
+/// Starts the device manager. The node runs even if plugins cannot register.
+pub fn start(link: &Link, dir: &Path) -> DeviceManager {
+    let devices = DeviceManager::open(link.dir().join("devices.json"), skiff_runtime::boot_id());
     if let Err(error) = devices.listen(dir) {
-        tracing::warn!(
-            "device plugins cannot register in {}: {error}; give another --device-plugin-dir",
-            dir.display()
-        );
+        tracing::warn!("device plugins cannot register in {}: {error}; use another --device-plugin-dir", dir.display());
     }
     let (link, mut offers) = (link.clone(), devices.offers());
     offers.mark_changed();
@@ -27,7 +24,7 @@ pub fn start(link: &Link, dir: &Path) -> Devices {
                 .map(|(name, offer)| (name.clone(), [offer.count, offer.healthy.len()]))
                 .collect();
             link.change_state(|state| state.devices = counts);
-            tokio::time::sleep(TELL_AT_MOST_EVERY).await;
+            tokio::time::sleep(MIN_REPORT_INTERVAL).await;
         }
     });
     devices

@@ -1,20 +1,20 @@
-//! How a machine becomes part of a cluster: with a token it trusts the one server whose authority the token names, sends a key, and gets a certificate
-//! for it. The key stays; it is who the node is.
+//! Node enrollment. The join token pins the cluster CA; the node sends a CSR and receives a certificate. Its key is its
+//! permanent identity.
 
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_client::grpc;
 use skiff_client::join::join;
-use skiff_identity::{Pair, Token, Trust};
+use skiff_identity::{CertPair, Token, Trust};
 use skiff_proto::fleet as pb;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// What an enrolled node keeps.
+/// The credentials and server addresses of an enrolled node.
 #[derive(Clone, Debug)]
 pub struct Enrolled {
     pub ca: String,
-    pub own: Pair,
+    pub own: CertPair,
     /// The addresses that the servers advertise; never empty.
     pub servers: Vec<String>,
     /// `host:port` from `--server`, which may be a NAT gateway or a load balancer.
@@ -22,11 +22,11 @@ pub struct Enrolled {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Known {
+struct KnownServers {
     servers: Vec<String>,
 }
 
-/// The node's identity from `dir`, or by joining with `token`.
+/// Loads the node's identity from `dir`, or joins with `token`.
 pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) -> anyhow::Result<Enrolled> {
     let (ca, certificate, key, known) =
         (dir.join("ca.crt"), dir.join("node.crt"), dir.join("node.key"), dir.join("servers.json"));
@@ -42,9 +42,9 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
                 dir.display()
             );
         }
-        let servers = std::fs::read(&known).ok().and_then(|k| serde_json::from_slice::<Known>(&k).ok());
+        let servers = std::fs::read(&known).ok().and_then(|k| serde_json::from_slice::<KnownServers>(&k).ok());
         let servers = servers.map(|k| k.servers).unwrap_or_default();
-        // A mistyped flag does not keep a node down that knows its servers.
+        // A mistyped flag must not stop a node that already has server addresses.
         let given = given.or_else(|error| match servers.first() {
             Some(known) => {
                 tracing::warn!("{error:#}; using the known servers");
@@ -53,50 +53,51 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
             None => Err(error),
         })?;
         let servers = if servers.is_empty() { vec![given.clone()] } else { servers };
-        // Also one that is due, or over: it is renewed by the key as soon as a server answers. A token that has expired meanwhile must not keep the agent from its start.
+        // An expiring or expired certificate is accepted too: it is renewed with the key once a server responds. An
+        // expired token must not block startup.
         return Ok(Enrolled { ca, own, servers, given });
     }
     let given = given?;
-    let token = token.context("this machine is not part of a cluster yet: give --token (from `skiff token create`)")?;
+    let token = token.context("this machine is not part of a cluster yet: pass --token (from `skiff token create`)")?;
     let old_key = std::fs::read_to_string(&key).ok();
     let (key_pem, signing_request) = skiff_identity::request(old_key.as_deref())?;
-    // The key first: a name that was claimed with it must not be lost with it.
+    // Store the key first, because losing it would lose the node name claimed with it.
     write(&key, &key_pem)?;
     let request =
         pb::JoinRequest { token: token.to_string(), name: node.to_owned(), signing_request, ..Default::default() };
-    let answer = join(server, &token, request).await?;
-    write(&ca, &answer.ca)?;
-    write(&certificate, &answer.certificate)?;
-    let mut servers = answer.servers;
+    let response = join(server, &token, request).await?;
+    write(&ca, &response.ca)?;
+    write(&certificate, &response.certificate)?;
+    let mut servers = response.servers;
     if servers.is_empty() {
         servers.push(given.clone());
     }
     remember_servers(dir, &servers)?;
-    Ok(Enrolled { ca: answer.ca, own: Pair { certificate: answer.certificate, key: key_pem }, servers, given })
+    Ok(Enrolled { ca: response.ca, own: CertPair { certificate: response.certificate, key: key_pem }, servers, given })
 }
 
-/// A new certificate for the key that this node has. The key is what counts: a server gives one to whoever can sign with the key that the Node names, also when the old
-/// certificate has ended.
-pub async fn renew(dir: &Path, node: &str, server: &str, trust: &Trust) -> anyhow::Result<Pair> {
+/// Renews the node certificate. The server requires only proof of the key recorded on the Node, so an expired
+/// certificate can be renewed too.
+pub async fn renew(dir: &Path, node: &str, server: &str, trust: &Trust) -> anyhow::Result<CertPair> {
     let path = dir.join("node.key");
     let key = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let (key, signing_request) = skiff_identity::request(Some(&key))?;
     let request = pb::JoinRequest { name: node.to_owned(), signing_request, ..Default::default() };
-    let answer = grpc::client(grpc::trusting(server, trust, None)?).join(request).await;
-    let certificate = answer.map_err(|status| grpc::explain(server, &status))?.into_inner().certificate;
+    let response = grpc::client(grpc::with_trust(server, trust, None)?).join(request).await;
+    let certificate = response.map_err(|status| grpc::status_to_error(server, &status))?.into_inner().certificate;
     write(&dir.join("node.crt"), &certificate)?;
-    Ok(Pair { certificate, key })
+    Ok(CertPair { certificate, key })
 }
 
-/// Hashes of authorities that were the cluster's, a line each: the token with which the agent was started may name one.
-const FORMER: &str = "ca.former";
+/// File of former cluster CA hashes, one per line. The agent's token may still pin one of them.
+const FORMER_CA_FILE: &str = "ca.former";
 
 fn hashes(pem: &str) -> Result<Vec<String>, skiff_identity::Error> {
-    skiff_identity::each(pem).iter().map(|one| skiff_identity::hash(one)).collect()
+    skiff_identity::split_certificates(pem).iter().map(|one| skiff_identity::hash(one)).collect()
 }
 
 fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
-    let path = dir.join(FORMER);
+    let path = dir.join(FORMER_CA_FILE);
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -104,31 +105,31 @@ fn former_hashes(dir: &Path) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Trusts these authorities (PEM) from now on; also after a restart.
+/// Replaces the trusted CA bundle (PEM) and persists it.
 pub fn trust(dir: &Path, trust: &Trust, bundle: &str) -> anyhow::Result<()> {
     let (now, mut former) = (hashes(bundle)?, former_hashes(dir)?);
     Trust::new(bundle)?;
     let go: Vec<_> = hashes(&trust.pem())?.into_iter().filter(|h| !now.contains(h) && !former.contains(h)).collect();
     former.extend(go);
-    write(&dir.join(FORMER), &former.join("\n"))?;
+    write(&dir.join(FORMER_CA_FILE), &former.join("\n"))?;
     write(&dir.join("ca.crt"), bundle)?;
     Ok(trust.replace(bundle)?)
 }
 
-/// Takes the node in again whose Node was deleted: with the key that it has, by which its certificate stands again.
-pub async fn join_again(dir: &Path, node: &str, server: &str, token: &Token) -> anyhow::Result<()> {
+/// Rejoins with the existing key after the Node was deleted, which restores the certificate's validity.
+pub async fn rejoin(dir: &Path, node: &str, server: &str, token: &Token) -> anyhow::Result<()> {
     let path = dir.join("node.key");
     let key = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let (_, signing_request) = skiff_identity::request(Some(&key))?;
     let request =
         pb::JoinRequest { token: token.to_string(), name: node.to_owned(), signing_request, ..Default::default() };
-    let answer = join(server, token, request).await?;
-    write(&dir.join("node.crt"), &answer.certificate)
+    let response = join(server, token, request).await?;
+    write(&dir.join("node.crt"), &response.certificate)
 }
 
-/// Keeps the addresses of all servers, for a start when the first one is gone.
+/// Persists all server addresses, so that the agent can start when the first server is gone.
 pub fn remember_servers(dir: &Path, servers: &[String]) -> anyhow::Result<()> {
-    write(&dir.join("servers.json"), &serde_json::to_string(&Known { servers: servers.to_vec() })?)
+    write(&dir.join("servers.json"), &serde_json::to_string(&KnownServers { servers: servers.to_vec() })?)
 }
 
 fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
@@ -140,7 +141,7 @@ fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&unfinished, path)?;
-        // Its name must be on the disk, too, before a server hears of it.
+        // Sync the directory entry too before a server learns of the file's content.
         std::fs::File::open(path.parent().unwrap_or(path))?.sync_all()
     };
     run().with_context(|| format!("writing {}", path.display()))

@@ -1,4 +1,5 @@
-//! Where this node gets images: what it has, what the cluster keeps, and then a registry. And what it says of those that it has.
+//! Image sources of a node, in order: the local store, the cluster's servers, then a registry. Also reports images in
+//! the Node status.
 
 use super::link::Link;
 use futures_util::StreamExt as _;
@@ -9,7 +10,7 @@ use skiff_client::grpc;
 use skiff_client::transfer;
 use skiff_pods::{EnsuredImage, ImageError, ImageLocks, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
-use skiff_runtime::image::{Meter, Progress};
+use skiff_runtime::image::{ProgressMeter, PullProgress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -17,18 +18,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// How names begin that no other registry has.
-const OWN: &str = "skiff.local/";
+/// Name prefix of images that exist only in the cluster.
+const CLUSTER_IMAGE_PREFIX: &str = "skiff.local/";
 
-/// How long a container whose image is here waits to learn whether the cluster has a newer one under that name.
+/// How long a container with a cached image waits to check whether the cluster has a newer one.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How many images a Node lists, and how often they are looked at (both the kubelet's).
+/// Maximum number of images in the Node status, and the refresh interval (both as in the kubelet).
 const LISTED_MAX: usize = 50;
 const LISTED_EVERY: Duration = Duration::from_secs(10);
 
-/// Keeps the Node's list of its largest images true, for as long as the agent runs.
-pub async fn tell(store: ImageStore, link: Link) {
+/// Periodically reports the largest images in the Node status.
+pub async fn report(store: ImageStore, link: Link) {
     loop {
         let store = store.clone();
         if let Ok(mut images) = tokio::task::spawn_blocking(move || store.list()).await {
@@ -40,7 +41,7 @@ pub async fn tell(store: ImageStore, link: Link) {
     }
 }
 
-/// The node's own store, filled from the cluster's servers or a registry.
+/// The node's image store, filled from the cluster's servers or a registry.
 pub struct ClusterImages {
     store: ImageStore,
     registry: Arc<RegistryImages>,
@@ -62,7 +63,7 @@ impl ImageSource for ClusterImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
-        progress: watch::Sender<Progress>,
+        progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
         let (store, registry, link, transfers) =
             (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfers.clone());
@@ -80,35 +81,38 @@ impl ImageSource for ClusterImages {
             let here = here();
             let is_usable = here.is_some() && policy == PullPolicy::IfNotPresent;
             let is_missing = here.is_none();
-            let kept = from_cluster(&store, &link, &image, here, &progress).await;
+            let stored = from_cluster(&store, &link, &image, here, &progress).await;
             drop(transfer);
-            match kept {
-                // What was imported into the cluster needs no registry, whatever the policy says.
-                Kept::Here | Kept::Fetched => {
+            match stored {
+                // An image imported into the cluster needs no registry, regardless of the pull policy.
+                ClusterFetch::UpToDate | ClusterFetch::Fetched => {
                     let found = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
-                    Ok(EnsuredImage { present: matches!(kept, Kept::Here), ..found })
+                    Ok(EnsuredImage { present: matches!(stored, ClusterFetch::UpToDate), ..found })
                 }
-                Kept::No if is_missing && image.starts_with(OWN) => {
-                    let why = "the cluster keeps no such image; `skiff image ls` lists those that it keeps".into();
+                ClusterFetch::NotFound if is_missing && image.starts_with(CLUSTER_IMAGE_PREFIX) => {
+                    let why = "the cluster has no such image; `skiff image ls` lists the available images".into();
                     Err(ImageError::Pull { image, why })
                 }
-                Kept::Failed(error @ ImageError::NoRoom { .. }) if !is_usable => Err(error),
-                Kept::Failed(error) if image.starts_with(OWN) && !is_usable => Err(error),
-                Kept::No | Kept::Failed(_) => registry.ensure(image, policy, pull_configs, progress).await,
+                ClusterFetch::Failed(error @ ImageError::NoSpace { .. }) if !is_usable => Err(error),
+                ClusterFetch::Failed(error) if image.starts_with(CLUSTER_IMAGE_PREFIX) && !is_usable => Err(error),
+                ClusterFetch::NotFound | ClusterFetch::Failed(_) => {
+                    registry.ensure(image, policy, pull_configs, progress).await
+                }
             }
         })
     }
 }
 
-/// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the image here is used.
+/// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the
+/// image here is used.
 async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
     let lookups =
         link.servers().into_iter().filter_map(|addr| link.channel(&addr).ok()).map(|channel| lookup(channel, image));
     let mut lookups: FuturesUnordered<_> = lookups.collect();
     let first = async {
         while let Some(response) = lookups.next().await {
-            if let Ok(kept) = response {
-                return kept.is_some_and(|kept| kept.digest != id);
+            if let Ok(stored) = response {
+                return stored.is_some_and(|stored| stored.digest != id);
             }
         }
         false
@@ -116,7 +120,7 @@ async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
     tokio::time::timeout(REFRESH_WAIT_MAX, first).await.unwrap_or(false)
 }
 
-/// What one server has under a name, for this architecture.
+/// Looks up an image on one server, for this architecture.
 async fn lookup(channel: Channel, image: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
     let request = pb::ImageRequest {
         reference: image.to_owned(),
@@ -126,43 +130,43 @@ async fn lookup(channel: Channel, image: &str) -> Result<Option<pb::ImageRecord>
     Ok(grpc::client(channel).images(request).await?.into_inner().images.into_iter().next())
 }
 
-/// Whether the cluster keeps an image.
-enum Kept {
-    /// It does, and this node had the same already.
-    Here,
-    /// It does, and this node has it now.
+/// The result of fetching an image from the cluster's servers.
+enum ClusterFetch {
+    /// The node already had the cluster's version.
+    UpToDate,
+    /// The image was downloaded.
     Fetched,
-    /// It does, and it did not come.
+    /// The cluster has the image, but the download failed.
     Failed(ImageError),
-    No,
+    NotFound,
 }
 
-/// Brings the image here as the first server that keeps it has it. `here` is the identity of what this node has under that name: an import of
-/// the same name may have replaced it.
+/// Fetches the image from the first server that has it. `here` is the ID of the local image of that name, which a later
+/// import may have replaced.
 async fn from_cluster(
     store: &ImageStore,
     link: &Link,
     image: &str,
     here: Option<String>,
-    progress: &watch::Sender<Progress>,
-) -> Kept {
-    let tell = |now| progress.send_modify(|told| *told = now);
-    let mut outcome = Kept::No;
+    progress: &watch::Sender<PullProgress>,
+) -> ClusterFetch {
+    let report = |now| progress.send_modify(|current| *current = now);
+    let mut outcome = ClusterFetch::NotFound;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
-        let Ok(Some(kept)) = lookup(channel.clone(), image).await else { continue };
-        if here.as_ref() == Some(&kept.digest) {
-            return Kept::Here;
+        let Ok(Some(stored)) = lookup(channel.clone(), image).await else { continue };
+        if here.as_ref() == Some(&stored.digest) {
+            return ClusterFetch::UpToDate;
         }
-        let Err(error) = transfer::fetch_unpacked(store, channel, &kept, &Meter::new(&tell)).await else {
-            return Kept::Fetched;
+        let Err(error) = transfer::fetch_unpacked(store, channel, &stored, &ProgressMeter::new(&report)).await else {
+            return ClusterFetch::Fetched;
         };
-        tracing::warn!(addr, image, "taking an image from a server failed: {error:#}");
+        tracing::warn!(addr, image, "failed to fetch an image from a server: {error:#}");
         let image = image.to_owned();
         if error.downcast_ref().is_some_and(skiff_runtime::Error::is_disk_full) {
-            return Kept::Failed(ImageError::NoRoom { image, why: error.to_string() });
+            return ClusterFetch::Failed(ImageError::NoSpace { image, why: error.to_string() });
         }
-        outcome = Kept::Failed(ImageError::Pull { image, why: format!("{error:#}") });
+        outcome = ClusterFetch::Failed(ImageError::Pull { image, why: format!("{error:#}") });
     }
     outcome
 }

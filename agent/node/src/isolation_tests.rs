@@ -1,19 +1,20 @@
-//! The recipes that Kubernetes' documentation gives, as tables: what a pod's lines are under them.
+//! Table tests of NetworkPolicy evaluation, using the recipes in the Kubernetes documentation.
 
 use super::*;
 use serde_json::{Value, json};
 
-/// A pod `app=web` whose port `http` is 8080, under policies of its namespace `d`.
-fn under(policies: &[Value]) -> Isolation {
+/// Evaluates policies in namespace `d` for a pod `app=web` whose port `http` is 8080.
+fn evaluate(policies: &[Value]) -> Isolation {
     let pod = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c",
         "ports": [{"name": "http", "containerPort": 8080}, {"name": "dns", "protocol": "UDP", "containerPort": 53}]}]}});
     let policies = policies.iter().map(|spec| json!({"metadata": {"namespace": "d"}, "spec": spec}).into());
     let policies: Vec<NetworkPolicy> = policies.collect();
-    isolation(&Traits::of(&serde_json::from_value(pod).unwrap()).unwrap(), &policies)
+    isolation(&PodTraits::of(&serde_json::from_value(pod).unwrap()).unwrap(), &policies)
 }
 
-/// `peers ports, ...`; `open` where the pod is not isolated. A group is shown as the selector in `names` that it is of.
-fn shown(allowed: &Option<Arc<Allowed>>, names: &[(&str, Value)]) -> String {
+/// Formats rules as `peers ports, ...`, or `open` if the pod is not isolated. Groups are labelled by their selector in
+/// `names`.
+fn format_rules(allowed: &Option<Arc<AllowList>>, names: &[(&str, Value)]) -> String {
     let Some(allowed) = allowed else { return "open".into() };
     let id = |peer: &Value| {
         let spec = json!({"policyTypes": ["Ingress"], "ingress": [{"from": [peer]}]});
@@ -24,16 +25,16 @@ fn shown(allowed: &Option<Arc<Allowed>>, names: &[(&str, Value)]) -> String {
         |(first, last): &(u128, u128)| if first == last { first.to_string() } else { format!("{first}-{last}") };
     let ranges = |all: &[(u128, u128)]| all.iter().map(range).collect::<Vec<_>>().join("+");
     let address = |bits: u128| std::net::Ipv6Addr::from_bits(bits).to_canonical().to_string();
-    let line = |line: &Line| {
+    let line = |line: &AllowRule| {
         let peers = match &line.peers {
-            Peers::Anybody => "anybody".to_owned(),
+            Peers::Any => "anybody".to_owned(),
             Peers::Group(group) => name(group),
             Peers::Blocks(all) => {
                 all.iter().map(|(a, b)| format!("{}-{}", address(*a), address(*b))).collect::<Vec<_>>().join("+")
             }
         };
         match &line.ports {
-            Ports::Every => peers,
+            Ports::All => peers,
             Ports::Numbers(protocol, all) => format!("{peers} {}:{}", protocol.as_str(), ranges(all)),
             Ports::Named(protocol, _) => format!("{peers} {}:as called", protocol.as_str()),
         }
@@ -50,13 +51,17 @@ fn recipes() {
         json!({"namespaceSelector": {"matchLabels": {"team": "a"}}, "podSelector": {"matchLabels": {"app": "client"}}});
     let names = [("own", own.clone()), ("client", client.clone()), ("team", team.clone()), ("both", both.clone())];
     let check = |policies: &[Value], ingress: &str, egress: &str| {
-        let got = under(policies);
-        assert_eq!([shown(&got.ingress, &names), shown(&got.egress, &names)], [ingress, egress], "{policies:?}");
+        let got = evaluate(policies);
+        assert_eq!(
+            [format_rules(&got.ingress, &names), format_rules(&got.egress, &names)],
+            [ingress, egress],
+            "{policies:?}"
+        );
     };
     let into = |rules: Value| json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
     let out = |rules: Value| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
     check(&[], "open", "open");
-    // Deny all; allow all; of another pod.
+    // Deny all; allow all; a policy for another pod.
     check(&[json!({"podSelector": {}, "policyTypes": ["Ingress"]})], "", "open");
     check(&[json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]})], "", "");
     check(&[into(json!([{}]))], "open", "open");
@@ -66,17 +71,17 @@ fn recipes() {
     check(&[into(json!([{"from": [own]}]))], "own", "open");
     check(&[into(json!([{"from": [team, client]}]))], "client, team", "open");
     check(&[into(json!([{"from": [both]}]))], "both", "open");
-    // Policies add up.
+    // Policies are additive.
     let http = |peer: &Value, port: Value| into(json!([{"from": [peer], "ports": [{"port": port}]}]));
     check(&[http(&client, json!(80)), http(&client, json!(443))], "client tcp:80+443", "open");
     check(&[http(&client, json!(80)), into(json!([{"from": [client]}]))], "client", "open");
-    // Ports: by name as the pod calls them, ranges, all of a protocol.
+    // Ports: named ports, ranges, and all ports of a protocol.
     check(&[http(&client, json!("http"))], "client tcp:8080", "open");
     check(&[http(&client, json!("nothing"))], "", "open");
     check(&[into(json!([{"ports": [{"port": "dns", "protocol": "UDP"}, {"port": "dns"}]}]))], "anybody udp:53", "open");
     check(&[into(json!([{"ports": [{"port": 32000, "endPort": 32768}]}]))], "anybody tcp:32000-32768", "open");
     check(&[into(json!([{"ports": [{"protocol": "SCTP"}]}]))], "anybody sctp:0-65535", "open");
-    // Out, but for DNS; to a block without a part of it.
+    // Egress denied except DNS; egress to an IP block with an exception.
     let dns = json!([{"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53}]}]);
     check(&[out(dns)], "open", "anybody tcp:53, anybody udp:53");
     let block = json!({"ipBlock": {"cidr": "172.17.0.0/16", "except": ["172.17.1.0/24"]}});
@@ -86,7 +91,7 @@ fn recipes() {
         "172.17.0.0-172.17.0.255+172.17.2.0-172.17.255.255 tcp:5978",
     );
     check(&[out(json!([{"to": [{"ipBlock": {"cidr": "fd00::/120"}}]}]))], "open", "fd00::-fd00::ff");
-    // Out to a port by name: whoever calls one so.
+    // Egress to a named port matches any pod that defines it.
     check(&[out(json!([{"ports": [{"port": "http"}]}]))], "open", "anybody tcp:as called");
     check(
         &[out(json!([{"to": [client], "ports": [{"port": "http"}, {"port": 80}]}]))],
@@ -95,9 +100,9 @@ fn recipes() {
     );
 }
 
-/// Every group that a rule names is one that the fleet tells of.
+/// Every group that a rule refers to is one that the fleet sends.
 #[test]
-fn groups_have_the_names_that_the_fleet_gives_them() {
+fn group_names_match_fleet() {
     let peers = json!([{"podSelector": {}}, {"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8"}}]);
     let ports = json!([{"port": "http"}, {"port": 80}, {"protocol": "UDP", "port": "dns"}]);
     let rules = [
@@ -111,7 +116,7 @@ fn groups_have_the_names_that_the_fleet_gives_them() {
             json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": [rule], "egress": [rule]});
         let told: Vec<String> =
             NetworkPolicy::new("d", &spec).selections().iter().map(|pods| pods.id().to_owned()).collect();
-        let isolation = under(&[spec]);
+        let isolation = evaluate(&[spec]);
         for allowed in [isolation.ingress, isolation.egress].into_iter().flatten() {
             assert!(allowed.groups().all(|(group, _)| told.contains(group)), "{rule}: {allowed:?}");
         }
@@ -119,9 +124,9 @@ fn groups_have_the_names_that_the_fleet_gives_them() {
 }
 
 #[test]
-fn pods_in_their_nodes_network_are_outside_of_it() {
+fn host_network_pods_are_exempt() {
     let pod = json!({"metadata": {}, "spec": {"hostNetwork": true, "containers": []}});
-    assert_eq!(Traits::of(&serde_json::from_value(pod).unwrap()), None);
+    assert_eq!(PodTraits::of(&serde_json::from_value(pod).unwrap()), None);
 }
 
 /// An Ingress or Egress policy with one rule, for the pods with the label `of`.
@@ -136,15 +141,15 @@ fn sized(of: &str, is_egress: bool, [blocks, selectors, numbers, names]: [u32; 4
     NetworkPolicy::new("d", &spec)
 }
 
-fn labelled(of: &str) -> Traits {
-    Traits { labels: [("of".to_owned(), of.to_owned())].into(), ports: Vec::new() }
+fn labelled(of: &str) -> PodTraits {
+    PodTraits { labels: [("of".to_owned(), of.to_owned())].into(), ports: Vec::new() }
 }
 
 #[test]
 fn blocks_and_ports_add_up_instead_of_multiplying() {
     for is_egress in [false, true] {
         let policy = sized("a", is_egress, [1000, 0, 1000, 0]);
-        let (Isolation { ingress, egress }, problem) = Namespace::new(vec![&policy]).decide(&labelled("a"));
+        let (Isolation { ingress, egress }, problem) = NamespaceEvaluator::new(vec![&policy]).decide(&labelled("a"));
         let allowed = ingress.or(egress).unwrap();
         assert_eq!((allowed.lines.len(), allowed.elements(), problem), (1, 2000, None));
     }
@@ -159,7 +164,7 @@ fn huge_policies_stay_within_the_namespace_limit_and_fail_closed() {
     };
     let random = (0..16).map(|n| sized(&n.to_string(), n % 2 == 0, [0; 4].map(|_| size())));
     let policies: Vec<_> = random.chain((16..22).map(|n| sized(&n.to_string(), false, [0, 300, 300, 0]))).collect();
-    let (mut namespace, mut total) = (Namespace::new(policies.iter().collect()), Size::default());
+    let (mut namespace, mut total) = (NamespaceEvaluator::new(policies.iter().collect()), Size::default());
     for (n, policy) in policies.iter().enumerate() {
         let (Isolation { ingress, egress }, problem) = namespace.decide(&labelled(&n.to_string()));
         let allowed = ingress.or(egress).expect("the pod is isolated");

@@ -1,20 +1,23 @@
-//! `skiff agent`: one node. It dials the servers, runs what they name, and keeps the node's network and names in step.
+//! The node agent (`skiff agent`). It connects to the servers, runs the assigned pods, and reconciles the node's
+//! network and DNS.
 //!
 //! ```text
-//!   link (one state stream to a server)  ->  tables  ->  pods      (what runs)
+//!   link (one state stream to a server)  ->  tables  ->  pods      (containers)
 //!                                              |----->  network   (routes, service rules, policies)
-//!                                              \----->  dataplane (DNS and Ingress, in a process of their own)
-//!   pods' reports -> link -> server           rules in force -> beats -> every server
+//!                                              \----->  dataplane (DNS and Ingress, in a separate process)
+//!   pod reports -> link -> server            applied rules -> heartbeats -> every server
 //! ```
 //!
-//! The pods and the data plane process outlive this one: a restarted agent adopts them before any server responds.
+//! The pods and the data plane process outlive the agent: a restarted agent adopts them before any server responds.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-pub mod checkup;
+mod cni;
 pub mod dataplane;
 mod derived;
 mod devices;
+pub mod diagnostics;
+mod dns;
 mod encryption;
 mod enrol;
 mod images;
@@ -23,14 +26,12 @@ mod kubelet;
 mod link;
 mod machine;
 mod mirror;
-mod names;
 pub mod network_args;
 mod options;
 mod peers;
-mod plugins;
+mod policy_revision;
 pub mod pressure_args;
 mod probes;
-mod reached;
 mod removed;
 mod requests;
 pub mod settings;
@@ -47,16 +48,16 @@ use futures_util::FutureExt as _;
 pub use options::Options;
 use serde_json::Value;
 use skiff_daemon::supervise;
-use skiff_pods::{Directory, NodeCapacity, Pods, PodsConfig, PodsDeps};
+use skiff_pods::{NodeCapacity, PodDirectory, PodManager, PodsConfig, PodsDeps};
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
-use skiff_volumes::Mounts;
+use skiff_volumes::VolumeManager;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// What the pods are told of this node and of the cluster.
+/// Builds the pod manager's configuration from node options and cluster settings.
 fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capacity: NodeCapacity) -> PodsConfig {
     PodsConfig {
         root_dir: options.data_dir.join("agent/pods"),
@@ -72,29 +73,29 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capaci
         capacity,
         max_pods: options.settings.max_pods,
         pod_pids_max: options.pod_pids_limit,
-        bounds: options.settings.bounds(),
+        bounds: options.settings.container_defaults(),
         allowed_unsafe_sysctls: options.allowed_unsafe_sysctls.clone(),
         pressure: options.pressure.clone(),
     }
 }
 
-/// Answers what servers ask this node, and tells them what it uses.
-fn answer(
+/// Serves the kubelet API to the servers and reports resource usage.
+fn serve_kubelet_api(
     options: &Options,
-    about: (Directory, Value),
+    about: (PodDirectory, Value),
     link: &link::Link,
     dataplane: &DataPlane,
     checkup: axum::Router,
-    mounts: Arc<Mounts>,
+    mounts: Arc<VolumeManager>,
 ) {
     let (silenced, counted) = (link.clone(), dataplane.clone());
-    let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
+    let silencing = Arc::new(move |how_long| silenced.disconnect_for(how_long));
     let counting = Arc::new(move || counted.clone().responses().boxed());
     let about = (about.0, about.1, Some(mounts.clone()));
-    let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
-    let (measured, to) = (answers.clone(), link.clone());
+    let kubelet_api = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
+    let (measured, to) = (kubelet_api.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
-    tokio::spawn(streams::serve(link.clone(), answers, mounts));
+    tokio::spawn(streams::serve(link.clone(), kubelet_api, mounts));
 }
 
 fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
@@ -104,22 +105,22 @@ fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
         cgroup_parent: options.cgroup.clone(),
         insecure_registries: options.registries.hosts.insecure.clone(),
     })?;
-    let can_throttle = runtime.is_unified() || options.settings.bounds().memory_throttling.is_none();
-    anyhow::ensure!(can_throttle, "--memory-throttling-factor needs control groups of version 2; leave it out here");
+    let can_throttle = runtime.is_unified() || options.settings.container_defaults().memory_throttling.is_none();
+    anyhow::ensure!(can_throttle, "--memory-throttling-factor requires cgroup v2; omit it on this host");
     runtime.images().trust(options.data_dir.join("registries"));
     options.registries.apply(runtime.images())?;
-    runtime.images().leave_some();
+    runtime.images().reserve_default_space();
     runtime.images().keep_unpacked_only();
     Ok(runtime)
 }
 
-/// Runs an agent until it is told to stop; its pods go on.
+/// Runs an agent until it is stopped. Its pods keep running.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        anyhow::bail!("an agent makes namespaces, mounts and control groups: it has to run as root");
+        anyhow::bail!("an agent creates namespaces, mounts and cgroups: it has to run as root");
     }
     let dir = options.data_dir.join("agent");
-    skiff_runtime::private::dir(&dir).with_context(|| format!("making {}", dir.display()))?;
+    skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     tokio::spawn(skiff_daemon::process::reap_inherited_children()?);
     let _only_one = machine::lock(&dir)?;
     let enrolled = enrol::enrol(&dir, &options.node, &options.server, options.token.as_deref()).await?;
@@ -133,46 +134,46 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
     let dataplane = DataPlane::start(&options, &welcome, &runtime, &link)?;
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;
-    let statics = statics::Statics::start(&link, &options.node, options.settings.pod_manifest_path.clone());
+    let statics = statics::StaticPods::start(&link, &options.node, options.settings.pod_manifest_path.clone());
     let (reports_in, reports) = mpsc::channel(1024);
     let mounts = volumes::start(&options.node, &options.data_dir, &link)?;
     let deps = PodsDeps {
         runtime: runtime.clone(),
-        classes: Arc::new(requests::Classes(link.clone())),
-        node: Arc::new(requests::OwnNode(link.clone(), options.node.clone())),
+        classes: Arc::new(requests::ApiRuntimeClasses(link.clone())),
+        node: Arc::new(requests::ApiNodeSource(link.clone(), options.node.clone())),
         devices: devices::start(&link, &options.settings.device_plugin_dir(&mounts.dir.0)),
-        claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
-        network: Arc::new(wiring::PodLinks(network.clone(), plugins::start(&options, &link, &network, &welcome)?)),
+        claims: skiff_devices::ClaimManager::open(dir.join("claims.json"), mounts.clone()),
+        network: Arc::new(wiring::PodLinks(network.clone(), cni::start(&options, &link, &network, &welcome)?)),
         mounts: mounts.clone(),
-        tokens: Arc::new(wiring::Tokens(link.clone())),
+        tokens: Arc::new(wiring::ServerTokenSource(link.clone())),
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
         lease: link.lease(),
     };
     let config = pods_config(&options, &welcome, &node_ips, machine.allocatable());
     let settings = kubelet::settings(&config);
-    let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
+    let pods = PodManager::start(config, deps, statics.level(), reports_in).await?;
     dataplane.started().await;
-    let names = names::Names { server: dataplane.clone() };
+    let names = dns::NodeDns { server: dataplane.clone() };
     tokio::spawn(statics.clone().report(reports));
-    let checkup = checkup::route(&network, &names, &dir);
-    answer(&options, (pods.streams().clone(), settings), &link, &dataplane, checkup, mounts);
+    let checkup = diagnostics::route(&network, &names, &dir);
+    serve_kubelet_api(&options, (pods.streams().clone(), settings), &link, &dataplane, checkup, mounts);
     encryption::start(&options, &link, &network).await?;
     let routed = probes::start(&options, &link, &network);
     let (following, node, cluster) = (link.clone(), options.node.clone(), welcome.clone());
     let follow = move || {
         let parts = (network.clone(), dataplane.clone(), statics.clone());
-        wiring::follow(following.clone(), parts, node.clone(), cluster.clone(), routed.clone())
+        wiring::reconcile(following.clone(), parts, node.clone(), cluster.clone(), routed.clone())
     };
     tokio::spawn(supervise::forever("wiring", follow));
-    tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
+    tokio::spawn(images::report(runtime.images().clone(), link.clone()));
     let addresses = node_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    tracing::info!(node = %options.node, node_ips = %addresses, pod_cidr = %welcome.pod_cidr, "this node runs");
+    tracing::info!(node = %options.node, node_ips = %addresses, pod_cidr = %welcome.pod_cidr, "node is running");
     wait_for_stop(&options, node_ips[0], &pods, &link).await;
     Ok(())
 }
 
-/// Waits for a signal or a new address, and announces the stop to the servers.
-async fn wait_for_stop(options: &Options, node_ip: IpAddr, pods: &Pods, link: &link::Link) {
+/// Waits for a signal or an address change, then notifies the servers of the stop.
+async fn wait_for_stop(options: &Options, node_ip: IpAddr, pods: &PodManager, link: &link::Link) {
     let (given, towards) = (options.network.node_ip.clone(), link.clone());
     let detect = move || machine::addresses(&given, &towards.addresses()).ok()?.first().copied();
     tokio::select! {
@@ -180,5 +181,5 @@ async fn wait_for_stop(options: &Options, node_ip: IpAddr, pods: &Pods, link: &l
         () = shutdown::serve(pods, link) => {}
         () = skiff_daemon::address::changed(node_ip, "--node-ip", detect) => skiff_daemon::process::request_restart(),
     }
-    link.goodbye().await;
+    link.announce_stop().await;
 }

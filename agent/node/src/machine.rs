@@ -1,4 +1,4 @@
-//! The machine under the node: its size, its address, and the Node object that says so.
+//! Host information (capacity, addresses and OS) and the Node object that reports it.
 
 use super::Options;
 use anyhow::Context as _;
@@ -14,20 +14,20 @@ use std::fs::File;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// What is known of the machine.
+/// Static information about the host.
 #[derive(Clone, Debug)]
 pub struct Machine {
     node: String,
     addresses: Vec<IpAddr>,
     labels: Vec<(String, String)>,
-    /// On which Ingresses are served, with a comma between.
+    /// Comma-separated Ingress ports.
     ingress_ports: String,
     cpu_millis: i64,
     memory_bytes: i64,
     disk_bytes: i64,
-    /// What pods can have of it.
+    /// Resources available to pods.
     allocatable: NodeCapacity,
-    /// Bytes, by the size of their pages.
+    /// Pairs of page size and total bytes.
     huge_pages: Vec<(u64, u64)>,
     max_pods: u32,
     kernel: String,
@@ -45,41 +45,43 @@ pub struct Condition {
     pub message: String,
 }
 
-/// What changes of a node while its agent runs.
+/// The parts of the node status that change while the agent runs.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
-    /// Its network is up.
-    pub is_wired: bool,
-    /// Its machine is being shut down.
-    pub goes_down: bool,
-    /// What it is short of.
+pub struct NodeState {
+    /// The node's network is up.
+    pub is_network_up: bool,
+    /// The host is shutting down.
+    pub is_shutting_down: bool,
+    /// Resource pressure conditions.
     pub pressure: Pressure,
-    /// Whether it serves Ingresses; None while there are none.
+    /// The Ingress serving condition; `None` while there are no Ingresses.
     pub ingress: Option<Condition>,
-    /// What its probes of other nodes found.
-    pub reach: Option<Condition>,
-    /// As `status.images` of the Node; None until they were looked at.
+    /// The result of probing other nodes.
+    pub reachability: Option<Condition>,
+    /// `status.images` of the Node; `None` until the first scan.
     pub images: Option<Value>,
-    /// By resource: how many devices plugins tell of, and how many of them are healthy.
+    /// Total and healthy device counts by resource, as reported by plugins.
     pub devices: BTreeMap<String, [usize; 2]>,
 }
 
-impl State {
+impl NodeState {
     pub fn is_ready(&self) -> bool {
-        self.is_wired && !self.goes_down
+        self.is_network_up && !self.is_shutting_down
     }
 
     fn conditions(&self) -> Vec<Condition> {
         let pressure = self.pressure.conditions().map(|one| (one.kind, one.holds, one.reason, one.message));
         let (reason, message) = match self {
-            State { goes_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
-            State { is_wired: true, .. } => ("KubeletReady", "the agent runs and the node's network is up"),
-            _ => ("KubeletNotReady", "the agent is starting, or reaches no other node (see NetworkUnavailable)"),
+            NodeState { is_shutting_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
+            NodeState { is_network_up: true, .. } => {
+                ("KubeletReady", "the agent is running and the node's network is up")
+            }
+            _ => ("KubeletNotReady", "the agent is starting, or cannot reach any other node (see NetworkUnavailable)"),
         };
         let of_all = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
         let of_all =
             of_all.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
-        of_all.chain(self.ingress.clone()).chain(self.reach.clone()).collect()
+        of_all.chain(self.ingress.clone()).chain(self.reachability.clone()).collect()
     }
 }
 
@@ -88,7 +90,7 @@ fn read(path: &str) -> String {
 }
 
 impl Machine {
-    /// `dir`: where the agent keeps its data; what pods write is on the same disk.
+    /// Reads host information. `dir` is the agent's data directory, whose disk also holds pods' ephemeral storage.
     pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
         let memory = read("/proc/meminfo");
@@ -106,7 +108,7 @@ impl Machine {
         let memory_bytes = kib.unwrap_or(0) * 1024;
         let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
         let mut allocatable = pressure.allocatable(capacity);
-        // Nobody gets them as ordinary memory.
+        // Huge pages are unavailable as ordinary memory.
         let set_aside: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
         allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(set_aside).max(0);
         Machine {
@@ -132,7 +134,7 @@ impl Machine {
         }
     }
 
-    /// What pods can have of the machine.
+    /// Returns the resources available to pods.
     pub fn allocatable(&self) -> NodeCapacity {
         self.allocatable
     }
@@ -148,7 +150,7 @@ impl Machine {
     }
 
     /// The Node object.
-    pub fn object(&self, state: &State) -> Value {
+    pub fn object(&self, state: &NodeState) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let mut labels = json!({
             "kubernetes.io/hostname": self.node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
@@ -162,8 +164,8 @@ impl Machine {
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }
 
-    /// The status that the agent vouches for.
-    pub fn status(&self, state: &State) -> Value {
+    /// Returns the Node status that the agent reports.
+    pub fn status(&self, state: &NodeState) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let now = skiff_types::meta::format_time(Timestamp::now());
         let condition = |Condition { kind, status, reason, message }| {
@@ -209,7 +211,7 @@ impl Machine {
     }
 }
 
-/// The node's addresses: those that were `given`, or the one towards the first of `servers` that has a route.
+/// Returns the `given` addresses, or else the source address for the first routable server.
 pub fn addresses(given: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     match given {
         [] => {
@@ -222,10 +224,10 @@ pub fn addresses(given: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpA
     }
 }
 
-/// One agent a directory: a second one would fight over the pods.
+/// Locks the data directory, because two agents would conflict over the pods.
 pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     let path = dir.join("lock");
-    // Not truncated: the data plane process takes a truncation for the start of an agent of version 0.1.
+    // Do not truncate: the data plane process interprets truncation as the start of a version 0.1 agent.
     let file = File::options().create(true).append(true).open(&path);
     let mut file = file.with_context(|| format!("opening {}", path.display()))?;
     // An agent that was just killed holds the lock until the kernel has freed its memory.
@@ -236,7 +238,7 @@ pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
         }
         std::thread::sleep(std::time::Duration::from_millis(30));
     }
-    anyhow::bail!("another agent runs with the data directory {}", dir.display())
+    anyhow::bail!("another agent is running with the data directory {}", dir.display())
 }
 
 pub async fn wait_for_signal() {
@@ -255,9 +257,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_ready_from_its_wiring_until_it_goes_down() {
-        let check = |is_wired: bool, goes_down: bool, expect: (bool, &str)| {
-            let conditions = State { is_wired, goes_down, ..State::default() }.conditions();
+    fn node_is_ready_from_network_setup_until_shutdown() {
+        let check = |is_network_up: bool, is_shutting_down: bool, expect: (bool, &str)| {
+            let conditions = NodeState { is_network_up, is_shutting_down, ..NodeState::default() }.conditions();
             let ready = conditions.iter().find(|one| one.kind == "Ready").unwrap();
             assert!(ready.status == expect.0 && ready.message.contains(expect.1), "{ready:?}");
         };

@@ -6,7 +6,7 @@ use skiff_ingress::Ports;
 use skiff_pods::PressureConfig;
 use std::path::PathBuf;
 
-/// How an agent is started.
+/// Agent startup options.
 #[derive(Clone)]
 pub struct Options {
     pub node: String,
@@ -17,16 +17,16 @@ pub struct Options {
     pub network: crate::network_args::NetworkArgs,
     /// Labels `key=value` for the node.
     pub labels: Vec<(String, String)>,
-    /// Part of the names of control groups: two agents on one machine need two.
+    /// The cgroup name component. Two agents on one host need different values.
     pub cgroup: String,
     pub registries: PullArgs,
-    /// Most processes and threads in a pod; 0 for no limit.
+    /// Maximum number of processes and threads in a pod; 0 for no limit.
     pub pod_pids_limit: u64,
-    /// Sysctls beyond the safe ones that pods may set: names, or prefixes that end in `*`.
+    /// Additional sysctls that pods may set: names, or prefixes followed by `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// Where Ingresses are served.
+    /// Ingress listener ports.
     pub ingress: Ports,
-    /// When the node is short of something, and what it does then.
+    /// Node-pressure thresholds and eviction settings.
     pub pressure: PressureConfig,
-    pub settings: settings::Settings,
+    pub settings: settings::NodeSettings,
 }

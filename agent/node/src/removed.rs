@@ -1,67 +1,68 @@
-//! A node that was removed from the cluster: its Node is gone, so that its certificate is nobody's. What it does about that is decided here.
+//! Decides how an agent reacts when its Node was deleted and its certificate is no longer accepted.
 //!
-//! It says so, and goes on asking, because a server that is a moment behind may only not know it yet. It joins again by itself only with a token that it was started
-//! with, and only if it was refused before it was ever taken in since: a node that an administrator removes while it runs stays removed.
+//! The agent logs the removal and retries, because a lagging server may not have seen the node yet. It rejoins
+//! automatically only with a startup token, and only if no server has accepted it since startup. A node that an
+//! administrator removes while it runs stays removed.
 
 use skiff_identity::Token;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// A server that has not caught up knows a node by then.
-const CATCHES_UP: Duration = Duration::from_secs(2);
+/// Time for a lagging server to learn of a node.
+const CATCH_UP_GRACE: Duration = Duration::from_secs(2);
 
-/// The answer of a server that does not know this node.
+/// The error from a server that does not recognize this node.
 #[derive(Debug)]
-pub struct Removed(pub String);
+pub struct NodeRemoved(pub String);
 
-impl fmt::Display for Removed {
+impl fmt::Display for NodeRemoved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Removed {}
+impl std::error::Error for NodeRemoved {}
 
-/// What is to be done after an answer.
+/// The action to take after a rejection.
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum RemovalAction {
     Nothing,
-    /// Say that this node was removed; once.
-    Tell,
+    /// Log the removal, once.
+    Report,
     /// Join again with the token.
     Join(Token),
 }
 
-/// Follows the answers of servers.
-pub struct Refusals {
+/// Tracks rejections by servers.
+pub struct RejectionTracker {
     token: Option<Token>,
     since: Option<Instant>,
-    told: bool,
+    reported: bool,
 }
 
-impl Refusals {
-    pub fn new(token: Option<Token>) -> Refusals {
-        Refusals { token, since: None, told: false }
+impl RejectionTracker {
+    pub fn new(token: Option<Token>) -> RejectionTracker {
+        RejectionTracker { token, since: None, reported: false }
     }
 
-    /// A server took the node in: from now on, a refusal means that somebody removed it.
-    pub fn taken_in(&mut self) {
-        *self = Refusals::new(None);
+    /// Records that a server accepted the node. Any later rejection means that it was removed.
+    pub fn accepted(&mut self) {
+        *self = RejectionTracker::new(None);
     }
 
-    /// A server refused the node.
-    pub fn refused(&mut self, now: Instant) -> Step {
+    /// Records that a server rejected the node.
+    pub fn rejected(&mut self, now: Instant) -> RemovalAction {
         let since = *self.since.get_or_insert(now);
-        if now.duration_since(since) < CATCHES_UP {
-            return Step::Nothing;
+        if now.duration_since(since) < CATCH_UP_GRACE {
+            return RemovalAction::Nothing;
         }
         match self.token.take() {
             Some(token) => {
                 self.since = None;
-                Step::Join(token)
+                RemovalAction::Join(token)
             }
-            None if !std::mem::replace(&mut self.told, true) => Step::Tell,
-            None => Step::Nothing,
+            None if !std::mem::replace(&mut self.reported, true) => RemovalAction::Report,
+            None => RemovalAction::Nothing,
         }
     }
 }
@@ -72,22 +73,22 @@ mod tests {
     use skiff_identity::Role;
 
     #[test]
-    fn a_node_joins_again_at_its_start_only() {
+    fn rejoins_only_at_startup() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let token = Token::generate("0".repeat(64), Role::Agent);
 
-        let mut with_token = Refusals::new(Some(token.clone()));
-        assert_eq!(with_token.refused(at(0)), Step::Nothing, "the server may be behind");
-        assert_eq!(with_token.refused(at(1)), Step::Nothing);
-        assert_eq!(with_token.refused(at(3)), Step::Join(token.clone()));
-        assert_eq!(with_token.refused(at(4)), Step::Nothing, "the new Node may not have arrived yet");
-        assert_eq!(with_token.refused(at(7)), Step::Tell, "it was not taken in even so");
-        assert_eq!(with_token.refused(at(9)), Step::Nothing, "once is enough");
+        let mut with_token = RejectionTracker::new(Some(token.clone()));
+        assert_eq!(with_token.rejected(at(0)), RemovalAction::Nothing, "the server may be behind");
+        assert_eq!(with_token.rejected(at(1)), RemovalAction::Nothing);
+        assert_eq!(with_token.rejected(at(3)), RemovalAction::Join(token.clone()));
+        assert_eq!(with_token.rejected(at(4)), RemovalAction::Nothing, "the new Node may not have arrived yet");
+        assert_eq!(with_token.rejected(at(7)), RemovalAction::Report, "it was not taken in even so");
+        assert_eq!(with_token.rejected(at(9)), RemovalAction::Nothing, "once is enough");
 
-        let mut removed = Refusals::new(Some(token));
-        removed.taken_in();
-        assert_eq!(removed.refused(at(0)), Step::Nothing);
-        assert_eq!(removed.refused(at(3)), Step::Tell, "somebody removed it: the token does not bring it back");
+        let mut removed = RejectionTracker::new(Some(token));
+        removed.accepted();
+        assert_eq!(removed.rejected(at(0)), RemovalAction::Nothing);
+        assert_eq!(removed.rejected(at(3)), RemovalAction::Report, "the token does not let a removed node rejoin");
     }
 }

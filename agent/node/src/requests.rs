@@ -1,4 +1,4 @@
-//! The few things that a node asks of the API itself, as its own user: too rare to be worth a place in the state stream.
+//! Direct API requests with the node's credentials, for data needed too rarely to include in the state stream.
 
 use super::link::Link;
 use anyhow::Context as _;
@@ -12,26 +12,26 @@ use skiff_types::read::Decode as _;
 use std::time::Duration;
 use tower::ServiceExt as _;
 
-/// For one server.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout per server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answer of the first server that can give one; `body` is null for none.
+/// Returns the response of the first server that can handle the request. A null `body` sends none.
 pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Result<Value, String> {
-    let mut why = String::new();
+    let mut reason = String::new();
     for server in link.servers() {
-        let answer = tokio::time::timeout(PATIENCE, send(link, &server, method, path, body)).await;
-        match answer.context("no answer in time").flatten() {
-            Ok((code, answer)) if code.is_success() => return Ok(answer),
-            Ok((code, answer)) => {
-                why = answer["message"].as_str().unwrap_or(code.as_str()).to_owned();
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, send(link, &server, method, path, body)).await;
+        match response.context("request timed out").flatten() {
+            Ok((code, response)) if code.is_success() => return Ok(response),
+            Ok((code, response)) => {
+                reason = response["message"].as_str().unwrap_or(code.as_str()).to_owned();
                 if code.is_client_error() {
                     break;
                 }
             }
-            Err(error) => why = format!("calling the server at {server}: {error:#}"),
+            Err(error) => reason = format!("calling the server at {server}: {error:#}"),
         }
     }
-    Err(why)
+    Err(reason)
 }
 
 async fn send(
@@ -50,24 +50,24 @@ async fn send(
     Ok((head.status, serde_json::from_slice(&body.collect().await?.to_bytes())?))
 }
 
-pub struct Classes(pub Link);
+pub struct ApiRuntimeClasses(pub Link);
 
-impl RuntimeClasses for Classes {
+impl RuntimeClasses for ApiRuntimeClasses {
     fn handler(&self, class: String) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         let link = self.0.clone();
         Box::pin(async move {
             let found =
                 request(&link, "GET", &format!("/apis/node.k8s.io/v1/runtimeclasses/{class}"), &Value::Null).await;
-            let found = found.map_err(|why| format!("read the RuntimeClass {class:?}: {why}"))?;
+            let found = found.map_err(|reason| format!("read the RuntimeClass {class:?}: {reason}"))?;
             Ok(found["handler"].as_str().unwrap_or_default().to_owned())
         })
     }
 }
 
 /// Reads the Node of this name.
-pub struct OwnNode(pub Link, pub String);
+pub struct ApiNodeSource(pub Link, pub String);
 
-impl NodeSource for OwnNode {
+impl NodeSource for ApiNodeSource {
     fn node(&self) -> BoxFuture<'static, Result<Node, skiff_pods::NodeError>> {
         let (link, path) = (self.0.clone(), format!("/api/v1/nodes/{}", self.1));
         Box::pin(async move {

@@ -1,49 +1,51 @@
-//! Options of a node that a kubelet has too: for the agent, and for a server's own node.
+//! Kubelet-equivalent node flags, shared by `skiff agent` and a server's embedded agent.
 
-use skiff_pods::Bounds;
+use skiff_pods::ContainerDefaults;
 use skiff_types::quantity::Quantity;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Clone, Debug, PartialEq)]
-pub struct Settings {
-    /// A directory of pods, one in each file, that this node runs by itself (static pods)
+pub struct NodeSettings {
+    /// Directory of static pod manifests, one pod per file
     #[arg(long, value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
-    /// Where device plugins register [default: /var/lib/kubelet/device-plugins; with a --data-dir of one's own, agent/kubelet/device-plugins in that]
+    /// Directory in which device plugins register [default: /var/lib/kubelet/device-plugins, or
+    /// agent/kubelet/device-plugins under a custom --data-dir]
     #[arg(long, value_name = "DIR")]
     device_plugin_dir: Option<PathBuf>,
-    /// Where devices are described (Container Device Interface); of several, the last counts first
+    /// Directory of Container Device Interface (CDI) specs; if repeated, the last takes precedence
     #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
     pub cdi_spec_dir: Vec<PathBuf>,
-    /// How many pods the scheduler sends here; 253 can have an address of their own
+    /// Maximum number of pods on this node; at most 253 can have a pod IP
     #[arg(long, default_value_t = 110)]
     pub max_pods: u32,
-    /// The size at which a container's log begins a new file
+    /// Size at which a container log file is rotated
     #[arg(long, value_name = "AMOUNT", default_value = "10Mi", value_parser = size)]
     container_log_max_size: u64,
-    /// How many files of a log are kept
+    /// Maximum number of log files per container
     #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=1000))]
     container_log_max_files: u32,
-    /// How far from its request of memory towards its limit a container comes before it is slowed down (memory.high), as 0.9 [default: never]
+    /// Fraction of the range from memory request to limit at which a container is throttled (memory.high), e.g. 0.9
+    /// [default: no throttling]
     #[arg(long, env = "SKIFF_MEMORY_THROTTLING_FACTOR", value_name = "SHARE", value_parser = share)]
     memory_throttling_factor: Option<f64>,
-    /// Use the RuntimeDefault seccomp profile for containers that specify none [default: they are Unconfined]
+    /// Use the RuntimeDefault seccomp profile for containers that specify none [default: Unconfined]
     #[arg(long)]
     seccomp_default: bool,
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
     let bytes = Quantity::parse(text).ok().and_then(|amount| u64::try_from(amount.value()).ok());
-    bytes.filter(|bytes| *bytes >= 64 << 10).ok_or("give an amount of at least 64Ki")
+    bytes.filter(|bytes| *bytes >= 64 << 10).ok_or("expected a quantity of at least 64Ki")
 }
 
 fn share(text: &str) -> Result<f64, &'static str> {
-    text.parse().ok().filter(|share| *share > 0.0 && *share <= 1.0).ok_or("give a number above 0, up to 1")
+    text.parse().ok().filter(|share| *share > 0.0 && *share <= 1.0).ok_or("expected a number above 0 and at most 1")
 }
 
-impl Settings {
-    pub fn bounds(&self) -> Bounds {
-        Bounds {
+impl NodeSettings {
+    pub fn container_defaults(&self) -> ContainerDefaults {
+        ContainerDefaults {
             log_bytes: self.container_log_max_size,
             log_files: self.container_log_max_files,
             memory_throttling: self.memory_throttling_factor,

@@ -1,10 +1,12 @@
-//! `skiff node-shutdown`: the machine's init tells the agent that it goes down, and waits until the pods have ended in order.
+//! Graceful node shutdown (`skiff node-shutdown`): the init system notifies the agent and waits until the pods have
+//! terminated.
 //!
-//! An agent that is merely stopped leaves its pods running, so it has to be told. One line goes over a socket in its directory, which only root reaches, and one comes back.
+//! A stopped agent leaves its pods running, so it needs this explicit request. The request and response are one line
+//! each, over a root-only socket in the agent's directory.
 
 use super::link::Link;
 use anyhow::{Context as _, ensure};
-use skiff_pods::Pods;
+use skiff_pods::PodManager;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -13,59 +15,62 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-/// How long the machine is held up so that the servers hear of the pods' end; they may be gone themselves.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
-/// After a connection could not be taken.
-const ACCEPT_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum wait for the servers to record the pods' termination; they may be down themselves.
+const STATUS_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay after a failed `accept`.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// End this machine's pods in order, before it goes down; the node takes none until its agent starts again
+/// Gracefully terminate this node's pods before host shutdown; the node accepts no pods until its agent restarts
 #[derive(clap::Args, Debug)]
 pub struct ShutdownArgs {
-    /// The agent's, or the server's
+    /// Data directory of the agent or server
     #[arg(long, default_value = "/var/lib/skiff")]
     data_dir: PathBuf,
-    /// The most that ordinary pods get of their grace period
+    /// Maximum grace period for ordinary pods
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     grace_period: u64,
-    /// The same for critical and static pods, which end after them
+    /// Maximum grace period for critical and static pods, which are terminated last
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     grace_period_critical_pods: u64,
 }
 
-/// By a descriptor: the directory's path may be longer than a socket's address.
+/// Returns the socket path through a descriptor, because the directory's path may exceed the socket address limit.
 fn socket(dir: &File) -> String {
     format!("/proc/self/fd/{}/shutdown", dir.as_raw_fd())
 }
 
-pub fn ask(args: &ShutdownArgs) -> anyhow::Result<()> {
+pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
     let agent =
         File::open(args.data_dir.join("agent")).and_then(|dir| std::os::unix::net::UnixStream::connect(socket(&dir)));
     let mut agent = agent.with_context(|| {
-        format!("reaching the agent of {} (it must run, and this as root)", args.data_dir.display())
+        format!(
+            "connecting to the agent of {} (it must be running, and this command needs root)",
+            args.data_dir.display()
+        )
     })?;
     writeln!(agent, "{} {}", args.grace_period, args.grace_period_critical_pods)?;
     let mut left = String::new();
     agent.read_to_string(&mut left).context("waiting for the agent")?;
-    ensure!(!left.is_empty(), "the agent ended before its pods did; ask again when it runs");
-    ensure!(left == "0", "{left} pods have not ended in time; they go with the machine");
+    ensure!(!left.is_empty(), "the agent exited before its pods terminated; retry when it is running");
+    ensure!(left == "0", "{left} pods did not terminate in time; they will stop with the host");
     Ok(())
 }
 
-/// Answers until the agent ends. A node runs also where it cannot: on a disk that is full.
-pub(super) async fn serve(pods: &Pods, link: &Link) {
+/// Serves shutdown requests until the agent exits. A failure to listen, as on a full disk, is retried and is not fatal.
+pub(super) async fn serve(pods: &PodManager, link: &Link) {
     let listener = loop {
         match listen(link.dir()) {
             Ok(listener) => break listener,
             Err(error) => {
-                tracing::warn!("listening for `skiff node-shutdown` in {}, trying again: {error}", link.dir().display())
+                tracing::warn!("cannot listen for `skiff node-shutdown` in {}, retrying: {error}", link.dir().display())
             }
         }
-        tokio::time::sleep(10 * ACCEPT_AGAIN).await;
+        tokio::time::sleep(10 * ACCEPT_RETRY_DELAY).await;
     };
     loop {
         match listener.accept().await {
-            Ok((asker, _)) => drop(answer(asker, pods, link).await),
-            Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
+            Ok((client, _)) => drop(handle_request(client, pods, link).await),
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }
@@ -76,15 +81,15 @@ fn listen(dir: &Path) -> std::io::Result<UnixListener> {
     UnixListener::bind(socket(&dir))
 }
 
-async fn answer(mut asker: UnixStream, pods: &Pods, link: &Link) -> anyhow::Result<()> {
+async fn handle_request(mut client: UnixStream, pods: &PodManager, link: &Link) -> anyhow::Result<()> {
     let mut line = String::new();
-    BufReader::new(&mut asker).read_line(&mut line).await?;
-    let (ordinary, critical) = line.trim().split_once(' ').context("two periods")?;
+    BufReader::new(&mut client).read_line(&mut line).await?;
+    let (ordinary, critical) = line.trim().split_once(' ').context("expected two grace periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
-    link.change_state(|state| state.goes_down = true);
+    link.change_state(|state| state.is_shutting_down = true);
     let left = pods.shut_down(periods).await;
     let mut tables = link.tables();
-    let heard = tables.wait_for(|tables| {
+    let recorded = tables.wait_for(|tables| {
         tables
             .desired
             .pods
@@ -92,6 +97,6 @@ async fn answer(mut asker: UnixStream, pods: &Pods, link: &Link) -> anyhow::Resu
             .filter_map(|pod| pod.status.as_ref()?.phase.as_deref())
             .all(|phase| phase != "Running")
     });
-    let _ = tokio::time::timeout(HEARD_WITHIN, heard).await;
-    Ok(asker.write_all(left.to_string().as_bytes()).await?)
+    let _ = tokio::time::timeout(STATUS_SYNC_TIMEOUT, recorded).await;
+    Ok(client.write_all(left.to_string().as_bytes()).await?)
 }

@@ -1,13 +1,14 @@
-//! Streams that a server asked for: logs, exec, attach and port-forward of a pod on this node, over a gRPC stream that the agent opens.
+//! Serves logs, exec, attach and port-forward for local pods, over gRPC streams that the agent opens at a server's
+//! request.
 
 use super::kubelet::Kubelet;
 use super::link::Link;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_client::grpc;
-use skiff_pods::{Directory, ExecRequest, ExecStream, LogRange, LogRequest, Output, StreamError};
+use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory, StreamError};
 use skiff_proto::fleet as pb;
-use skiff_volumes::Mounts;
+use skiff_volumes::VolumeManager;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,26 +26,26 @@ const STDERR: u32 = 2;
 const STATUS: u32 = 3;
 const RESIZE: u32 = 4;
 const CLOSE: u32 = 255;
-/// A client tells its window's size first, if it has one; a program with a terminal waits this long for it.
+/// How long a TTY exec waits for the client's initial window size.
 const WINDOW_WAIT_MAX: Duration = Duration::from_millis(300);
-/// One frame of a forwarded port.
+/// Maximum frame size of a forwarded port.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Streams that are served now, by call.
-type Served = HashMap<String, CancellationToken>;
+/// Active streams, by call ID.
+type ActiveStreams = HashMap<String, CancellationToken>;
 
-/// Answers calls, each in a task of its own, until it is done or the server says that nobody listens any more.
-pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<Mounts>) {
+/// Serves each call in a separate task until it completes or the server cancels it.
+pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>) {
     let Some(mut calls) = link.take_calls() else { return };
-    let mut served = Served::new();
-    let mut answers = JoinSet::new();
+    let mut served = ActiveStreams::new();
+    let mut tasks = JoinSet::new();
     loop {
         let (channel, call) = tokio::select! {
             call = calls.recv() => match call {
                 Some(call) => call,
                 None => return,
             },
-            Some(ended) = answers.join_next() => {
+            Some(ended) = tasks.join_next() => {
                 if let Ok(Some(id)) = ended {
                     served.remove(&id);
                 }
@@ -61,16 +62,21 @@ pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<Mounts>) {
         let (kubelet, token, id) = (kubelet.clone(), CancellationToken::new(), call.id.clone());
         served.insert(id.clone(), token.clone());
         let mounts = mounts.clone();
-        answers.spawn(async move {
-            if let Some(Err(e)) = token.run_until_cancelled(answer(channel, call, kubelet, mounts)).await {
-                tracing::debug!("a stream ended: {e:#}");
+        tasks.spawn(async move {
+            if let Some(Err(e)) = token.run_until_cancelled(serve_call(channel, call, kubelet, mounts)).await {
+                tracing::debug!("stream failed: {e:#}");
             }
             Some(id)
         });
     }
 }
 
-async fn answer(channel: Channel, call: pb::Call, kubelet: Kubelet, mounts: Arc<Mounts>) -> anyhow::Result<()> {
+async fn serve_call(
+    channel: Channel,
+    call: pb::Call,
+    kubelet: Kubelet,
+    mounts: Arc<VolumeManager>,
+) -> anyhow::Result<()> {
     let pods = kubelet.pods().clone();
     let (send, outgoing) = mpsc::channel(32);
     send.send(pb::Frame { id: call.id, ..Default::default() }).await?;
@@ -84,20 +90,20 @@ async fn answer(channel: Channel, call: pb::Call, kubelet: Kubelet, mounts: Arc<
         },
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
-            carry(kubelet.connect(), &send, &mut incoming).await;
+            relay(kubelet.connect(), &send, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {
-            carry(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, &send, &mut incoming).await;
+            relay(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, &send, &mut incoming).await;
             Ok(())
         }
-        None => Err(StreamError::Failed("this agent does not know the call; upgrade it".into())),
+        None => Err(StreamError::Failed("this agent does not support the call; upgrade it".into())),
     };
     if let Err(e) = result {
-        let _ = send.send(frame(STATUS, failed(&e.to_string()).to_string())).await;
+        let _ = send.send(frame(STATUS, failure_status(&e.to_string()).to_string())).await;
     }
-    // Our half ends; the server ends the other when its client has read everything, however long that takes. To drop the
-    // stream before would take back what is still under way.
+    // Close the sending half and wait for the server to close the other once its client has read everything. Dropping
+    // the stream earlier would discard data in flight.
     drop(send);
     while let Ok(Some(_)) = incoming.message().await {}
     Ok(())
@@ -108,7 +114,7 @@ fn frame(channel: u32, data: impl Into<Bytes>) -> pb::Frame {
 }
 
 async fn logs(
-    pods: &Directory,
+    pods: &PodDirectory,
     request: pb::Logs,
     send: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
@@ -138,7 +144,7 @@ async fn logs(
                 Some(Err(e)) => return Err(StreamError::Failed(format!("reading the log: {e}"))),
                 None => return Ok(()),
             },
-            // The client went away.
+            // The client disconnected.
             message = incoming.message() => if !matches!(message, Ok(Some(_))) { return Ok(()) },
         }
     }
@@ -156,9 +162,9 @@ fn exec_request(request: &pb::Exec, window: Option<(u16, u16)>) -> ExecRequest {
     }
 }
 
-/// Starts the program, with a terminal of the right size from its first moment if the client tells it first.
+/// Starts the program. Its terminal has the right size from the start if the client sends the size first.
 async fn exec(
-    pods: &Directory,
+    pods: &PodDirectory,
     request: &pb::Exec,
     send: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
@@ -167,7 +173,7 @@ async fn exec(
     if request.tty
         && let Ok(message) = tokio::time::timeout(WINDOW_WAIT_MAX, incoming.message()).await
     {
-        // The client went away before anything ran.
+        // The client disconnected before the program started.
         let Ok(Some(frame)) = message else { return Ok(()) };
         first = Some(frame);
     }
@@ -176,7 +182,8 @@ async fn exec(
     run(stream, first, request.tty, send, incoming).await
 }
 
-/// Joins a program to the stream until both its output and itself ended, or nobody listens. `first` came already.
+/// Connects a program to the stream until it has exited and its output is drained, or the client disconnects. `first`
+/// is a frame that was already received.
 async fn run(
     stream: ExecStream,
     first: Option<pb::Frame>,
@@ -184,8 +191,8 @@ async fn run(
     send: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
-    let ExecStream { stdin, mut output, resize, exit, interest: _interest } = stream;
-    // Each way on its own: a program that does not read its input must still be heard.
+    let ExecStream { stdin, mut output, resize, exit, cancel_guard: _interest } = stream;
+    // The directions are independent, so output flows even if the program does not read its input.
     let down = async {
         while let Some(out) = output.recv().await {
             let out = match out {
@@ -205,7 +212,7 @@ async fn run(
                 Some(frame) => frame,
                 None => match incoming.message().await {
                     Ok(Some(frame)) => frame,
-                    // The server dropped the stream: nobody listens any more.
+                    // The server dropped the stream.
                     _ => return None,
                 },
             };
@@ -222,7 +229,7 @@ async fn run(
                         let _ = resize.send(size).await;
                     }
                 }
-                // The client has left, and all of its input came before this frame.
+                // The client has disconnected, and all of its input preceded this frame.
                 CLOSE if input.data.first().is_some_and(|channel| u32::from(*channel) == STDOUT) => return None,
                 CLOSE if input.data.first().is_none_or(|channel| u32::from(*channel) == STDIN) => stdin = None,
                 _ => {}
@@ -235,7 +242,7 @@ async fn run(
     Ok(())
 }
 
-/// What a client is told of a program that ended with this code.
+/// Builds the Status for a program's exit code.
 fn ended(code: i32) -> Value {
     if code == 0 {
         return json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
@@ -245,32 +252,33 @@ fn ended(code: i32) -> Value {
         "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]}})
 }
 
-/// What a client is told when there is no exit code. A failure always has its cause among the details: there the Python client looks for it.
-fn failed(why: &str) -> Value {
+/// Builds the Status for a failure without an exit code. The cause is always in `details`, where the Python client
+/// expects it.
+fn failure_status(message: &str) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "reason": "InternalError",
-        "message": why, "details": {"causes": [{"message": why}]}, "code": 500})
+        "message": message, "details": {"causes": [{"message": message}]}, "code": 500})
 }
 
-/// `{"Width":80,"Height":24}` as columns and rows.
+/// Parses `{"Width":80,"Height":24}` into columns and rows.
 fn size(data: &[u8]) -> Option<(u16, u16)> {
     let size: serde_json::Value = serde_json::from_slice(data).ok()?;
     Some((size["Width"].as_u64()?.try_into().ok()?, size["Height"].as_u64()?.try_into().ok()?))
 }
 
 async fn forward(
-    pods: &Directory,
+    pods: &PodDirectory,
     request: pb::PortForward,
     send: &mpsc::Sender<pb::Frame>,
     incoming: &mut Streaming<pb::Frame>,
 ) -> Result<(), StreamError> {
     let port =
         u16::try_from(request.port).map_err(|_| StreamError::Failed(format!("{} is not a port", request.port)))?;
-    carry(pods.port_forward(&request.namespace, &request.pod, port).await?, send, incoming).await;
+    relay(pods.port_forward(&request.namespace, &request.pod, port).await?, send, incoming).await;
     Ok(())
 }
 
-/// Copies a connection's bytes both ways until one side has ended.
-async fn carry<C>(connection: C, send: &mpsc::Sender<pb::Frame>, incoming: &mut Streaming<pb::Frame>)
+/// Copies bytes in both directions until one side closes.
+async fn relay<C>(connection: C, send: &mpsc::Sender<pb::Frame>, incoming: &mut Streaming<pb::Frame>)
 where
     C: AsyncRead + AsyncWrite,
 {
@@ -279,7 +287,7 @@ where
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             match read.read(&mut buffer).await {
-                // A reset is an end like another: told as an error it would make kubectl give up its other connections too.
+                // Treat a reset as EOF. Reporting an error would make kubectl abort its other connections too.
                 Ok(0) | Err(_) => return,
                 Ok(count) => {
                     if send.send(frame(STDIN, Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
@@ -294,7 +302,7 @@ where
             if input.channel == CLOSE {
                 let _ = write.shutdown().await;
             } else if write.write_all(&input.data).await.is_err() {
-                // It reads no more, but what it wrote is still to be told.
+                // The peer has stopped reading, but its output must still be forwarded.
                 return std::future::pending().await;
             }
         }
@@ -307,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_client_is_told_at_the_end() {
+    fn builds_final_status() {
         let check = |status: Value, result: &str, reason: &str, cause: &str| {
             assert_eq!(status["status"], result);
             assert_eq!(status["reason"].as_str().unwrap_or_default(), reason);
@@ -317,7 +325,7 @@ mod tests {
         check(ended(0), "Success", "", "");
         check(ended(7), "Failure", "NonZeroExitCode", "7");
         check(
-            failed("exec: \"x\": executable file not found in $PATH"),
+            failure_status("exec: \"x\": executable file not found in $PATH"),
             "Failure",
             "InternalError",
             "exec: \"x\": executable file not found in $PATH",

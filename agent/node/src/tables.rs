@@ -1,13 +1,15 @@
-//! What the servers told this node, as typed objects: the level from which everything on the node is derived.
+//! The agent's cache of the objects sent by the servers: the desired state from which everything on the node is
+//! derived.
 //!
-//! Tables are a value, whose copies share what did not change: who takes them in compares them with the ones it took in last, and finds at once what differs.
+//! Tables are persistent data structures whose clones share unchanged data, so consumers can cheaply diff them against
+//! the version they last applied.
 
 use imbl::OrdSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_api::network_policy::NetworkPolicy;
-use skiff_pods::{Desired, Key, Objects};
+use skiff_pods::{DesiredState, Key, ObjectMap};
 use skiff_proto::fleet::Object;
 use skiff_types::read::Decode;
 use std::collections::BTreeSet;
@@ -15,27 +17,27 @@ use std::sync::Arc;
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// Everything that concerns this node, as of one revision.
+/// All objects relevant to this node, as of one revision.
 #[derive(Clone, Debug, Default)]
 pub struct Tables {
-    /// The pods, and what they refer to; `synced` from the first whole on.
-    pub desired: Desired,
-    pub slices: Objects<EndpointSlice>,
-    pub nodes: Objects<Node>,
-    /// Those that this cluster's nodes serve.
-    pub ingresses: Objects<Ingress>,
-    /// What the servers made of Gateways and their routes.
-    pub routing: Objects<skiff_routing::Part>,
-    /// Those that isolate pods of this node.
-    pub policies: Objects<NetworkPolicy>,
-    /// The addresses of the pods that these name as peers: by the group's name, and that of the node on which they are.
-    pub peers: Objects<Vec<String>>,
-    /// Which slices a service has: the service, and the slice's name.
+    /// The pods and the objects that they reference. `synced` is set by the first snapshot.
+    pub desired: DesiredState,
+    pub slices: ObjectMap<EndpointSlice>,
+    pub nodes: ObjectMap<Node>,
+    /// The Ingresses that this cluster's nodes serve.
+    pub ingresses: ObjectMap<Ingress>,
+    /// Gateways and their routes, as compiled by the servers.
+    pub routing: ObjectMap<skiff_routing::Part>,
+    /// The NetworkPolicies that isolate pods on this node.
+    pub policies: ObjectMap<NetworkPolicy>,
+    /// Pod addresses of policy peers, keyed by group name and node name.
+    pub peers: ObjectMap<Vec<String>>,
+    /// Index of (Service, EndpointSlice name) pairs.
     slices_of: OrdSet<(Key, String)>,
 }
 
-/// Puts an object in its place, or takes it out. One that is as it was stays the one that it was, so that a repetition wakes nobody.
-fn set<T: Decode + PartialEq>(table: &mut Objects<T>, object: &Object, settle: impl Fn(&T, &mut T)) {
+/// Inserts or removes an object. An unchanged object retains its `Arc`, so a repeated update wakes no consumer.
+fn set<T: Decode + PartialEq>(table: &mut ObjectMap<T>, object: &Object, settle: impl Fn(&T, &mut T)) {
     let key = (object.namespace.clone(), object.name.clone());
     if object.json.is_empty() {
         table.remove(&key);
@@ -49,12 +51,13 @@ fn set<T: Decode + PartialEq>(table: &mut Objects<T>, object: &Object, settle: i
                 table.insert(key, Arc::new(now));
             }
         }
-        Err(e) => tracing::error!("{} {}/{} cannot be read: {e}", object.resource, object.namespace, object.name),
+        Err(e) => tracing::error!("cannot decode {} {}/{}: {e}", object.resource, object.namespace, object.name),
     }
 }
 
-/// A deletion is never taken back. A server that has just started may hold it back from this node, while another server told it before.
-fn keep_deletion(before: &Pod, now: &mut Pod) {
+/// Preserves a deletion timestamp. A server that has just started may withhold a deletion that another server already
+/// sent.
+fn preserve_deletion(before: &Pod, now: &mut Pod) {
     let (deleted, now) = (&before.metadata, &mut now.metadata);
     if deleted.deletion_timestamp.is_some() && now.deletion_timestamp.is_none() && deleted.uid == now.uid {
         now.deletion_timestamp.clone_from(&deleted.deletion_timestamp);
@@ -62,8 +65,8 @@ fn keep_deletion(before: &Pod, now: &mut Pod) {
     }
 }
 
-/// Takes out what a whole does not name.
-fn keep_named<T>(table: &mut Objects<T>, resource: &str, objects: &[Object]) {
+/// Removes the objects that are missing from a snapshot.
+fn retain_listed<T>(table: &mut ObjectMap<T>, resource: &str, objects: &[Object]) {
     let named = objects.iter().filter(|object| object.resource == resource);
     let named: BTreeSet<_> = named.map(|object| (object.namespace.as_str(), object.name.as_str())).collect();
     let gone: Vec<Key> =
@@ -78,33 +81,33 @@ fn service_of(slice: &EndpointSlice, namespace: &str) -> Option<Key> {
 }
 
 impl Tables {
-    /// Empty ones of a node that was told up to this revision before: what is older is not for it.
-    pub fn to_follow(revision: u64) -> Tables {
-        Tables { desired: Desired { revision, ..Desired::default() }, ..Tables::default() }
+    /// Creates empty tables for a node that has already seen `revision` and must not accept older state.
+    pub fn with_min_revision(revision: u64) -> Tables {
+        Tables { desired: DesiredState { revision, ..DesiredState::default() }, ..Tables::default() }
     }
 
-    /// Takes a change in. The first of a session is the whole: what it does not name is gone.
-    pub fn apply(&mut self, objects: &[Object], revision: u64, whole: bool) {
+    /// Applies an update. The first one of a session is a snapshot, which removes unlisted objects.
+    pub fn apply(&mut self, objects: &[Object], revision: u64, is_snapshot: bool) {
         let slices = self.slices.clone();
-        let Desired { pods, config_maps, secrets, services, volumes, removals, revision: reached, synced } =
+        let DesiredState { pods, config_maps, secrets, services, volumes, removals, revision: reached, synced } =
             &mut self.desired;
-        if whole {
-            keep_named(pods, "pods", objects);
-            keep_named(config_maps, "configmaps", objects);
-            keep_named(secrets, "secrets", objects);
-            keep_named(services, "services", objects);
-            keep_named(volumes, "persistentvolumeclaims", objects);
-            keep_named(removals, "persistentvolumes", objects);
-            keep_named(&mut self.slices, "endpointslices", objects);
-            keep_named(&mut self.nodes, "nodes", objects);
-            keep_named(&mut self.ingresses, "ingresses", objects);
-            keep_named(&mut self.routing, skiff_routing::RESOURCE, objects);
-            keep_named(&mut self.policies, "networkpolicies", objects);
-            keep_named(&mut self.peers, "peers", objects);
+        if is_snapshot {
+            retain_listed(pods, "pods", objects);
+            retain_listed(config_maps, "configmaps", objects);
+            retain_listed(secrets, "secrets", objects);
+            retain_listed(services, "services", objects);
+            retain_listed(volumes, "persistentvolumeclaims", objects);
+            retain_listed(removals, "persistentvolumes", objects);
+            retain_listed(&mut self.slices, "endpointslices", objects);
+            retain_listed(&mut self.nodes, "nodes", objects);
+            retain_listed(&mut self.ingresses, "ingresses", objects);
+            retain_listed(&mut self.routing, skiff_routing::RESOURCE, objects);
+            retain_listed(&mut self.policies, "networkpolicies", objects);
+            retain_listed(&mut self.peers, "peers", objects);
         }
         for object in objects {
             match object.resource.as_str() {
-                "pods" => set(pods, object, keep_deletion),
+                "pods" => set(pods, object, preserve_deletion),
                 "configmaps" => set(config_maps, object, |_, _| ()),
                 "secrets" => set(secrets, object, |_, _| ()),
                 "services" => set(services, object, |_, _| ()),
@@ -115,13 +118,13 @@ impl Tables {
                 "ingresses" => set(&mut self.ingresses, object, |_, _| ()),
                 skiff_routing::RESOURCE => set(&mut self.routing, object, |_, _| ()),
                 "networkpolicies" => set(&mut self.policies, object, |_, _| ()),
-                // Without the name of a node it is the group itself, whose parts are told of by themselves.
+                // An entry without a node name is the group itself; its parts are sent separately.
                 "peers" if object.name.is_empty() && object.json.is_empty() => {
                     self.peers.remove_namespace(&object.namespace);
                 }
                 "peers" if object.name.is_empty() => {}
                 "peers" => set(&mut self.peers, object, |_, _| ()),
-                // From a newer server: not needed by this agent.
+                // A resource from a newer server, which this agent does not need.
                 _ => {}
             }
         }
@@ -143,7 +146,7 @@ impl Tables {
         names.filter_map(|name| self.slices.get(&(service.0.clone(), name.clone())).cloned()).collect()
     }
 
-    /// The services that, or whose slices, are not the same in `later`.
+    /// Returns the Services that differ in `later`, or whose slices do.
     pub fn services_changed(&self, later: &Tables) -> BTreeSet<Key> {
         let services = self.desired.services.differences(&later.desired.services).map(|(key, ..)| key.clone());
         let slices = self.slices.differences(&later.slices).flat_map(|((namespace, _), before, after)| {
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_and_wholes_are_taken_in() {
+    fn applies_deltas_and_snapshots() {
         let mut tables = Tables::default();
         assert!(!tables.desired.synced);
         let map = |data: &str| object("configmaps", "m", "m", Some(json!({"metadata": {}, "data": {"k": data}})));
@@ -193,15 +196,15 @@ mod tests {
         let before = tables.clone();
         tables.apply(&[pod("u", false), map("2")], 7, true);
         assert_eq!(tables.desired.revision, 7);
-        assert!(!tables.desired.concerns_pods(&before.desired), "a whole that says the same wakes nobody");
+        assert!(!tables.desired.affects_pods(&before.desired), "an identical snapshot wakes no subscriber");
         tables.apply(&[object("configmaps", "m", "m", None)], 8, false);
-        assert!(tables.desired.config_maps.is_empty() && tables.desired.concerns_pods(&before.desired));
+        assert!(tables.desired.config_maps.is_empty() && tables.desired.affects_pods(&before.desired));
         tables.apply(&[map("3")], 9, true);
-        assert!(tables.desired.pods.is_empty(), "what the whole does not name is gone");
+        assert!(tables.desired.pods.is_empty(), "objects missing from the snapshot are removed");
     }
 
     #[test]
-    fn a_group_goes_with_all_its_parts() {
+    fn removing_group_removes_its_parts() {
         let part = |group: &str, node: &str, json: Option<Value>| Object {
             namespace: group.into(),
             ..object("peers", node, "", json)
@@ -215,7 +218,7 @@ mod tests {
         );
         tables.apply(&[part("h", "n1", addresses()), part("g", "n2", None)], 2, false);
         assert_eq!(tables.peers.len(), 2);
-        // It is needed no more, and needed again before the next news.
+        // The group is removed and added again within one update.
         tables.apply(&[part("g", "", None), part("g", "", Some(json!({}))), part("g", "n3", addresses())], 3, false);
         assert_eq!(
             tables.peers.keys().map(|(group, node)| format!("{group} {node}")).collect::<Vec<_>>(),
@@ -223,21 +226,21 @@ mod tests {
         );
     }
 
-    /// A change of a pod, or a whole, after a deletion was told: does it go on?
+    /// A deletion survives a later pod update or snapshot.
     #[test]
-    fn a_deletion_is_never_taken_back() {
-        let check = |first: Object, second: Object, whole: bool, expect: bool| {
+    fn deletion_is_never_reverted() {
+        let check = |first: Object, second: Object, is_snapshot: bool, expect: bool| {
             let mut tables = Tables::default();
             tables.apply(&[first], 1, true);
-            tables.apply(&[second], 2, whole);
+            tables.apply(&[second], 2, is_snapshot);
             let pod = tables.desired.pods.values().next().unwrap();
             assert_eq!(pod.metadata.deletion_timestamp.is_some(), expect);
         };
-        for whole in [false, true] {
-            check(pod("u", true), pod("u", false), whole, true);
-            check(pod("u", false), pod("u", true), whole, true);
-            check(pod("u", false), pod("u", false), whole, false);
-            check(pod("u", true), pod("another", false), whole, false);
+        for is_snapshot in [false, true] {
+            check(pod("u", true), pod("u", false), is_snapshot, true);
+            check(pod("u", false), pod("u", true), is_snapshot, true);
+            check(pod("u", false), pod("u", false), is_snapshot, false);
+            check(pod("u", true), pod("another", false), is_snapshot, false);
         }
     }
 }

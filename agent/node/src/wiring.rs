@@ -1,17 +1,18 @@
-//! Ties the node's parts together: the tables' newest level, and what is derived from it, goes to pods, network, names and Ingresses; the traits that pods ask for are filled in.
+//! Connects the agent's components: applies cached API objects to pods, network, DNS and Ingress, and implements the
+//! pod manager's network and token traits.
 
 use super::Options;
 use super::dataplane::DataPlane;
-use super::derived::Derived;
+use super::derived::DerivedNetworkState;
 use super::link::Link;
-use super::probes::Routed;
-use super::reached;
-use super::statics::Statics;
+use super::policy_revision;
+use super::probes::RoutedPeers;
+use super::statics::StaticPods;
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
-use skiff_network::cni::Plugins;
+use skiff_network::cni::CniPlugins;
 use skiff_network::policies::state::Policies;
-use skiff_network::{Cidr, Config, Network, Overlay, Peer, Ranges, ServiceState, Wishes};
+use skiff_network::{Cidr, Config, Network, Overlay, Peer, PodNetworkOptions, Ranges, ServiceState};
 use skiff_pods::{HostPort, PodEvent, PodIdentity, PodNetwork, Report, TokenRequest, TokenSource};
 use skiff_proto::fleet as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,22 +22,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A step of the network that failed is tried again after this.
+/// Retry delay for a failed network step.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Starts the node's network as the cluster's ranges want it.
+/// Starts the node's network with the cluster's CIDRs.
 pub async fn network(
     options: &Options,
     dir: &Path,
     node_ips: &[IpAddr],
     welcome: &pb::Welcome,
 ) -> anyhow::Result<Network> {
-    let all = |text: &str| Cidr::list(text).context("the cluster's ranges, as the server tells them");
+    let all = |text: &str| Cidr::list(text).context("parsing the cluster's CIDRs from the server");
     let like = |pods: Cidr, text: &str| {
         let family = all(text)?.into_iter().filter(|range| range.is_of_family(pods.base()));
         let found = family.max_by_key(|range| range.contains(pods.base()));
         found.with_context(|| {
-            format!("this node's pods have {pods}, the cluster has only {text}: give every server the same ranges")
+            format!("this node's pod CIDR is {pods}, but the cluster has only {text}: configure the same CIDRs on every server")
         })
     };
     let ranges = |pods| {
@@ -50,24 +51,24 @@ pub async fn network(
         dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
         state_dir: dir.join("network"),
         overlay: options.network.overlay(),
-        further: all(&welcome.cluster_cidr)?,
+        extra_cidrs: all(&welcome.cluster_cidr)?,
         plugins: options.network.cni_dir.is_some(),
     };
     anyhow::ensure!(
         !config.plugins || config.overlay != Overlay::Wireguard,
-        "--overlay wireguard cannot tell the links of CNI plugins from the wire: leave out --cni-dir, or take a plugin that encrypts"
+        "--overlay wireguard cannot distinguish CNI interfaces from the physical network: omit --cni-dir, or use a plugin that encrypts"
     );
     tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
 }
 
-/// All of the cluster's own addresses.
+/// Returns the cluster's pod and Service CIDRs.
 fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
     [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().flat_map(|all| Cidr::list(all)).flatten().collect()
 }
 
-/// Takes up the ranges of pods that the servers have now, if they are others; true then. Those of a server that lacks this node's own are left.
-async fn follow_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
-    let Some(cluster_cidr) = link.other_ranges(welcome) else { return Ok(false) };
+/// Applies changed cluster CIDRs and returns true if it did. CIDRs that do not cover this node's pod CIDR are ignored.
+async fn update_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
+    let Some(cluster_cidr) = link.changed_ranges(welcome) else { return Ok(false) };
     let all = Cidr::list(&cluster_cidr)?;
     if !Cidr::list(&welcome.pod_cidr)?
         .iter()
@@ -76,15 +77,14 @@ async fn follow_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome
         return Ok(false);
     }
     network.set_ranges(all).await?;
-    tracing::info!("the cluster's pods have {cluster_cidr} now");
+    tracing::info!("the cluster's pod CIDRs are now {cluster_cidr}");
     welcome.cluster_cidr = cluster_cidr;
-    link.keep_welcome(welcome)
-        .unwrap_or_else(|error| tracing::warn!("the cluster's ranges could not be kept: {error}"));
+    link.save_welcome(welcome).unwrap_or_else(|error| tracing::warn!("could not store the cluster's CIDRs: {error}"));
     Ok(true)
 }
 
-/// Gives pods their links, or has plugins do it.
-pub struct PodLinks(pub Network, pub Option<Arc<Plugins>>);
+/// Sets up pod interfaces, directly or through CNI plugins.
+pub struct PodLinks(pub Network, pub Option<Arc<CniPlugins>>);
 
 impl PodNetwork for PodLinks {
     fn attach(
@@ -103,11 +103,11 @@ impl PodNetwork for PodLinks {
                         host_ip: p.host_ip.parse().ok(),
                         host_port: p.host_port,
                         container_port: p.container_port,
-                        protocol: skiff_network::Protocol::named(Some(&p.protocol))?,
+                        protocol: skiff_network::Protocol::from_name(Some(&p.protocol))?,
                     })
                 })
                 .collect();
-            let wishes = Wishes { host_ports, ingress_bandwidth, egress_bandwidth };
+            let wishes = PodNetworkOptions { host_ports, ingress_bandwidth, egress_bandwidth };
             let attached = match plugins {
                 Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, wishes).await,
                 None => network.attach(&pod.uid, &netns, wishes).await,
@@ -127,10 +127,10 @@ impl PodNetwork for PodLinks {
     }
 }
 
-/// Asks the servers for service account tokens.
-pub struct Tokens(pub Link);
+/// Requests service account tokens from the servers.
+pub struct ServerTokenSource(pub Link);
 
-impl TokenSource for Tokens {
+impl TokenSource for ServerTokenSource {
     fn service_account_token(
         &self,
         request: TokenRequest,
@@ -152,41 +152,45 @@ impl TokenSource for Tokens {
     }
 }
 
-/// Follows the tables: every new level goes to the pods at once, to routes, rules, names and Ingresses, and then counts as applied.
-pub async fn follow(
+/// Applies each new version of the tables to pods, routes, rules, DNS and Ingresses, then marks its revision as
+/// applied.
+pub async fn reconcile(
     link: Link,
-    (network, dataplane, pods): (Network, DataPlane, Arc<Statics>),
+    (network, dataplane, pods): (Network, DataPlane, Arc<StaticPods>),
     node: String,
     mut welcome: pb::Welcome,
-    routed: Routed,
+    routed: RoutedPeers,
 ) {
-    network.shortcoming().inspect(|said| tracing::warn!("{said}"));
+    network.degraded_warning().inspect(|logged| tracing::warn!("{logged}"));
     let mut tables = link.tables();
-    let mut derived = Derived::new(node.clone(), ranges(&welcome));
-    let mut in_force = InForce { routed, ..InForce::default() };
+    let mut derived = DerivedNetworkState::new(node.clone(), ranges(&welcome));
+    let mut programmed = AppliedState { routed, ..AppliedState::default() };
     let (announced, applied) = (watch::Sender::default(), watch::Sender::default());
     tokio::spawn(acknowledge(link.clone(), network.clone(), dataplane.clone(), applied.subscribe()));
     tokio::spawn(announce(network.clone(), announced.subscribe()));
     loop {
         let now = tables.borrow_and_update().clone();
         if now.desired.synced {
-            match follow_ranges(&link, &network, &mut welcome).await {
-                Ok(true) => (derived, in_force.rules) = (Derived::new(node.clone(), ranges(&welcome)), None),
+            match update_ranges(&link, &network, &mut welcome).await {
+                Ok(true) => {
+                    (derived, programmed.rules) = (DerivedNetworkState::new(node.clone(), ranges(&welcome)), None)
+                }
                 Ok(false) => {}
-                Err(e) => tracing::warn!("the cluster's new ranges could not be taken up: {e:#}"),
+                Err(e) => tracing::warn!("could not apply the cluster's new CIDRs: {e:#}"),
             }
-            derived.follow(&now, &addresses(&link.advertised()));
-            // First what isolates a pod, then the pod. One of which nothing could be said gets no packet through until it is.
-            let isolated = in_force.isolate(&network, &derived).await;
+            derived.update(&now, &addresses(&link.advertised()));
+            // Apply isolation before starting a pod. A pod without an evaluated policy gets no traffic until it has
+            // one.
+            let isolated = programmed.isolate(&network, &derived).await;
             if isolated == Ok(true)
-                && let Err(e) = reached::keep(link.dir(), now.desired.revision)
+                && let Err(e) = policy_revision::save(link.dir(), now.desired.revision)
             {
                 tracing::warn!("{e:#}");
             }
-            pods.hear(&now.desired);
+            pods.update(&now.desired);
             dataplane.publish(now.clone());
-            in_force.warn(&link, &derived);
-            if in_force.reach(&network, &derived).await.is_err() || isolated.is_err() {
+            programmed.warn(&link, &derived);
+            if programmed.apply_routes_and_rules(&network, &derived).await.is_err() || isolated.is_err() {
                 tokio::select! {
                     () = tokio::time::sleep(RETRY) => continue,
                     changed = tables.changed() => if changed.is_err() { return } else { continue },
@@ -197,66 +201,67 @@ pub async fn follow(
             applied.send_replace(now.desired.revision);
         }
         tokio::select! {
-            () = tokio::time::sleep(RETRY), if in_force.lacks_routes => {}
+            () = tokio::time::sleep(RETRY), if programmed.lacks_routes => {}
             changed = tables.changed() => if changed.is_err() { return },
         }
     }
 }
 
-/// Tells the servers of each revision that is in force, once nothing is under way to the endpoints that it took away.
+/// Acknowledges each applied revision to the servers, once no traffic is in flight to the endpoints that it removed.
 async fn acknowledge(link: Link, network: Network, dataplane: DataPlane, mut applied: watch::Receiver<u64>) {
     while applied.changed().await.is_ok() {
         let revision = *applied.borrow_and_update();
         if let Err(error) = network.settle().await {
-            tracing::warn!("connections to endpoints that went away stay tracked until they time out: {error:#}");
+            tracing::warn!("conntrack entries for removed endpoints remain until they time out: {error:#}");
         }
         dataplane.caught_up().await;
         link.set_applied(revision);
     }
 }
 
-/// Answers for the addresses of load balancers, as long as somebody says which.
+/// Announces load balancer addresses until the sender is dropped.
 async fn announce(network: Network, mut wanted: watch::Receiver<BTreeSet<IpAddr>>) {
-    let mut said = None;
+    let mut logged = None;
     loop {
         let ips = wanted.borrow_and_update().clone();
         let some = !ips.is_empty();
         let failure = network.announce(ips).await.err().map(|error| format!("{error:#}"));
-        if failure != said {
-            said = failure.inspect(|why| tracing::warn!("a load balancer is not reached here, trying again: {why}"));
+        if failure != logged {
+            logged =
+                failure.inspect(|reason| tracing::warn!("cannot announce a load balancer address, retrying: {reason}"));
         }
         tokio::select! {
             changed = wanted.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(skiff_network::ANNOUNCE_EVERY), if some => {}
+            () = tokio::time::sleep(skiff_network::ANNOUNCE_INTERVAL), if some => {}
         }
     }
 }
 
-/// What the kernel was told last.
+/// The state that was last programmed into the kernel.
 #[derive(Default)]
-struct InForce {
+struct AppliedState {
     peers: Option<Arc<Vec<Peer>>>,
-    routed: Routed,
+    routed: RoutedPeers,
     lacks_routes: bool,
     rules: Option<ServiceState>,
     policies: Option<Policies>,
     policy_warnings: BTreeMap<String, PodEvent>,
 }
 
-impl InForce {
-    /// Reports the policy warnings that are new.
-    fn warn(&mut self, link: &Link, derived: &Derived) {
+impl AppliedState {
+    /// Reports new policy warnings.
+    fn warn(&mut self, link: &Link, derived: &DerivedNetworkState) {
         let new = derived.policy_warnings.iter().filter(|(uid, event)| self.policy_warnings.get(*uid) != Some(event));
         new.for_each(|(_, event)| link.report(Report::Event(event.clone())));
         self.policy_warnings.clone_from(&derived.policy_warnings);
     }
 
-    /// Holds this node's pods to their policies; true where these were others before.
-    async fn isolate(&mut self, network: &Network, derived: &Derived) -> Result<bool, ()> {
+    /// Applies NetworkPolicies to this node's pods. Returns true if they changed.
+    async fn isolate(&mut self, network: &Network, derived: &DerivedNetworkState) -> Result<bool, ()> {
         let others = self.policies.as_ref() != Some(&derived.policies);
         if others {
             if let Err(e) = network.set_policies(derived.policies.clone()).await {
-                tracing::warn!("the rules of network policies could not be set, trying again: {e:#}");
+                tracing::warn!("could not apply NetworkPolicy rules, retrying: {e:#}");
                 return Err(());
             }
             self.policies = Some(derived.policies.clone());
@@ -264,15 +269,15 @@ impl InForce {
         Ok(others)
     }
 
-    /// Brings routes and rules in step; what did not change is not touched.
-    async fn reach(&mut self, network: &Network, derived: &Derived) -> Result<(), ()> {
+    /// Applies changed routes and service rules.
+    async fn apply_routes_and_rules(&mut self, network: &Network, derived: &DerivedNetworkState) -> Result<(), ()> {
         if self.peers.as_ref() != Some(&derived.peers) {
-            // One node's odd address holds up no Service.
+            // One node's bad address must not block Services.
             let routed = network.set_nodes(derived.peers.to_vec()).await;
             if let Err(e) = &routed
                 && !self.lacks_routes
             {
-                tracing::warn!("routes to the other nodes could not be set, trying again: {e:#}");
+                tracing::warn!("could not set routes to other nodes, retrying: {e:#}");
             }
             self.routed.send_if_modified(|before| before.replace(derived.peers.clone()) != *before);
             self.lacks_routes = routed.is_err();
@@ -280,7 +285,7 @@ impl InForce {
         }
         if self.rules.as_ref() != Some(&derived.rules) {
             if let Err(e) = network.set_services(derived.rules.clone()).await {
-                tracing::warn!("service rules could not be set, trying again: {e:#}");
+                tracing::warn!("could not apply service rules, retrying: {e:#}");
                 return Err(());
             }
             self.rules = Some(derived.rules.clone());
@@ -289,7 +294,7 @@ impl InForce {
     }
 }
 
-/// The addresses of `host:port`s, where they are given as such.
+/// Extracts the IP addresses from `host:port` strings, skipping host names.
 fn addresses(servers: &[String]) -> Vec<IpAddr> {
     servers.iter().filter_map(|server| Some(server.parse::<std::net::SocketAddr>().ok()?.ip())).collect()
 }

@@ -1,4 +1,4 @@
-//! A seeded property test: whatever a pod's spec refers to, and however often, the agent's functions over it take bounded memory.
+//! Seeded property test: processing a pod spec takes bounded memory, however often it references large objects.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -10,24 +10,24 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_volumes::KubeletDir;
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::life::fit::Footprint;
-use crate::probes::check::Look;
+use crate::probes::check::ProbeCheck;
 use crate::spec::env::environment;
-use crate::spec::fields::Situation;
+use crate::spec::fields::DownwardContext;
 use crate::spec::resources::NodeCapacity;
-use crate::spec::translate::{Parts, PodPaths};
+use crate::spec::translate::{ContainerInputs, PodPaths};
 use crate::steps::volume_files::render;
 use crate::storage::projection::Sources;
-use crate::storage::volumes::{Places, places};
-use crate::storage::{files, mount_points};
+use crate::storage::volumes::{VolumeRoots, resolve_all};
+use crate::storage::{etc_files, mount_points};
 use crate::traits::EnsuredImage;
 
-/// The budget for projected files, and room for the rest.
+/// The budget for projected files, plus headroom.
 const PEAK_BYTES_MAX: isize = 80 << 20;
 
 thread_local! {
-    /// Bytes that this thread has allocated since the measurement began, and their peak.
+    /// Bytes that this thread has allocated since the measurement started, and their peak.
     static ALLOCATED: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
@@ -65,7 +65,7 @@ impl Random {
         choices[(self.0 >> 33) as usize % choices.len()].clone()
     }
 
-    /// None, a few or many items of one kind.
+    /// Zero, a few or many items of one kind.
     fn list(&mut self, kinds: &[&dyn Fn(usize) -> Value]) -> Vec<Value> {
         (0..self.pick(&[0, 1, 26, 300])).map(self.pick(kinds)).collect()
     }
@@ -109,21 +109,26 @@ fn pod(random: &mut Random) -> Pod {
     .unwrap()
 }
 
-/// Runs what the agent runs before it starts the pod's container. Returns whether the container would start.
-fn translate(pod: &Pod, desired: &Desired) -> bool {
-    let (situation, node, tokens) = (Situation::default(), NodeCapacity::default(), BTreeMap::new());
+/// Runs the agent's steps that precede container start. Returns whether the container would start.
+fn translate(pod: &Pod, desired: &DesiredState) -> bool {
+    let (situation, node, tokens) = (DownwardContext::default(), NodeCapacity::default(), BTreeMap::new());
     let kubelet = KubeletDir("/k".into());
-    let at =
-        Places { own: Path::new("/o"), kept: Path::new("/k"), kubelet: &kubelet, node: "n", volumes: &desired.volumes };
-    let (places, container) = (places(pod, at).unwrap(), &pod.spec.as_ref().unwrap().containers[0]);
-    drop((Footprint::of(pod), mount_points::by_volume(pod), files::hostname(pod, "n")));
-    drop(Look::of_probe(container.readiness_probe.as_ref().unwrap(), container));
+    let at = VolumeRoots {
+        own: Path::new("/o"),
+        persistent: Path::new("/k"),
+        kubelet: &kubelet,
+        node: "n",
+        volumes: &desired.volumes,
+    };
+    let (places, container) = (resolve_all(pod, at).unwrap(), &pod.spec.as_ref().unwrap().containers[0]);
+    drop((Footprint::of(pod), mount_points::by_volume(pod), etc_files::hostname(pod, "n")));
+    drop(ProbeCheck::from_probe(container.readiness_probe.as_ref().unwrap(), container));
     drop(render(&Sources { pod, desired, situation: &situation, node, tokens: &tokens }, &places));
     let Ok(env) = environment(pod, container, desired, &situation, node) else { return false };
     let config = skiff_runtime::ImageConfig::default();
     let image = EnsuredImage { id: String::new(), image_ref: String::new(), config, present: true, size_bytes: 0 };
     let paths = PodPaths::default();
-    Parts {
+    ContainerInputs {
         pod,
         container,
         attempt: 0,
@@ -140,7 +145,7 @@ fn translate(pod: &Pod, desired: &Desired) -> bool {
 
 #[test]
 fn odd_and_huge_specs_take_bounded_memory() {
-    let mut desired = Desired::default();
+    let mut desired = DesiredState::default();
     let map = serde_json::from_value(json!({"data": {"key": "x".repeat(1_000_000)}})).unwrap();
     desired.config_maps.insert(("n".into(), "big".into()), Arc::new(map));
     let mut outcomes = [0; 2];

@@ -1,150 +1,154 @@
-//! What all pods of a node share.
+//! Configuration, dependencies and state shared by all pods of a node.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::Runtime;
-use skiff_volumes::Mounts;
+use skiff_volumes::VolumeManager;
 use tokio::sync::{mpsc, watch};
 
-use crate::desired::{Desired, PodEvent, Report};
-use crate::events::{Events, Occurrence};
-use crate::life::addresses::Addresses;
-use crate::life::allocation::Ledger;
+use crate::desired::{DesiredState, PodEvent, Report};
+use crate::events::{EventRecorder, Occurrence};
+use crate::life::addresses::PodIps;
+use crate::life::allocation::AllocationLedger;
 use crate::life::fit::Occupancy;
-use crate::life::lease::{Keeper, Lease};
-use crate::pressure::conditions::Strain;
+use crate::life::lease::{Lease, LeaseHolder};
+use crate::pressure::conditions::PressureState;
 use crate::pressure::config::PressureConfig;
-use crate::spec::bounds::Bounds;
+use crate::spec::bounds::ContainerDefaults;
 use crate::spec::ephemeral;
-use crate::spec::fields::Situation;
+use crate::spec::fields::DownwardContext;
 use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::identity;
-use crate::storage::files::Resolver;
-use crate::storage::volumes::Places;
+use crate::storage::etc_files::ResolvConf;
+use crate::storage::volumes::VolumeRoots;
 use crate::traits::{ImageSource, NodeSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
 
-/// Where things are and what the node is.
+/// Paths and node settings for the pod manager.
 #[derive(Debug, Clone)]
 pub struct PodsConfig {
-    /// Records, volumes and small files of pods, a directory each. Must outlive the agent.
+    /// One directory per pod, for its record, volumes and small files. Must persist across agent restarts.
     pub root_dir: PathBuf,
-    /// Volumes that outlive their pods, a directory each.
+    /// One directory per persistent volume.
     pub volumes_dir: PathBuf,
-    /// Seccomp profiles that pods name as `Localhost`.
+    /// Directory of `Localhost` seccomp profiles.
     pub seccomp_dir: PathBuf,
-    /// The file by which pods with `hostUsers: false` get different ids: the same for all nodes of a machine.
+    /// File that allocates ID ranges to pods with `hostUsers: false`, shared by all nodes on a machine.
     pub user_ranges: PathBuf,
-    /// Where the specifications of CDI are; later ones count first.
+    /// CDI spec directories. Later ones take precedence.
     pub cdi_dirs: Vec<PathBuf>,
     /// Container logs.
     pub log_dir: PathBuf,
     /// The node's name.
     pub node_name: String,
-    /// Its addresses, the first one preferred.
+    /// The node's addresses, primary first.
     pub host_ips: Vec<String>,
-    /// Addresses of the cluster's DNS; empty leaves pods with the node's resolver.
+    /// Cluster DNS addresses. If empty, pods use the node's resolver.
     pub cluster_dns: Vec<String>,
     /// `cluster.local`.
     pub cluster_domain: String,
-    /// What the node can give.
+    /// The node's resource capacity.
     pub capacity: NodeCapacity,
-    /// Most pods that the node admits.
+    /// Maximum number of pods.
     pub max_pods: u32,
-    /// Most processes and threads in a pod; 0 for no limit.
+    /// Maximum processes and threads per pod; 0 for no limit.
     pub pod_pids_max: u64,
-    /// What every container is held to.
-    pub bounds: Bounds,
-    /// Sysctls beyond the safe ones that pods may set: names, or prefixes that end in `*`.
+    /// Limits applied to every container.
+    pub bounds: ContainerDefaults,
+    /// Additional sysctls that pods may set: names, or prefixes followed by `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// When the node is short of something, and what it does then.
+    /// Node pressure and eviction settings.
     pub pressure: PressureConfig,
 }
 
-/// What the pods need from outside.
+/// External dependencies of the pod manager.
 #[derive(Clone)]
 pub struct PodsDeps {
-    /// Containers.
+    /// The container runtime.
     pub runtime: Runtime,
-    /// What pods mean by their `runtimeClassName`.
+    /// Resolves `runtimeClassName`.
     pub classes: Arc<dyn RuntimeClasses>,
     /// Labels and extended resources, for admission.
     pub node: Arc<dyn NodeSource>,
-    /// What device plugins offer.
-    pub devices: skiff_devices::Devices,
-    /// What drivers have prepared for ResourceClaims.
-    pub claims: Arc<skiff_devices::Claims>,
-    /// Addresses.
+    /// Devices from device plugins.
+    pub devices: skiff_devices::DeviceManager,
+    /// ResourceClaims prepared by DRA drivers.
+    pub claims: Arc<skiff_devices::ClaimManager>,
+    /// Attaches pods to the network.
     pub network: Arc<dyn PodNetwork>,
-    /// Volumes of drivers and servers.
-    pub mounts: Arc<Mounts>,
+    /// Mounts CSI and network volumes.
+    pub mounts: Arc<VolumeManager>,
     /// Service account tokens.
     pub tokens: Arc<dyn TokenSource>,
-    /// Images.
+    /// Pulls images.
     pub images: Arc<dyn ImageSource>,
-    /// Leave to run what must never run twice.
+    /// The fencing lease, required by pods that must never run twice.
     pub lease: watch::Receiver<Lease>,
 }
 
-/// Shared by all tasks.
+/// State shared by all pod tasks.
 pub struct Context {
-    /// Where and what.
     pub config: PodsConfig,
-    /// From outside.
     pub deps: PodsDeps,
-    /// The newest level.
-    pub desired: watch::Receiver<Arc<Desired>>,
-    /// News.
+    /// The latest desired state.
+    pub desired: watch::Receiver<Arc<DesiredState>>,
+    /// Outgoing status updates and events.
     pub reports: mpsc::Sender<Report>,
-    /// What the pods have of the node.
-    pub ledger: watch::Sender<Ledger>,
+    /// The node resources allocated to pods.
+    pub ledger: watch::Sender<AllocationLedger>,
     /// The pods that count for admission.
     pub occupancy: Occupancy,
-    /// What the node is short of, and who has to go for it.
-    pub strain: watch::Sender<Strain>,
-    /// What events were told lately.
-    pub events: Mutex<Events>,
+    /// Current node pressure, and the pods selected for eviction.
+    pub strain: watch::Sender<PressureState>,
+    /// Recently reported events.
+    pub events: Mutex<EventRecorder>,
 }
 
 impl Context {
-    /// The newest level, as it is now.
-    pub fn now(&self) -> Arc<Desired> {
+    /// A snapshot of the latest desired state.
+    pub fn now(&self) -> Arc<DesiredState> {
         self.desired.borrow().clone()
     }
 
     /// A pod's view of the fencing lease. The node requests renewals for as long as one exists.
-    pub fn keeper(&self, pod: &Pod) -> Keeper {
-        Keeper::new(self.deps.lease.clone(), self.desired.clone(), pod)
+    pub fn lease_holder(&self, pod: &Pod) -> LeaseHolder {
+        LeaseHolder::new(self.deps.lease.clone(), self.desired.clone(), pod)
     }
 
-    /// Where a pod's volumes are; `own`: its directory for those that end with it.
-    pub fn places<'a>(&'a self, own: &'a Path, now: &'a Desired) -> Places<'a> {
+    /// The volume locations of a pod. `own` is its directory for ephemeral volumes.
+    pub fn places<'a>(&'a self, own: &'a Path, now: &'a DesiredState) -> VolumeRoots<'a> {
         let kubelet = &self.deps.mounts.dir;
-        Places { own, kubelet, kept: &self.config.volumes_dir, node: &self.config.node_name, volumes: &now.volumes }
+        VolumeRoots {
+            own,
+            kubelet,
+            persistent: &self.config.volumes_dir,
+            node: &self.config.node_name,
+            volumes: &now.volumes,
+        }
     }
 
-    /// The addresses of a pod in the node's network.
-    pub fn host_ips(&self) -> Option<Addresses> {
-        Some(Addresses(self.config.host_ips.iter().filter_map(|one| one.parse().ok()).collect()))
+    /// The addresses of a host-network pod.
+    pub fn host_ips(&self) -> Option<PodIps> {
+        Some(PodIps(self.config.host_ips.iter().filter_map(|one| one.parse().ok()).collect()))
             .filter(|all| !all.0.is_empty())
     }
 
-    /// What the node knows about a pod.
-    pub fn situation(&self, pod_ip: Option<&Addresses>) -> Situation {
-        Situation {
+    /// The runtime values for a pod's downward API fields.
+    pub fn situation(&self, pod_ip: Option<&PodIps>) -> DownwardContext {
+        DownwardContext {
             node_name: self.config.node_name.clone(),
             host_ips: self.config.host_ips.clone(),
-            pod_ips: pod_ip.map(Addresses::texts).unwrap_or_default(),
+            pod_ips: pod_ip.map(PodIps::texts).unwrap_or_default(),
         }
     }
 
     /// The node's resolver.
-    pub fn host_resolver(&self) -> Resolver {
-        Resolver::of_host()
+    pub fn host_resolver(&self) -> ResolvConf {
+        ResolvConf::of_host()
     }
 
-    /// Tells an event. `container`: none for the pod itself; other lists than the main one are told by the pod's object.
+    /// Reports a pod event, or a container event if `container` is set. The field path is derived from the pod spec.
     pub async fn event(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, message: String) {
         let id = identity(pod);
         let init = |name: &str| {
@@ -162,25 +166,26 @@ impl Context {
             };
             format!("spec.{list}{{{name}}}")
         });
-        let told = Occurrence { pod: id, field_path, warning, reason: reason.to_owned(), message };
-        if let Some(event) = self.counted(told) {
+        let occurrence = Occurrence { pod: id, field_path, warning, reason: reason.to_owned(), message };
+        if let Some(event) = self.correlate(occurrence) {
             let _ = self.reports.send(Report::Event(event)).await;
         }
     }
 
-    /// Tells an event about the node itself.
+    /// Reports an event about the node.
     pub async fn node_event(&self, warning: bool, reason: &str, message: String) {
         let name = self.config.node_name.clone();
-        // In events a Node goes by its name for a UID, too, as the kubelet has it.
+        // As in the kubelet, Node events use the node name as the UID.
         let node = PodIdentity { namespace: String::new(), name: name.clone(), uid: name };
-        let told = Occurrence { pod: node, field_path: String::new(), warning, reason: reason.to_owned(), message };
-        if let Some(event) = self.counted(told) {
+        let occurrence =
+            Occurrence { pod: node, field_path: String::new(), warning, reason: reason.to_owned(), message };
+        if let Some(event) = self.correlate(occurrence) {
             let _ = self.reports.send(Report::Event(PodEvent { name: String::new(), ..event })).await;
         }
     }
 
-    fn counted(&self, told: Occurrence) -> Option<PodEvent> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take(told, now_ms())
+    fn correlate(&self, occurrence: Occurrence) -> Option<PodEvent> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).record(occurrence, now_ms())
     }
 }
 

@@ -1,13 +1,13 @@
-//! Events of this node's pods, folded together as [`skiff_api::correlator`] has it.
+//! Deduplicates and rate-limits pod events with [`skiff_api::correlator`].
 
 use crate::desired::PodEvent;
 use crate::traits::PodIdentity;
-use skiff_api::correlator::{About, Correlator};
+use skiff_api::correlator::{Correlator, EventKey};
 
-/// Something that happened, as it is told by whoever saw it.
+/// A single event, before correlation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Occurrence {
-    /// To whom.
+    /// The involved pod.
     pub pod: PodIdentity,
     /// `spec.containers{web}`, or empty.
     pub field_path: String,
@@ -15,23 +15,22 @@ pub struct Occurrence {
     pub warning: bool,
     /// `Pulled`, ...
     pub reason: String,
-    /// A sentence.
     pub message: String,
 }
 
-/// What was told lately.
+/// Correlates recent events.
 #[derive(Default)]
-pub struct Events {
-    told: Correlator,
+pub struct EventRecorder {
+    correlated: Correlator,
 }
 
-impl Events {
-    /// What to report; nothing when the pod floods.
-    pub fn take(&mut self, happened: Occurrence, now_ms: u64) -> Option<PodEvent> {
+impl EventRecorder {
+    /// Returns the event to report, or `None` if the pod is rate-limited.
+    pub fn record(&mut self, happened: Occurrence, now_ms: u64) -> Option<PodEvent> {
         let Occurrence { pod: PodIdentity { namespace, name, uid }, field_path, warning, reason, message } = happened;
-        let (of, path, why) = (uid.clone(), field_path.clone(), reason.clone());
-        let about = About { uid: of, name: name.clone(), field_path: path, warning, reason: why };
-        let told = self.told.take(about, message, now_ms)?;
+        let (of, path, reason_key) = (uid.clone(), field_path.clone(), reason.clone());
+        let about = EventKey { uid: of, name: name.clone(), field_path: path, warning, reason: reason_key };
+        let correlated = self.correlated.take(about, message, now_ms)?;
         Some(PodEvent {
             namespace,
             name,
@@ -39,10 +38,10 @@ impl Events {
             field_path,
             warning,
             reason,
-            message: told.message,
-            series: told.name,
-            count: told.count,
-            first_ms: told.first_ms,
+            message: correlated.message,
+            series: correlated.name,
+            count: correlated.count,
+            first_ms: correlated.first_ms,
             last_ms: now_ms,
         })
     }

@@ -1,34 +1,33 @@
-//! The life of pods on their node.
+//! Pod lifecycle management on a node, equivalent to the kubelet's pod workers.
 //!
 //! ```text
-//! Desired (the level) -> manager -> one task a pod:  plan(wanted, observed, now) -> actions
-//!                                       |                 ^            |
-//!                                       |                 |            v
-//!                                       |              observed <- tasks: sandbox, files, start, kill, probes
-//!                                       v
-//!                                  Report (status, events, gone)
+//! Desired state -> manager -> one task per pod:  plan(desired, observed, now) -> actions
+//!                                 |                 ^            |
+//!                                 |                 |            v
+//!                                 |              observed <- tasks: sandbox, files, start, kill, probes
+//!                                 v
+//!                            Report (status, events, gone)
 //! ```
 //!
-//! What decides is plain functions of values: [`plan`](life::plan::plan), [`status`](life::status::status), and everything that turns a pod's
-//! object into what the runtime takes. What acts is the [`actor`] and the small tasks that it starts. The network, tokens
-//! and images come in through traits. The agent may end and come back: a small record a pod and the runtime's own
-//! state tell the next one where things stand.
+//! Decisions are pure functions: [`plan`](life::plan::plan), [`status`](life::status::status), and the translation of a
+//! pod object to runtime specs. The [`actor`] and its subtasks perform the actions. Networking, tokens and images are
+//! injected through traits. After a restart, the agent recovers from a small record per pod and the runtime's state.
 //!
-//! Deliberately absent: the API, its streams, and any knowledge of other nodes.
+//! This crate does not talk to the API server and knows nothing about other nodes.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod actor;
 #[cfg(test)]
 mod bounded_memory;
-mod caught;
+mod catch_panic;
 mod context;
 mod desired;
 mod events;
-mod leftovers;
 mod life;
 mod manager;
 mod objects;
+mod orphans;
 mod pressure;
 mod probes;
 mod spec;
@@ -38,27 +37,27 @@ mod streams;
 mod traits;
 
 pub use context::{PodsConfig, PodsDeps};
-pub use desired::{Desired, PodEvent, Report};
+pub use desired::{DesiredState, PodEvent, Report};
 pub use life::lease::Lease;
-pub use manager::Pods;
-pub use objects::{Key, Objects};
+pub use manager::PodManager;
+pub use objects::{Key, ObjectMap};
 pub use pressure::conditions::{NodeCondition, Pressure};
 pub use pressure::config::{ImageGc, PressureConfig};
 pub use pressure::reserved::Reserved;
 pub use pressure::signals::Memory;
-pub use pressure::soft::{GracePeriods, Soft};
+pub use pressure::soft::{GracePeriods, SoftEviction};
 pub use pressure::thresholds::Thresholds;
-pub use spec::bounds::Bounds;
+pub use spec::bounds::ContainerDefaults;
 pub use spec::critical::is_static;
-pub use spec::fields::Situation;
+pub use spec::fields::DownwardContext;
 pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
-pub use storage::files::Resolver;
+pub use storage::etc_files::ResolvConf;
 pub use storage::volumes::claim as claim_of;
+pub use streams::directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 pub use streams::logs::{LogRange, stream as read_log};
 pub use streams::relay::{ExecStream, Output};
-pub use streams::visible::{Directory, VisibleContainer, VisiblePod};
 pub use streams::{ExecRequest, LogRequest, StreamError};
 pub use traits::{
     EnsuredImage, HostPort, ImageError, ImageSource, NodeError, NodeSource, PodIdentity, PodNetwork, PullPolicy,

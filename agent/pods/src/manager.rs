@@ -1,151 +1,152 @@
-//! One task for all pods: it takes the level and gives each pod's task its part.
+//! Pod manager: distributes the desired state to one task per pod.
 //!
-//! At first it finds what an agent before it left: pods with a record and a living sandbox are adopted and go on; a
-//! sandbox without a record is removed. Nothing is stopped for being unwanted before the level is known to be whole.
+//! At startup it adopts pods that have a record and a live sandbox, and removes sandboxes without a record. No pod is
+//! stopped for being absent until the desired state is synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Pod, Secret};
-use skiff_api::reads::{self, Reads};
+use skiff_api::reads::{self, PodReferences};
 use skiff_runtime::Pod as RuntimePod;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::actor::{Actor, Input};
-use crate::caught::caught;
+use crate::actor::{PodActor, PodInput};
+use crate::catch_panic::catch_panic;
 use crate::context::{Context, PodsConfig, PodsDeps};
-use crate::desired::{Desired, Report};
-use crate::leftovers;
-use crate::life::allocation::Ledger;
-use crate::life::record::Record;
+use crate::desired::{DesiredState, Report};
+use crate::life::allocation::AllocationLedger;
+use crate::life::record::PodRecord;
 use crate::objects::Key;
-use crate::pressure::conditions::Strain;
-use crate::pressure::{excess, shutdown, watcher};
+use crate::orphans;
+use crate::pressure::conditions::PressureState;
+use crate::pressure::{limit_events, monitor, shutdown};
 use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::steps::mounts;
 use crate::storage::reclaim;
-use crate::streams::visible::Directory;
+use crate::streams::directory::PodDirectory;
 
-/// The pods of this node. Dropping it leaves them running.
-pub struct Pods {
+/// Handle to the node's pod manager. Dropping it leaves the pods running.
+pub struct PodManager {
     ctx: Arc<Context>,
-    directory: Directory,
-    /// They end with this.
+    directory: PodDirectory,
+    /// Aborted on drop.
     _tasks: JoinSet<()>,
 }
 
-impl Pods {
-    /// Recovers what is there and follows the level from then on.
+impl PodManager {
+    /// Recovers existing pods, then follows the desired state.
     pub async fn start(
         config: PodsConfig,
         deps: PodsDeps,
-        desired: watch::Receiver<Arc<Desired>>,
+        desired: watch::Receiver<Arc<DesiredState>>,
         reports: mpsc::Sender<Report>,
-    ) -> anyhow::Result<Pods> {
+    ) -> anyhow::Result<PodManager> {
         skiff_runtime::private::dir(&config.root_dir)?;
         let ctx = Arc::new(Context {
             config,
             deps,
             desired,
             reports,
-            ledger: watch::Sender::new(Ledger::default()),
+            ledger: watch::Sender::new(AllocationLedger::default()),
             occupancy: Arc::default(),
-            strain: watch::Sender::new(Strain::default()),
+            strain: watch::Sender::new(PressureState::default()),
             events: Mutex::default(),
         });
-        let directory = Directory::default();
+        let directory = PodDirectory::default();
         let mut manager = Manager {
             ctx: ctx.clone(),
             directory: directory.clone(),
             pods: BTreeMap::new(),
-            over: BTreeSet::new(),
+            finished: BTreeSet::new(),
             tasks: JoinSet::new(),
-            setbacks: BTreeMap::new(),
+            panics: BTreeMap::new(),
         };
         manager.recover().await?;
         let mut tasks = JoinSet::new();
         let unknown = mounts::pods(&manager.ctx).into_iter().filter(|uid| !manager.pods.contains_key(uid));
         tasks.spawn(mounts::sweep(manager.ctx.clone(), unknown.collect()));
         tasks.spawn(reclaim::run(manager.ctx.clone(), directory.clone()));
-        tasks.spawn(watcher::run(manager.ctx.clone(), directory.clone()));
-        tasks.spawn(excess::run(ctx.clone(), directory.clone()));
+        tasks.spawn(monitor::run(manager.ctx.clone(), directory.clone()));
+        tasks.spawn(limit_events::run(ctx.clone(), directory.clone()));
         tasks.spawn(manager.run());
-        Ok(Pods { ctx, directory, _tasks: tasks })
+        Ok(PodManager { ctx, directory, _tasks: tasks })
     }
 
-    /// Ends all pods because the machine goes down, with so much time for the ordinary and then for the critical ones. Gives how many have not ended.
+    /// Terminates all pods for node shutdown, with one period for regular pods and one for critical pods. Returns how
+    /// many are still running.
     pub async fn shut_down(&self, periods: [Duration; 2]) -> usize {
         shutdown::run(&self.ctx, &self.directory, periods).await
     }
 
     /// Logs, exec, attach and port forwarding.
-    pub fn streams(&self) -> &Directory {
+    pub fn streams(&self) -> &PodDirectory {
         &self.directory
     }
 }
 
-struct Known {
-    input: watch::Sender<Input>,
-    /// What it reads, as its object says.
-    reads: Arc<Reads>,
-    /// What it refers to, as it last was.
-    objects: Vec<Object>,
+struct ManagedPod {
+    input: watch::Sender<PodInput>,
+    /// The objects that the pod's spec references.
+    reads: Arc<PodReferences>,
+    /// The last seen versions of those objects.
+    objects: Vec<ReferencedObject>,
 }
 
-/// An object that a pod refers to; two are the same only if they are the same allocation.
+/// A referenced object, compared by pointer.
 #[derive(Clone)]
-enum Object {
+enum ReferencedObject {
     Map(Option<Arc<ConfigMap>>),
     Secret(Option<Arc<Secret>>),
     Volume(Option<Arc<PersistentVolume>>),
 }
 
-impl Object {
-    /// Where it lies; None where there is none.
-    fn place(&self) -> Option<*const ()> {
+impl ReferencedObject {
+    /// The object's address, or `None` if it is missing.
+    fn address(&self) -> Option<*const ()> {
         match self {
-            Object::Map(map) => map.as_ref().map(|it| Arc::as_ptr(it).cast()),
-            Object::Secret(secret) => secret.as_ref().map(|it| Arc::as_ptr(it).cast()),
-            Object::Volume(volume) => volume.as_ref().map(|it| Arc::as_ptr(it).cast()),
+            ReferencedObject::Map(map) => map.as_ref().map(|it| Arc::as_ptr(it).cast()),
+            ReferencedObject::Secret(secret) => secret.as_ref().map(|it| Arc::as_ptr(it).cast()),
+            ReferencedObject::Volume(volume) => volume.as_ref().map(|it| Arc::as_ptr(it).cast()),
         }
     }
 }
 
-impl PartialEq for Object {
-    fn eq(&self, other: &Object) -> bool {
-        std::mem::discriminant(self) == std::mem::discriminant(other) && self.place() == other.place()
+impl PartialEq for ReferencedObject {
+    fn eq(&self, other: &ReferencedObject) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other) && self.address() == other.address()
     }
 }
 
 struct Manager {
     ctx: Arc<Context>,
-    directory: Directory,
+    directory: PodDirectory,
     /// By UID.
-    pods: BTreeMap<String, Known>,
-    /// Pods of the level that have left nothing here any more. Their objects may stay for long (a finalizer holds them);
-    /// a task for one would find nothing to do, end, and be started again without a pause.
-    over: BTreeSet<String>,
-    tasks: JoinSet<(String, Ended)>,
-    /// How often a pod's task has panicked.
-    setbacks: BTreeMap<String, u32>,
+    pods: BTreeMap<String, ManagedPod>,
+    /// Desired pods that are fully cleaned up. A finalizer can retain their objects for a long time, and their tasks
+    /// would otherwise restart in a busy loop.
+    finished: BTreeSet<String>,
+    tasks: JoinSet<(String, TaskExit)>,
+    /// Panic counts by pod UID.
+    panics: BTreeMap<String, u32>,
 }
 
-/// How a pod's task came to its end.
-enum Ended {
-    /// The pod has left nothing here any more.
-    Over,
-    /// A bug, and what it said. The pod itself goes on.
+/// The reason that a pod's task exited.
+enum TaskExit {
+    /// The pod is fully cleaned up.
+    Finished,
+    /// The task panicked with this message. The pod continues to run.
     Panicked(String),
-    /// A pod whose task panicked has been set aside for long enough.
-    SetAside,
+    /// The backoff after a panic has elapsed.
+    BackoffElapsed,
 }
 
-/// A pod whose task panicked gets another one after this, and after twice as long each further time.
-const SET_ASIDE_MIN: Duration = Duration::from_secs(1);
-const SET_ASIDE_MAX: Duration = Duration::from_secs(300);
+/// Initial backoff before a panicked task is restarted. It doubles with each panic.
+const PANIC_BACKOFF_MIN: Duration = Duration::from_secs(1);
+const PANIC_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 impl Manager {
     async fn recover(&mut self) -> anyhow::Result<()> {
@@ -155,9 +156,9 @@ impl Manager {
         }
         let entries = std::fs::read_dir(&self.ctx.config.root_dir)?.flatten();
         for dir in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-            let Some(record) = Record::load(&dir.path()) else { continue };
+            let Some(record) = PodRecord::load(&dir.path()) else { continue };
             let uid = identity(&record.pod).uid;
-            let made = match found.remove(&uid) {
+            let sandbox = match found.remove(&uid) {
                 Some((pod, true)) => Some(pod),
                 Some((pod, false)) => {
                     pod.delete().await?;
@@ -165,11 +166,12 @@ impl Manager {
                 }
                 None => None,
             };
-            tracing::info!(pod = %name(&record.pod), alive = made.is_some(), "adopted a pod of the previous agent");
-            let (input, receiver) = watch::channel(Input { pod: Arc::new(record.pod.clone()), ..Input::default() });
+            tracing::info!(pod = %name(&record.pod), alive = sandbox.is_some(), "adopted a pod of the previous agent");
+            let (input, receiver) =
+                watch::channel(PodInput { pod: Arc::new(record.pod.clone()), ..PodInput::default() });
             let objects = Vec::new();
-            self.pods.insert(uid.clone(), Known { input, reads: Arc::default(), objects });
-            let actor = Actor::adopt(self.ctx.clone(), self.directory.clone(), receiver, record, made);
+            self.pods.insert(uid.clone(), ManagedPod { input, reads: Arc::default(), objects });
+            let actor = PodActor::adopt(self.ctx.clone(), self.directory.clone(), receiver, record, sandbox);
             self.spawn(uid, actor);
         }
         for (uid, (pod, _)) in found {
@@ -181,54 +183,54 @@ impl Manager {
     }
 
     fn name_of(&self, uid: &str) -> String {
-        self.pods.get(uid).map_or_else(|| uid.to_owned(), |known| name(&known.input.borrow().pod))
+        self.pods.get(uid).map_or_else(|| uid.to_owned(), |managed| name(&managed.input.borrow().pod))
     }
 
-    fn spawn(&mut self, uid: String, actor: Actor) {
+    fn spawn(&mut self, uid: String, actor: PodActor) {
         let name = self.name_of(&uid);
         self.tasks.spawn(async move {
-            let ended = caught("pod", &name, actor.run()).await;
-            let ended = ended.map_or_else(Ended::Panicked, |()| Ended::Over);
+            let ended = catch_panic("pod", &name, actor.run()).await;
+            let ended = ended.map_or_else(TaskExit::Panicked, |()| TaskExit::Finished);
             (uid, ended)
         });
     }
 
-    /// What a pod's task leaves when it ends.
-    async fn settle(&mut self, uid: String, ended: Ended) {
+    /// Handles the exit of a pod's task.
+    async fn handle_exit(&mut self, uid: String, ended: TaskExit) {
         match ended {
-            Ended::Over => {
-                self.setbacks.remove(&uid);
-                // A file that comes back is the same pod again.
-                if !self.pods.remove(&uid).is_some_and(|known| is_static(&known.input.borrow().pod)) {
-                    self.over.insert(uid);
+            TaskExit::Finished => {
+                self.panics.remove(&uid);
+                // A static pod whose file reappears has the same UID.
+                if !self.pods.remove(&uid).is_some_and(|managed| is_static(&managed.input.borrow().pod)) {
+                    self.finished.insert(uid);
                 }
             }
-            Ended::Panicked(said) => {
-                let count = self.setbacks.entry(uid.clone()).or_default();
-                let wait = SET_ASIDE_MIN.saturating_mul(1 << (*count).min(16)).min(SET_ASIDE_MAX);
+            TaskExit::Panicked(message) => {
+                let count = self.panics.entry(uid.clone()).or_default();
+                let wait = PANIC_BACKOFF_MIN.saturating_mul(1 << (*count).min(16)).min(PANIC_BACKOFF_MAX);
                 *count += 1;
                 let pod = self.name_of(&uid);
-                tracing::error!(%pod, "the pod's task panicked and restarts in {} s: {said}", wait.as_secs());
+                tracing::error!(%pod, "the pod's task panicked and restarts in {} s: {message}", wait.as_secs());
                 self.tasks.spawn(async move {
                     tokio::time::sleep(wait).await;
-                    (uid, Ended::SetAside)
+                    (uid, TaskExit::BackoffElapsed)
                 });
             }
-            Ended::SetAside => self.take_up(uid).await,
+            TaskExit::BackoffElapsed => self.restart_task(uid).await,
         }
     }
 
-    /// Gives a pod a new task, which finds the pod as an agent that was restarted does.
-    async fn take_up(&mut self, uid: String) {
-        let Some(known) = self.pods.get(&uid) else { return };
-        let input = known.input.subscribe();
+    /// Starts a new task for a pod, which recovers it as after an agent restart.
+    async fn restart_task(&mut self, uid: String) {
+        let Some(managed) = self.pods.get(&uid) else { return };
+        let input = managed.input.subscribe();
         let pod = input.borrow().pod.clone();
         let dir = PodPaths::new(&self.ctx.config.root_dir, &self.ctx.config.log_dir, &identity(&pod)).dir;
-        let made = self.ctx.deps.runtime.recover_pod(&uid).await.filter(|found| found.alive).map(|found| found.pod);
+        let sandbox = self.ctx.deps.runtime.recover_pod(&uid).await.filter(|found| found.alive).map(|found| found.pod);
         let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
-        let actor = match Record::load(&dir) {
-            Some(record) => Actor::adopt(ctx, directory, input, record, made),
-            None => Actor::new(ctx, directory, input),
+        let actor = match PodRecord::load(&dir) {
+            Some(record) => PodActor::adopt(ctx, directory, input, record, sandbox),
+            None => PodActor::new(ctx, directory, input),
         };
         self.spawn(uid, actor);
     }
@@ -237,79 +239,79 @@ impl Manager {
         let mut desired = self.ctx.desired.clone();
         let mut has_swept = false;
         loop {
-            let level = desired.borrow_and_update().clone();
-            self.take(&level);
-            if level.synced && !std::mem::replace(&mut has_swept, true) {
+            let state = desired.borrow_and_update().clone();
+            self.apply(&state);
+            if state.synced && !std::mem::replace(&mut has_swept, true) {
                 self.sweep();
             }
             tokio::select! {
                 changed = desired.changed() => if changed.is_err() { return },
                 Some(done) = self.tasks.join_next() => match done {
-                    Ok((uid, ended)) => self.settle(uid, ended).await,
-                    Err(error) => tracing::error!("a pod's task ended: {error}"),
+                    Ok((uid, ended)) => self.handle_exit(uid, ended).await,
+                    Err(error) => tracing::error!("a pod's task exited: {error}"),
                 },
             }
         }
     }
 
-    /// Removes what belongs to no pod, now that all are known.
+    /// Removes orphaned devices and files, once all pods are known.
     fn sweep(&self) {
-        self.ctx.deps.devices.take_back(|uid| !self.pods.contains_key(uid));
-        let left = leftovers::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
-        tokio::task::spawn_blocking(move || leftovers::remove(&left));
+        self.ctx.deps.devices.release(|uid| !self.pods.contains_key(uid));
+        let left = orphans::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
+        tokio::task::spawn_blocking(move || orphans::remove(&left));
     }
 
-    /// A static pod whose file has changed begins when the one before it is gone: they want the same ports and files.
-    fn waits_for_namesake(&self, pod: &Pod, uid: &str) -> bool {
-        let is_namesake = |other: &Pod| {
+    /// A changed static pod starts only after its predecessor is gone, because they need the same ports and files.
+    fn waits_for_predecessor(&self, pod: &Pod, uid: &str) -> bool {
+        let has_same_name = |other: &Pod| {
             (&other.metadata.namespace, &other.metadata.name) == (&pod.metadata.namespace, &pod.metadata.name)
         };
         is_static(pod)
             && !self.pods.contains_key(uid)
-            && self.pods.values().any(|known| is_namesake(&known.input.borrow().pod))
+            && self.pods.values().any(|managed| has_same_name(&managed.input.borrow().pod))
     }
 
-    fn take(&mut self, level: &Desired) {
+    fn apply(&mut self, state: &DesiredState) {
         let mut wanted = BTreeSet::new();
-        for pod in level.pods.values() {
+        for pod in state.pods.values() {
             let uid = identity(pod).uid;
             wanted.insert(uid.clone());
-            if self.over.contains(&uid) || self.waits_for_namesake(pod, &uid) {
+            if self.finished.contains(&uid) || self.waits_for_predecessor(pod, &uid) {
                 continue;
             }
-            let known = self.pods.get_mut(&uid);
-            let same = known.as_ref().filter(|known| Arc::ptr_eq(&known.input.borrow().pod, pod));
+            let managed = self.pods.get_mut(&uid);
+            let same = managed.as_ref().filter(|managed| Arc::ptr_eq(&managed.input.borrow().pod, pod));
             let reads = same.map_or_else(|| Arc::new(reads::of_pod(&serde_json::json!(**pod))), |k| k.reads.clone());
-            let objects = objects(pod, &reads, level);
-            let lacks_volumes = objects.contains(&Object::Volume(None));
-            match known {
-                Some(known) => {
-                    known.reads = reads;
-                    let touched = known.objects != objects;
-                    known.objects = objects;
-                    known.input.send_if_modified(|input| {
+            let objects = objects(pod, &reads, state);
+            let lacks_volumes = objects.contains(&ReferencedObject::Volume(None));
+            match managed {
+                Some(managed) => {
+                    managed.reads = reads;
+                    let touched = managed.objects != objects;
+                    managed.objects = objects;
+                    managed.input.send_if_modified(|input| {
                         let changed = touched || input.removed || !Arc::ptr_eq(&input.pod, pod);
                         if changed {
                             let objects = input.objects + u64::from(touched);
-                            *input = Input { pod: pod.clone(), removed: false, lacks_volumes, objects };
+                            *input = PodInput { pod: pod.clone(), removed: false, lacks_volumes, objects };
                         }
                         changed
                     });
                 }
                 None => {
                     let (input, receiver) =
-                        watch::channel(Input { pod: pod.clone(), removed: false, lacks_volumes, objects: 0 });
-                    self.pods.insert(uid.clone(), Known { input, reads, objects });
-                    let actor = Actor::new(self.ctx.clone(), self.directory.clone(), receiver);
+                        watch::channel(PodInput { pod: pod.clone(), removed: false, lacks_volumes, objects: 0 });
+                    self.pods.insert(uid.clone(), ManagedPod { input, reads, objects });
+                    let actor = PodActor::new(self.ctx.clone(), self.directory.clone(), receiver);
                     self.spawn(uid, actor);
                 }
             }
         }
-        self.over.retain(|uid| !level.synced || wanted.contains(uid));
-        for (_, known) in self.pods.iter().filter(|(uid, _)| !wanted.contains(*uid)) {
-            // Which static pods there are is known without any server.
-            known.input.send_if_modified(|input| {
-                (level.synced || is_static(&input.pod)) && !std::mem::replace(&mut input.removed, true)
+        self.finished.retain(|uid| !state.synced || wanted.contains(uid));
+        for (_, managed) in self.pods.iter().filter(|(uid, _)| !wanted.contains(*uid)) {
+            // Static pods are known without a server.
+            managed.input.send_if_modified(|input| {
+                (state.synced || is_static(&input.pod)) && !std::mem::replace(&mut input.removed, true)
             });
         }
     }
@@ -321,14 +323,14 @@ fn name(pod: &Pod) -> String {
     format!("{}/{}", id.namespace, id.name)
 }
 
-/// The ConfigMaps and Secrets that a pod reads, and the volumes of its claims, as they are in this level.
-fn objects(pod: &Pod, reads: &Reads, level: &Desired) -> Vec<Object> {
+/// The current ConfigMaps, Secrets and PVC volumes that a pod references.
+fn objects(pod: &Pod, reads: &PodReferences, state: &DesiredState) -> Vec<ReferencedObject> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let key = |name: &String| -> Key { (namespace.clone(), name.clone()) };
     let object = |(resource, name): &(&'static str, String)| match *resource {
-        "configmaps" => Some(Object::Map(level.config_maps.get(&key(name)).cloned())),
-        "secrets" => Some(Object::Secret(level.secrets.get(&key(name)).cloned())),
-        "persistentvolumeclaims" => Some(Object::Volume(level.volumes.get(&key(name)).cloned())),
+        "configmaps" => Some(ReferencedObject::Map(state.config_maps.get(&key(name)).cloned())),
+        "secrets" => Some(ReferencedObject::Secret(state.secrets.get(&key(name)).cloned())),
+        "persistentvolumeclaims" => Some(ReferencedObject::Volume(state.volumes.get(&key(name)).cloned())),
         _ => None,
     };
     reads.iter().filter_map(object).collect()

@@ -1,6 +1,6 @@
-//! One kind's objects, by namespace and name: a value, whose copies share what they have in common.
+//! Copy-on-write map of the API objects of one kind, keyed by namespace and name.
 //!
-//! So a level can be handed on whole, and who takes it in can tell at once what is not as it was in the one before.
+//! Clones share unchanged data, so full snapshots are cheap to send and to diff.
 
 use std::sync::Arc;
 
@@ -10,59 +10,59 @@ use imbl::ordmap::DiffItem;
 /// Namespace and name.
 pub type Key = (String, String);
 
-/// See the module. A copy costs as much as copying a pointer.
+/// Objects by namespace and name. Cloning is O(1).
 #[derive(Debug)]
-pub struct Objects<T>(OrdMap<Key, Held<T>>);
+pub struct ObjectMap<T>(OrdMap<Key, ByPointer<T>>);
 
-/// Two are the same only if they are the same allocation: nobody reads whole objects to see that nothing happened.
+/// Compares by pointer, so that detecting changes never reads the objects.
 #[derive(Debug)]
-struct Held<T>(Arc<T>);
+struct ByPointer<T>(Arc<T>);
 
-impl<T> PartialEq for Held<T> {
-    fn eq(&self, other: &Held<T>) -> bool {
+impl<T> PartialEq for ByPointer<T> {
+    fn eq(&self, other: &ByPointer<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl<T> Clone for Held<T> {
+impl<T> Clone for ByPointer<T> {
     fn clone(&self) -> Self {
-        Held(self.0.clone())
+        ByPointer(self.0.clone())
     }
 }
 
-impl<T> Clone for Objects<T> {
+impl<T> Clone for ObjectMap<T> {
     fn clone(&self) -> Self {
-        Objects(self.0.clone())
+        ObjectMap(self.0.clone())
     }
 }
 
-impl<T> Default for Objects<T> {
+impl<T> Default for ObjectMap<T> {
     fn default() -> Self {
-        Objects(OrdMap::new())
+        ObjectMap(OrdMap::new())
     }
 }
 
-/// The same allocations in the same places.
-impl<T> PartialEq for Objects<T> {
-    fn eq(&self, other: &Objects<T>) -> bool {
+/// Equal if the same keys map to the same allocations.
+impl<T> PartialEq for ObjectMap<T> {
+    fn eq(&self, other: &ObjectMap<T>) -> bool {
         self.0 == other.0
     }
 }
 
-impl<T> Objects<T> {
+impl<T> ObjectMap<T> {
     pub fn get(&self, key: &Key) -> Option<&Arc<T>> {
         self.0.get(key).map(|held| &held.0)
     }
 
     pub fn insert(&mut self, key: Key, object: Arc<T>) {
-        self.0.insert(key, Held(object));
+        self.0.insert(key, ByPointer(object));
     }
 
     pub fn remove(&mut self, key: &Key) {
         self.0.remove(key);
     }
 
-    /// Takes out all objects of a namespace.
+    /// Removes all objects of a namespace.
     pub fn remove_namespace(&mut self, namespace: &str) {
         let from = self.0.range((namespace.to_owned(), String::new())..);
         let keys: Vec<Key> = from.map(|(key, _)| key).take_while(|(of, _)| of == namespace).cloned().collect();
@@ -91,10 +91,10 @@ impl<T> Objects<T> {
         from.take_while(move |((of, _), _)| of == namespace).map(|(_, held)| &held.0)
     }
 
-    /// What is not the same in `later`: its key, as it is here, and as it is there. Costs as much as there are differences.
+    /// The entries that differ in `later`, with the old and new value. The cost is proportional to the differences.
     pub fn differences<'a>(
         &'a self,
-        later: &'a Objects<T>,
+        later: &'a ObjectMap<T>,
     ) -> impl Iterator<Item = (&'a Key, Option<&'a Arc<T>>, Option<&'a Arc<T>>)> {
         self.0.diff(&later.0).map(|difference| match difference {
             DiffItem::Add(key, after) => (key, None, Some(&after.0)),
@@ -113,8 +113,8 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_told_and_a_namespace_has_its_own() {
-        let mut before = Objects::default();
+    fn diffs_snapshots_and_lists_by_namespace() {
+        let mut before = ObjectMap::default();
         for n in 0..1000 {
             before.insert(key(&format!("n{}", n % 10), &format!("o{n}")), Arc::new(n));
         }

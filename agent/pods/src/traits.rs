@@ -1,24 +1,22 @@
-//! What the pods need from outside: a network, tokens, images.
+//! Traits for the pod manager's dependencies: networking, tokens and images.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
-use skiff_runtime::image::Progress;
+use skiff_runtime::image::PullProgress;
 use tokio::sync::watch;
 
-/// Who a pod is.
+/// Identifies a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodIdentity {
-    /// Namespace.
     pub namespace: String,
-    /// Name.
     pub name: String,
     /// Unique over time.
     pub uid: String,
 }
 
-/// A port of the node that leads to a pod.
+/// A node port that is forwarded to a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     /// Port on the node.
@@ -31,9 +29,10 @@ pub struct HostPort {
     pub protocol: String,
 }
 
-/// Wires pods. Both calls are idempotent: an agent that came back calls them again.
+/// Attaches pods to the network. Both calls are idempotent, because a restarted agent repeats them.
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Gives the pod whose network namespace is at `netns` an address of each family. `bandwidth`: the most that it receives and sends, in bits a second.
+    /// Assigns one address per IP family in the namespace `netns`. `bandwidth` holds the ingress and egress limits in
+    /// bits per second.
     fn attach(
         &self,
         pod: PodIdentity,
@@ -41,7 +40,7 @@ pub trait PodNetwork: Send + Sync + 'static {
         ports: Vec<HostPort>,
         bandwidth: [Option<u64>; 2],
     ) -> BoxFuture<'static, Result<Vec<IpAddr>, NodeError>>;
-    /// Takes everything back that `attach` gave.
+    /// Reverts `attach`.
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>>;
 }
 
@@ -52,126 +51,116 @@ pub struct TokenRequest {
     pub namespace: String,
     /// The account.
     pub service_account: String,
-    /// Whom the token is for; empty is the API server.
+    /// The token's audience. Empty means the API server.
     pub audience: String,
-    /// How long it is good.
+    /// The token's lifetime.
     pub expiration_seconds: i64,
-    /// The pod that it is bound to.
+    /// The pod that the token is bound to.
     pub pod_name: String,
-    /// Which pod of that name.
     pub pod_uid: String,
 }
 
-/// Asks the API for tokens.
+/// Requests service account tokens from the API server.
 pub trait TokenSource: Send + Sync + 'static {
     /// A fresh token.
     fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, NodeError>>;
 }
 
-/// Asks the API for RuntimeClasses.
+/// Looks up RuntimeClasses in the API server.
 pub trait RuntimeClasses: Send + Sync + 'static {
     /// The handler of the class of this name.
     fn handler(&self, class: String) -> BoxFuture<'static, Result<String, NodeError>>;
 }
 
-/// When to look for a newer image.
+/// The image pull policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullPolicy {
     /// Before every start.
     Always,
-    /// When it is not here.
+    /// Only if the image is missing.
     IfNotPresent,
     /// Never.
     Never,
 }
 
-/// An image that is here.
+/// An image that is present on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnsuredImage {
     /// The runtime's id.
     pub id: String,
-    /// What the status shows: `repository@digest`, or the id.
+    /// The reference shown in the status: `repository@digest`, or the ID.
     pub image_ref: String,
-    /// What it says about running it.
+    /// The image's runtime configuration.
     pub config: skiff_runtime::ImageConfig,
-    /// It was here already.
+    /// The image was already present.
     pub present: bool,
-    /// Of all its blobs.
+    /// The total size of its blobs.
     pub size_bytes: u64,
 }
 
-/// Why an image is not here, with the reasons that people know from the kubelet.
+/// The reason that an image is unavailable. Reasons match the kubelet's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
     /// `InvalidImageName`.
     #[error("Failed to apply default image tag {image:?}: {why}")]
     InvalidName {
-        /// As written.
         image: String,
         /// The rule that it breaks.
         why: String,
     },
     /// `ErrImageNeverPull`.
     #[error("Container image {image:?} is not present with pull policy of Never")]
-    NeverPull {
-        /// As written.
-        image: String,
-    },
-    /// `ErrImageNeverPull`: it is here, but another's credentials brought it.
+    NeverPull { image: String },
+    /// `ErrImageNeverPull`: the image is present, but was pulled with other credentials.
     #[error(
-        "Container image {image:?} is present, but was pulled with credentials that this pod does not have, and the pull policy of Never forbids to ask the registry"
+        "Container image {image:?} is present, but was pulled with credentials that this pod does not have, and the pull policy of Never prevents checking with the registry"
     )]
-    NotYours {
-        /// As written.
-        image: String,
-    },
-    /// `ErrImagePull`, unless room can be made.
+    OtherCredentials { image: String },
+    /// `ErrImagePull`, unless disk space can be freed.
     #[error("Failed to pull image {image:?}: {why}")]
-    NoRoom {
-        /// As written.
+    NoSpace {
         image: String,
-        /// How much is missing where.
+        /// The missing space and its location.
         why: String,
     },
     /// `ErrImagePull`, later `ImagePullBackOff`.
     #[error("Failed to pull image {image:?}: {why}")]
     Pull {
-        /// As written.
         image: String,
-        /// The registry's or the network's words.
+        /// The registry or network error.
         why: String,
     },
 }
 
 impl ImageError {
-    /// The reason as a container's status shows it.
+    /// The reason for the container status.
     pub fn reason(&self) -> &'static str {
         match self {
             ImageError::InvalidName { .. } => "InvalidImageName",
-            ImageError::NeverPull { .. } | ImageError::NotYours { .. } => "ErrImageNeverPull",
-            ImageError::Pull { .. } | ImageError::NoRoom { .. } => "ErrImagePull",
+            ImageError::NeverPull { .. } | ImageError::OtherCredentials { .. } => "ErrImageNeverPull",
+            ImageError::Pull { .. } | ImageError::NoSpace { .. } => "ErrImagePull",
         }
     }
 
-    /// The reason of the event that tells it.
+    /// The reason for the event.
     pub fn event(&self) -> &'static str {
         match self {
             ImageError::InvalidName { .. } => "InspectFailed",
-            ImageError::NeverPull { .. } | ImageError::NotYours { .. } => "ErrImageNeverPull",
-            ImageError::Pull { .. } | ImageError::NoRoom { .. } => "Failed",
+            ImageError::NeverPull { .. } | ImageError::OtherCredentials { .. } => "ErrImageNeverPull",
+            ImageError::Pull { .. } | ImageError::NoSpace { .. } => "Failed",
         }
     }
 }
 
-/// Brings images here.
+/// Pulls images to the node.
 pub trait ImageSource: Send + Sync + 'static {
-    /// Makes sure that an image is here. `pull_configs`: Docker configurations from pull secrets, in order.
+    /// Ensures that an image is present. `pull_configs` are the Docker configurations from pull secrets, in order.
     fn ensure(
         &self,
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
-        progress: watch::Sender<Progress>,
+        progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>>;
 }
 

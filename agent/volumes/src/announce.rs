@@ -1,7 +1,7 @@
-//! What the cluster hears of a node's drivers and their volumes: its CSINode, labels of topology, and the volumes that must not be taken from it.
+//! Publishes a node's CSI state: its CSINode, topology labels and volumes in use.
 
 use crate::cluster::{Cluster, STORAGE};
-use crate::records::Records;
+use crate::records::MountRecords;
 use serde_json::{Value, json};
 use skiff_csi::csi::NodeGetInfoResponse;
 use skiff_types::meta;
@@ -11,13 +11,13 @@ fn path(cluster: &dyn Cluster) -> String {
     format!("{STORAGE}/csinodes/{}", cluster.node())
 }
 
-/// The node has this driver.
+/// Adds a driver to the node's CSINode.
 pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoResponse) -> Result<(), String> {
     let segments = info.accessible_topology.clone().unwrap_or_default().segments;
     let node = cluster.find(&cluster.node_path()).await?;
     for (key, value) in &segments {
         if let Some(has) = meta::label(&node, key).filter(|has| has != value) {
-            return Err(format!("it says that the node is in {key}={value}, and the node has that label with {has:?}"));
+            return Err(format!("it reports the topology {key}={value}, but the node has that label with {has:?}"));
         }
     }
     let lacks = |node: &Value| segments.keys().any(|key| meta::label(node, key).is_none());
@@ -38,8 +38,8 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
             json!({"metadata": {"name": cluster.node(), "ownerReferences": [owner]}, "spec": {"drivers": [entry]}});
         return cluster.post(&format!("{STORAGE}/csinodes"), object).await.map(drop);
     }
-    // An entry cannot change, only go and come.
-    keep_drivers(cluster, |other| other != name).await?;
+    // Entries are immutable, so remove and re-add it.
+    retain_drivers(cluster, |other| other != name).await?;
     let add = |object: &Value| {
         let all = [meta::list_at(object, &["spec", "drivers"]), std::slice::from_ref(&entry)].concat();
         Some(json!({"spec": {"drivers": all}}))
@@ -47,8 +47,8 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
     cluster.change(&path(cluster), "", add).await
 }
 
-/// The node has no drivers but these.
-pub async fn keep_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), String> {
+/// Removes the drivers for which `stays` is false.
+pub async fn retain_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), String> {
     let patch = |object: &Value| {
         let all = meta::list_at(object, &["spec", "drivers"]);
         let left: Vec<_> = all.iter().filter(|one| stays(meta::str_at(one, &["name"]))).collect();
@@ -57,20 +57,20 @@ pub async fn keep_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -
     cluster.change(&path(cluster), "", patch).await
 }
 
-/// The node has no devices but those of these drivers. One that comes back offers its own again.
-pub async fn keep_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), String> {
+/// Deletes the ResourceSlices of all other drivers. A driver that returns publishes its own again.
+pub async fn retain_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), String> {
     let others: String = drivers.iter().map(|name| format!(",spec.driver!%3D{name}")).collect();
     let path =
         format!("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.nodeName%3D{}{others}", cluster.node());
     cluster.delete(&path).await
 }
 
-/// Every attached volume that has a record is in use.
-pub async fn in_use(cluster: &dyn Cluster, records: &Records) -> Result<(), String> {
+/// Reports every attached volume with a record as in use.
+pub async fn in_use(cluster: &dyn Cluster, records: &MountRecords) -> Result<(), String> {
     let patch = |node: &Value| {
         let names: BTreeSet<_> = records.find(|_| true).into_iter().filter_map(|one| Some(one.attachment?.1)).collect();
-        let told = meta::list_at(node, &["status", "volumesInUse"]).iter().filter_map(Value::as_str);
-        told.ne(names.iter().map(String::as_str)).then(|| json!({"status": {"volumesInUse": names}}))
+        let reported = meta::list_at(node, &["status", "volumesInUse"]).iter().filter_map(Value::as_str);
+        reported.ne(names.iter().map(String::as_str)).then(|| json!({"status": {"volumesInUse": names}}))
     };
     cluster.change(&cluster.node_path(), "/status", patch).await
 }

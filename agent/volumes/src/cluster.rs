@@ -1,9 +1,9 @@
-//! What volumes need of the cluster: the API, with the rights of their node.
+//! Kubernetes API client trait for the node's volume operations, which use the node's credentials.
 
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
 use serde_json::{Value, json};
-use skiff_csi::terms::{Texts, secrets};
+use skiff_csi::convert::{StringMap, secrets};
 use std::sync::Arc;
 
 skiff_types::message_error! {
@@ -12,30 +12,30 @@ skiff_types::message_error! {
 }
 
 pub(crate) const STORAGE: &str = "/apis/storage.k8s.io/v1";
-/// Attempts at a write that somebody else's write came before.
+/// Attempts for a write that conflicts with another.
 const ATTEMPTS: usize = 10;
 
-/// The cluster, as a node reaches it.
+/// The node's API client.
 pub trait Cluster: Send + Sync + 'static {
     /// The node's name.
     fn node(&self) -> &str;
-    /// One request (a patch is a merge patch); the code and the document of its answer.
+    /// Sends a request, and returns the status code and body. Patches are merge patches.
     fn request(
         &self,
         method: &'static str,
         path: String,
         body: Value,
     ) -> BoxFuture<'_, Result<(u16, Value), ApiFailure>>;
-    /// The volume of a claim that a pod of the node has, as the node was told last.
+    /// The last known volume of a local pod's PVC.
     fn volume(&self, namespace: &str, claim: &str) -> Option<Arc<PersistentVolume>>;
-    /// Tells a warning about the node.
+    /// Emits a warning event for the node.
     fn warn(&self, reason: &str, message: String);
 }
 
-fn document(method: &str, path: &str, (code, answer): (u16, Value)) -> Result<Value, String> {
+fn document(method: &str, path: &str, (code, response): (u16, Value)) -> Result<Value, String> {
     match code {
-        200..300 => Ok(answer),
-        _ => Err(format!("{method} {path}: {code} {}", answer["message"].as_str().unwrap_or_default())),
+        200..300 => Ok(response),
+        _ => Err(format!("{method} {path}: {code} {}", response["message"].as_str().unwrap_or_default())),
     }
 }
 
@@ -44,11 +44,11 @@ impl dyn Cluster {
         format!("/api/v1/nodes/{}", self.node())
     }
 
-    /// Null for what is not there.
+    /// Gets an object, or null if it does not exist.
     pub async fn find(&self, path: &str) -> Result<Value, ApiFailure> {
         match self.request("GET", path.into(), Value::Null).await? {
             (404, _) => Ok(Value::Null),
-            answer => Ok(document("GET", path, answer)?),
+            response => Ok(document("GET", path, response)?),
         }
     }
 
@@ -60,7 +60,8 @@ impl dyn Cluster {
         document("DELETE", path, self.request("DELETE", path.into(), Value::Null).await?).map(drop)
     }
 
-    /// Patches an object, or what stands `below` it, as it was when `patch` saw it. A request that was given up and arrives late therefore undoes nothing.
+    /// Patches an object or its subresource `below`, conditional on the version that `patch` saw. A late, abandoned
+    /// request therefore cannot undo anything.
     pub(crate) async fn change(
         &self,
         path: &str,
@@ -73,18 +74,18 @@ impl dyn Cluster {
             patch["metadata"]["resourceVersion"] = json!(skiff_types::meta::resource_version(&object));
             match self.request("PATCH", format!("{path}{below}"), patch).await? {
                 (409, _) => {}
-                answer => return document("PATCH", path, answer).map(drop),
+                response => return document("PATCH", path, response).map(drop),
             }
         }
         Err(format!("{path} keeps changing"))
     }
 
-    pub(crate) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<Texts, String> {
+    pub(crate) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<StringMap, String> {
         let Some(SecretReference { namespace: Some(namespace), name: Some(name) }) = reference else {
-            return Ok(Texts::new());
+            return Ok(StringMap::new());
         };
         match self.find(&format!("/api/v1/namespaces/{namespace}/secrets/{name}")).await? {
-            Value::Null => Err(format!("the Secret {namespace}/{name}, which the driver is to be given, is not there")),
+            Value::Null => Err(format!("the Secret {namespace}/{name}, which the driver needs, does not exist")),
             secret => Ok(secrets(&secret)?),
         }
     }

@@ -1,22 +1,24 @@
-//! Mounts volumes for pods and takes them away again. One thing happens to a volume at a time; different volumes do not wait for each other.
+//! Volume manager: mounts and unmounts volumes for pods. Operations are serialized per volume and independent across
+//! volumes.
 //!
-//! Every step may be taken twice, so whoever fails begins again from the start. A driver is not believed: what it says it has mounted or unmounted is looked for.
+//! Every step is idempotent, so a failed operation restarts from the top. Mounts and unmounts that a driver reports are
+//! verified.
 
 use crate::cluster::{Cluster, STORAGE};
-use crate::paths::{KubeletDir, aside, is_mounted, make};
-use crate::publish::{self, Publication, RESERVED};
-use crate::records::{Record, Records, lock};
-use crate::registry::{Driver, Registry, Sort};
+use crate::paths::{KubeletDir, create_dir, is_mounted, run_blocking};
+use crate::publish::{self, PublishPlan, RESERVED};
+use crate::records::{MountRecord, MountRecords, lock};
+use crate::registry::{Driver, DriverKind, DriverRegistry};
+use crate::spec::{MountSpec, Ownership, Source};
 use crate::stats::{self, VolumeStats};
-use crate::wanted::{Ownership, Source, Wanted};
-use crate::{announce, growth, nfs};
+use crate::{announce, expansion, nfs};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Map, Value, json};
-use skiff_csi::calls::{ask, connect, undo};
+use skiff_csi::calls::{call_driver, connect, undo};
+use skiff_csi::convert::{CsiVolume, size_bytes, string_map};
 use skiff_csi::csi::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
-use skiff_csi::terms::{Driven, size_bytes, texts};
 use skiff_types::meta;
 use skiff_types::read::Decode as _;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -32,53 +34,58 @@ skiff_types::message_error! {
     VolumeError
 }
 
-/// How long an attachment is waited for before the pod is told why it waits.
-const ATTACH_MAX: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long to wait for an attachment before reporting the delay to the pod.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The volumes of a node.
-pub struct Mounts {
+/// The node's volume manager.
+pub struct VolumeManager {
     pub dir: KubeletDir,
     pub cluster: Arc<dyn Cluster>,
-    registry: Arc<Registry>,
-    records: Records,
-    /// By driver and handle.
-    turns: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// Held while the cluster is told what is in use.
-    telling: Mutex<()>,
+    registry: Arc<DriverRegistry>,
+    records: MountRecords,
+    /// One lock per driver and volume handle.
+    volume_locks: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    /// Held while `volumesInUse` is updated.
+    report_lock: Mutex<()>,
     freed: Notify,
 }
 
-impl Mounts {
-    /// `records`: a directory that outlives the agent.
-    pub fn open(dir: KubeletDir, records: PathBuf, cluster: Arc<dyn Cluster>) -> Result<Arc<Mounts>, VolumeError> {
-        let (registry, records) = (Arc::new(Registry::new(dir.clone(), cluster.clone())), Records::open(records)?);
-        let (turns, telling, freed) = Default::default();
-        Ok(Arc::new(Mounts { dir, cluster, registry, records, turns, telling, freed }))
+impl VolumeManager {
+    /// `records` is a directory that persists across agent restarts.
+    pub fn open(
+        dir: KubeletDir,
+        records: PathBuf,
+        cluster: Arc<dyn Cluster>,
+    ) -> Result<Arc<VolumeManager>, VolumeError> {
+        let (registry, records) =
+            (Arc::new(DriverRegistry::new(dir.clone(), cluster.clone())), MountRecords::open(records)?);
+        let (volume_locks, report_lock, freed) = Default::default();
+        Ok(Arc::new(VolumeManager { dir, cluster, registry, records, volume_locks, report_lock, freed }))
     }
 
-    /// Finds drivers and tells the cluster of volumes that are free, for ever.
+    /// Discovers drivers and reports released volumes. Never returns.
     pub async fn run(self: Arc<Self>) {
         for record in self.records.find(|record| record.published) {
-            self.follow(record);
+            self.spawn_maintenance(record);
         }
         if self.dir.0.join("plugins").exists() {
             self.freed.notify_one();
         }
-        let tell = async {
+        let report_loop = async {
             loop {
                 self.freed.notified().await;
-                while let Err(why) = self.tell_in_use().await {
-                    tracing::debug!("saying which volumes are in use, trying again: {why}");
-                    sleep(LOOK_EVERY).await;
+                while let Err(reason) = self.report_in_use().await {
+                    tracing::debug!("failed to report volumes in use, retrying: {reason}");
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        tokio::select! { () = self.registry.clone().run() => {}, () = tell => {} }
+        tokio::select! { () = self.registry.clone().run() => {}, () = report_loop => {} }
     }
 
-    /// The uids of the pods for which something may be mounted.
+    /// The UIDs of pods that may have mounts.
     pub fn pods(&self) -> BTreeSet<String> {
         self.records.find(|_| true).into_iter().map(|record| record.pod_uid).collect()
     }
@@ -88,141 +95,154 @@ impl Mounts {
         Ok(connect(&self.registry.get(driver).await?.socket).await.map_err(String::from)?)
     }
 
-    /// The same to a driver of devices.
+    /// A connection to a DRA driver.
     pub async fn connect_for_devices(&self, driver: &str) -> Result<UnixStream, VolumeError> {
-        Ok(connect(&self.registry.find(Sort::Devices, driver).await?.socket).await.map_err(String::from)?)
+        Ok(connect(&self.registry.find(DriverKind::Devices, driver).await?.socket).await.map_err(String::from)?)
     }
 
-    /// How full the volumes of claims are, each once.
+    /// Usage statistics, one entry per PVC.
     pub async fn stats(&self) -> Vec<VolumeStats> {
         let by_claim: BTreeMap<_, _> =
             self.records.find(|one| one.published).into_iter().map(|one| (one.claim.clone(), one)).collect();
-        let asked = by_claim.into_values().map(|record| stats::ask(&self.registry, record));
-        futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+        let requested = by_claim.into_values().map(|record| stats::query(&self.registry, record));
+        futures_util::future::join_all(requested).await.into_iter().flatten().collect()
     }
 
-    /// Mounts a volume at its target. What a failure leaves goes with [`Mounts::tear_down`].
+    /// Mounts a volume at its target. After a failure, [`VolumeManager::tear_down`] cleans up.
     pub async fn set_up(
         self: &Arc<Self>,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &MountSpec,
         read_only: bool,
     ) -> Result<Ownership, VolumeError> {
         let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
-        let mut record = Record { target: wanted.target(&pod_uid), pod_uid, read_only, ..Record::default() };
+        let mut record = MountRecord { target: wanted.target(&pod_uid), pod_uid, read_only, ..MountRecord::default() };
         record.driver = match wanted.source.clone() {
             Source::Nfs(source, options) => {
                 record.handle.clone_from(&record.target);
-                self.records.keep(&record).await?;
-                let target = self.dir.here(&record.target);
-                return Ok(aside(move || nfs::mount(&source, &options, &target)).await.map(|()| Ownership::Leave)?);
+                self.records.save(&record).await?;
+                let target = self.dir.to_host_path(&record.target);
+                return Ok(run_blocking(move || nfs::mount(&source, &options, &target))
+                    .await
+                    .map(|()| Ownership::Unchanged)?);
             }
             Source::Inline(source) => source.driver,
-            Source::Persistent(_) => wanted.driven().map(|one| one.source.driver.clone()).unwrap_or_default(),
+            Source::Persistent(_) => wanted.csi().map(|one| one.source.driver.clone()).unwrap_or_default(),
         };
         let driver = self.registry.get(&record.driver).await?;
         let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
-        let Publication { mut request, secret, gives } = publish::plan(pod, wanted, &object, &driver.can)?;
+        let PublishPlan { mut request, secret, applies_fs_group } =
+            publish::plan(pod, wanted, &object, &driver.capabilities)?;
         (request.readonly, request.secrets) = (read_only, self.cluster.secrets(secret.as_ref()).await?);
         (record.handle, record.staging) = (request.volume_id.clone(), request.staging_target_path.clone());
-        let claim = wanted.driven().and_then(|volume| volume.spec.claim_ref.clone());
+        let claim = wanted.csi().and_then(|volume| volume.spec.claim_ref.clone());
         record.claim = claim.and_then(|claim| claim.namespace.zip(claim.name));
         let name = pod.metadata.namespace.clone().zip(pod.metadata.name.clone());
         record.republish = name.filter(|_| object["spec"]["requiresRepublish"] == true);
-        let attached = wanted.driven().filter(|_| object["spec"]["attachRequired"] != false);
+        let attached = wanted.csi().filter(|_| object["spec"]["attachRequired"] != false);
         if let Some(volume) = attached {
-            let attachment = self.attachment(volume, ATTACH_MAX).await?;
-            request.publish_context = texts(&attachment["status"]["attachmentMetadata"]);
+            let attachment = self.attachment(volume, ATTACH_TIMEOUT).await?;
+            request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
             record.attachment = Some((meta::uid(&attachment).into(), volume.unique_name()));
         }
-        let _turn = self.turn(&record).await;
-        self.take(&mut record, attached).await?;
-        if let Some(volume) = wanted.driven().filter(|_| !record.staging.is_empty()) {
+        let _guard = self.lock_volume(&record).await;
+        self.acquire(&mut record, attached).await?;
+        if let Some(volume) = wanted.csi().filter(|_| !record.staging.is_empty()) {
             self.stage(&driver, volume, &request).await?;
         }
         self.add_tokens(pod, &object, &mut request).await?;
         self.publish(&driver, wanted, request).await?;
         if !std::mem::replace(&mut record.published, true) {
-            self.records.keep(&record).await?;
-            self.follow(record.clone());
+            self.records.save(&record).await?;
+            self.spawn_maintenance(record.clone());
         }
         Ok(match self.records.of_volume(&record).len() {
-            _ if !gives || read_only => Ownership::Leave,
-            1 => Ownership::Give,
-            _ => Ownership::GiveOnce,
+            _ if !applies_fs_group || read_only => Ownership::Unchanged,
+            1 => Ownership::Apply,
+            _ => Ownership::ApplyOnMismatch,
         })
     }
 
-    /// Undoes all that was begun for a pod; each volume also when another cannot be.
+    /// Unmounts all of a pod's volumes, continuing after errors.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
-        let release = |record: Record| async move {
-            let _turn = self.turn(&record).await;
-            let told = |why| format!("UnmountVolume.TearDown failed for volume {:?} : {why}", record.handle);
-            self.release(&record).await.map_err(told)
+        let release = |record: MountRecord| async move {
+            let _guard = self.lock_volume(&record).await;
+            let teardown_error =
+                |reason| format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", record.handle);
+            self.release(&record).await.map_err(teardown_error)
         };
         let all = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
         Ok(futures_util::future::join_all(all).await.into_iter().collect::<Result<(), String>>()?)
     }
 
-    async fn turn(&self, record: &Record) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = lock(&self.turns);
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            turns.entry(format!("{}^{}", record.driver, record.handle)).or_default().clone()
+    async fn lock_volume(&self, record: &MountRecord) -> OwnedMutexGuard<()> {
+        let lock_volume = {
+            let mut volume_locks = lock(&self.volume_locks);
+            volume_locks.retain(|_, lock_volume| Arc::strong_count(lock_volume) > 1);
+            volume_locks.entry(format!("{}^{}", record.driver, record.handle)).or_default().clone()
         };
-        turn.lock_owned().await
+        lock_volume.lock_owned().await
     }
 
-    async fn tell_in_use(&self) -> Result<(), String> {
-        let _turn = self.telling.lock().await;
+    async fn report_in_use(&self) -> Result<(), String> {
+        let _guard = self.report_lock.lock().await;
         announce::in_use(&*self.cluster, &self.records).await
     }
 
-    /// The volume's VolumeAttachment to this node, once it is in force.
-    async fn attachment(&self, volume: Driven<'_>, patience: Duration) -> Result<Value, String> {
-        let (name, begun) = (volume.attachment(self.cluster.node()), Instant::now());
+    /// Waits for the volume's VolumeAttachment to this node to be attached.
+    async fn attachment(&self, volume: CsiVolume<'_>, max_wait: Duration) -> Result<Value, String> {
+        let (name, started) = (volume.attachment(self.cluster.node()), Instant::now());
         loop {
-            // One that is not there yet is forbidden to the node.
+            // The node gets 403 for an attachment that does not exist yet.
             let (_, found) =
                 self.cluster.request("GET", format!("{STORAGE}/volumeattachments/{name}"), Value::Null).await?;
             if meta::bool_at(&found, &["status", "attached"]) && !meta::is_being_deleted(&found) {
                 return Ok(found);
             }
-            if begun.elapsed() >= patience {
-                let why = found["status"]["attachError"]["message"].as_str();
-                let why = why.unwrap_or("`kubectl get volumeattachments` says where it is");
-                return Err(format!("it is not attached to this node yet: {why}"));
+            if started.elapsed() >= max_wait {
+                let reason = found["status"]["attachError"]["message"].as_str();
+                let reason = reason.unwrap_or("see `kubectl get volumeattachments`");
+                return Err(format!("it is not attached to this node yet: {reason}"));
             }
-            sleep((begun.elapsed() / 4).clamp(LOOK_EVERY / 50, LOOK_EVERY)).await;
+            sleep((started.elapsed() / 4).clamp(POLL_INTERVAL / 50, POLL_INTERVAL)).await;
         }
     }
 
-    /// Writes the record. The attachment is read again after the node has said that it uses the volume: who detaches it later has heard that.
-    async fn take(&self, record: &mut Record, attached: Option<Driven<'_>>) -> Result<(), String> {
+    /// Writes the record, reports the volume as in use, then rereads the attachment. Any later detach has therefore
+    /// seen it in use.
+    async fn acquire(&self, record: &mut MountRecord, attached: Option<CsiVolume<'_>>) -> Result<(), String> {
         for other in self.records.of_volume(record) {
             match (other.target == record.target, other.attachment == record.attachment) {
                 (true, true) => record.published = other.published,
                 (true, false) => self.release(&other).await?,
                 (false, true) => {}
-                // Another node may have written to it since, of which the file system that is mounted here knows nothing.
+                // Another node may have written to it since, which makes the file system mounted here stale.
                 (false, false) => {
-                    return Err(format!("it was taken from this node, and pod {} has not let go yet", other.pod_uid));
+                    return Err(format!(
+                        "it was detached from this node, and pod {} has not released it yet",
+                        other.pod_uid
+                    ));
                 }
             }
         }
-        self.records.keep(record).await?;
+        self.records.save(record).await?;
         let (Some(volume), Some((uid, _))) = (attached, &record.attachment) else { return Ok(()) };
-        self.tell_in_use().await?;
+        self.report_in_use().await?;
         let still = self.attachment(volume, Duration::ZERO).await;
         if still.as_ref().is_ok_and(|found| meta::uid(found) == uid) {
             return Ok(());
         }
-        // Otherwise each would wait for the other: the pod for an attachment, and its end for the node.
+        // Release it to avoid a deadlock: the pod would wait for an attachment, and the detach for the node.
         self.release(record).await?;
-        Err(still.err().unwrap_or_else(|| "it was attached anew meanwhile".into()))
+        Err(still.err().unwrap_or_else(|| "it was reattached in the meantime".into()))
     }
 
-    async fn stage(&self, driver: &Driver, volume: Driven<'_>, like: &NodePublishVolumeRequest) -> Result<(), String> {
+    async fn stage(
+        &self,
+        driver: &Driver,
+        volume: CsiVolume<'_>,
+        like: &NodePublishVolumeRequest,
+    ) -> Result<(), String> {
         let request = NodeStageVolumeRequest {
             volume_id: like.volume_id.clone(),
             publish_context: like.publish_context.clone(),
@@ -231,22 +251,22 @@ impl Mounts {
             secrets: self.cluster.secrets(volume.source.node_stage_secret_ref.as_ref()).await?,
             volume_context: volume.source.volume_attributes.clone().unwrap_or_default(),
         };
-        let dir = self.dir.here(&request.staging_target_path);
-        aside(move || if is_mounted(&dir)? { Ok(()) } else { make(&dir) }).await?;
-        ask("NodeStageVolume", driver.client().await?.node_stage_volume(request)).await?;
+        let dir = self.dir.to_host_path(&request.staging_target_path);
+        run_blocking(move || if is_mounted(&dir)? { Ok(()) } else { create_dir(&dir) }).await?;
+        call_driver("NodeStageVolume", driver.client().await?.node_stage_volume(request)).await?;
         Ok(())
     }
 
-    /// The tokens of the pod's account that the CSIDriver asks for.
+    /// Adds the service account tokens that the CSIDriver requests.
     async fn add_tokens(&self, pod: &Pod, object: &Value, to: &mut NodePublishVolumeRequest) -> Result<(), String> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{}/token", publish::account(pod));
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid});
         let mut tokens = Map::new();
-        for asked in meta::list_at(object, &["spec", "tokenRequests"]) {
-            let audience = meta::str_at(asked, &["audience"]);
+        for requested in meta::list_at(object, &["spec", "tokenRequests"]) {
+            let audience = meta::str_at(requested, &["audience"]);
             let audiences = if audience.is_empty() { vec![] } else { vec![audience] };
-            let spec = json!({"audiences": audiences, "expirationSeconds": asked["expirationSeconds"], "boundObjectRef": bound});
+            let spec = json!({"audiences": audiences, "expirationSeconds": requested["expirationSeconds"], "boundObjectRef": bound});
             tokens.insert(audience.into(), self.cluster.post(&path, json!({"spec": spec})).await?["status"].clone());
         }
         if !tokens.is_empty() {
@@ -257,38 +277,44 @@ impl Mounts {
         Ok(())
     }
 
-    async fn publish(&self, driver: &Driver, wanted: &Wanted, request: NodePublishVolumeRequest) -> Result<(), String> {
-        let target = self.dir.here(&request.target_path);
-        target.parent().map_or(Ok(()), make)?;
-        ask("NodePublishVolume", driver.client().await?.node_publish_volume(request)).await?;
-        // A device may be a node that the driver made, and what ends with its pod a plain directory.
-        let may_be_plain = wanted.is_block() || wanted.driven().is_none();
+    async fn publish(
+        &self,
+        driver: &Driver,
+        wanted: &MountSpec,
+        request: NodePublishVolumeRequest,
+    ) -> Result<(), String> {
+        let target = self.dir.to_host_path(&request.target_path);
+        target.parent().map_or(Ok(()), create_dir)?;
+        call_driver("NodePublishVolume", driver.client().await?.node_publish_volume(request)).await?;
+        // A block volume may be a device node that the driver created, and an inline volume a plain directory.
+        let may_be_plain = wanted.is_block() || wanted.csi().is_none();
         let is_plain = || target.symlink_metadata().is_ok_and(|found| !found.is_symlink());
         if is_mounted(&target)? || may_be_plain && is_plain() {
             return Ok(());
         }
         Err(format!(
-            "the driver {} says that it has mounted it, and nothing is mounted on the node; its pod needs the kubelet's directory with mountPropagation Bidirectional",
+            "the driver {} reported success, but nothing is mounted on the node; its pod needs the kubelet's directory with mountPropagation Bidirectional",
             driver.name
         ))
     }
 
-    /// For who has the volume's turn.
-    async fn release(&self, record: &Record) -> Result<(), String> {
-        let clear = |path: &str| match is_mounted(&self.dir.here(path))? {
-            true => Err(format!("{path} is said to be unmounted, and is not")),
+    /// Unpublishes and unstages a volume. The caller must hold its lock.
+    async fn release(&self, record: &MountRecord) -> Result<(), String> {
+        let clear = |path: &str| match is_mounted(&self.dir.to_host_path(path))? {
+            true => Err(format!("{path} is still mounted after it was reported as unmounted")),
             false => {
                 self.dir.clear(path);
                 Ok(())
             }
         };
         if record.driver.is_empty() {
-            let target = self.dir.here(&record.target);
-            aside(move || nfs::unmount(&target)).await?;
+            let target = self.dir.to_host_path(&record.target);
+            run_blocking(move || nfs::unmount(&target)).await?;
             clear(&record.target)?;
         } else {
             let mut node = self.registry.get(&record.driver).await?.client().await?;
-            let Record { handle: volume_id, target: target_path, staging: staging_target_path, .. } = record.clone();
+            let MountRecord { handle: volume_id, target: target_path, staging: staging_target_path, .. } =
+                record.clone();
             let request = NodeUnpublishVolumeRequest { volume_id: volume_id.clone(), target_path };
             undo("NodeUnpublishVolume", node.node_unpublish_volume(request)).await?;
             clear(&record.target)?;
@@ -299,44 +325,45 @@ impl Mounts {
                 clear(&record.staging)?;
             }
         }
-        self.records.forget(record);
+        self.records.remove(record);
         if record.attachment.is_some() {
             self.freed.notify_one();
         }
         Ok(())
     }
 
-    fn follow(self: &Arc<Self>, record: Record) {
-        tokio::spawn(self.clone().follow_size(record.clone()));
-        tokio::spawn(self.clone().keep_published(record));
+    fn spawn_maintenance(self: &Arc<Self>, record: MountRecord) {
+        tokio::spawn(self.clone().expansion_loop(record.clone()));
+        tokio::spawn(self.clone().republish_loop(record));
     }
 
-    /// For a driver that renews what is in a volume: soon at first, for no agent may have done so for long, then once a minute. A failure takes nothing away.
-    async fn keep_published(self: Arc<Self>, record: Record) {
+    /// Implements `requiresRepublish`. It starts quickly, in case no agent ran for a while, then backs off to once a
+    /// minute. Failures leave the mount in place.
+    async fn republish_loop(self: Arc<Self>, record: MountRecord) {
         let Some((namespace, pod)) = &record.republish else { return };
-        let (mut pause, mut has_failed) = (LOOK_EVERY, false);
+        let (mut pause, mut has_failed) = (POLL_INTERVAL, false);
         loop {
             pause = RETRY_MAX.min(pause * 2);
             sleep(pause).await;
-            let _turn = self.turn(&record).await;
+            let _guard = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
                 return;
             }
             let done = Box::pin(self.republish(&record, namespace, pod)).await;
-            if let (false, Err(why)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
+            if let (false, Err(reason)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
                 self.cluster.warn(
                     "FailedRepublish",
-                    format!("publishing the volume {} of the pod {namespace}/{pod} again: {why}", record.handle),
+                    format!("publishing the volume {} of the pod {namespace}/{pod} again: {reason}", record.handle),
                 );
             }
         }
     }
 
-    /// With the secrets and tokens of now.
-    async fn republish(&self, record: &Record, namespace: &str, pod: &str) -> Result<(), String> {
+    /// Publishes again with current secrets and tokens.
+    async fn republish(&self, record: &MountRecord, namespace: &str, pod: &str) -> Result<(), String> {
         let pod = self.cluster.find(&format!("/api/v1/namespaces/{namespace}/pods/{pod}")).await?;
-        // After a reboot nothing is staged: the driver would publish an empty directory of the node's own disk.
-        let is_unstaged = !record.staging.is_empty() && !is_mounted(&self.dir.here(&record.target))?;
+        // After a reboot nothing is staged, and the driver would publish an empty directory on the node's own disk.
+        let is_unstaged = !record.staging.is_empty() && !is_mounted(&self.dir.to_host_path(&record.target))?;
         if meta::uid(&pod) != record.pod_uid || is_unstaged {
             return Ok(());
         }
@@ -344,50 +371,51 @@ impl Mounts {
         let claimed = record
             .claim
             .as_ref()
-            .and_then(|(namespace, claim)| Wanted::of_claim(&self.cluster.volume(namespace, claim)?));
+            .and_then(|(namespace, claim)| MountSpec::of_claim(&self.cluster.volume(namespace, claim)?));
         let inline: Vec<_> =
-            pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(Wanted::of_pod).collect();
+            pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(MountSpec::of_pod).collect();
         let wanted = claimed
             .into_iter()
             .chain(inline)
             .find(|one| one.target(&record.pod_uid) == record.target)
-            .ok_or("its object is gone")?;
+            .ok_or("its object no longer exists")?;
         let driver = self.registry.get(&record.driver).await?;
         let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
-        let Publication { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.can)?;
+        let PublishPlan { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.capabilities)?;
         (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
-        if let Some((volume, (uid, _))) = wanted.driven().zip(record.attachment.as_ref()) {
+        if let Some((volume, (uid, _))) = wanted.csi().zip(record.attachment.as_ref()) {
             let attachment = self.attachment(volume, Duration::ZERO).await?;
             if meta::uid(&attachment) != uid {
-                return Err("it was attached anew meanwhile".into());
+                return Err("it was reattached in the meantime".into());
             }
-            request.publish_context = texts(&attachment["status"]["attachmentMetadata"]);
+            request.publish_context = string_map(&attachment["status"]["attachmentMetadata"]);
         }
         self.add_tokens(&pod, &object, &mut request).await?;
         self.publish(&driver, &wanted, request).await
     }
 
-    /// Has a volume grow with its object, for as long as the record is there.
-    async fn follow_size(self: Arc<Self>, record: Record) {
+    /// Expands the volume when its object grows, for as long as the record exists.
+    async fn expansion_loop(self: Arc<Self>, record: MountRecord) {
         let Some((namespace, claim)) = &record.claim else { return };
-        let (mut seen_bytes, mut pause) = (0, LOOK_EVERY);
+        let (mut seen_bytes, mut pause) = (0, POLL_INTERVAL);
         loop {
-            let turn = self.turn(&record).await;
+            let lock_volume = self.lock_volume(&record).await;
             if self.records.find(|other| *other == record).is_empty() {
                 return;
             }
             let object = self.cluster.volume(namespace, claim);
-            let volume = object.as_deref().and_then(Driven::of).filter(|one| one.source.volume_handle == record.handle);
+            let volume =
+                object.as_deref().and_then(CsiVolume::of).filter(|one| one.source.volume_handle == record.handle);
             if let Some(volume) = volume.filter(|volume| size_bytes(volume.spec) != seen_bytes) {
-                match growth::follow(&*self.cluster, &self.registry, &record, volume).await {
-                    Ok(true) => (seen_bytes, pause) = (size_bytes(volume.spec), LOOK_EVERY),
+                match expansion::reconcile(&*self.cluster, &self.registry, &record, volume).await {
+                    Ok(true) => (seen_bytes, pause) = (size_bytes(volume.spec), POLL_INTERVAL),
                     other => {
-                        tracing::debug!(claim, "a volume has not grown yet: {other:?}");
+                        tracing::debug!(claim, "volume is not expanded yet: {other:?}");
                         pause = RETRY_MAX.min(pause * 2);
                     }
                 }
             }
-            drop(turn);
+            drop(lock_volume);
             sleep(pause).await;
         }
     }

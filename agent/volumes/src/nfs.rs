@@ -1,15 +1,15 @@
-//! Directories of NFS servers, mounted by the kernel's client. What `mount.nfs` would do before is done here: the server's name becomes an address, and a version is found.
+//! NFS mounts through the kernel client, without `mount.nfs`: resolves the server name and negotiates the version.
 //!
 //! Source of the options: nfs(5), mount(8).
 
-use crate::paths::{is_mounted, make};
+use crate::paths::{create_dir, is_mounted};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, umount2};
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-/// Options that are the mount's, and those that only the program `mount` reads.
+/// Options that map to mount flags, and those that only the `mount` program uses.
 const FLAGS: [(&str, MsFlags); 11] = [
     ("ro", MsFlags::MS_RDONLY),
     ("nosuid", MsFlags::MS_NOSUID),
@@ -24,7 +24,8 @@ const FLAGS: [(&str, MsFlags); 11] = [
     ("_netdev", MsFlags::empty()),
 ];
 
-/// The flags, and what the kernel is told in each attempt. Version 3 is taken only when it is asked for: its locks need a daemon on the node.
+/// The mount flags, and the option string for each attempt. Version 3 is used only on request, because its locking
+/// needs a daemon on the node.
 fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
     let (mut flags, mut data, mut versions) = (MsFlags::empty(), format!("addr={address}"), vec!["4.2", "4.1", "4.0"]);
     for option in options.iter().flat_map(|several| several.split(',')) {
@@ -38,15 +39,15 @@ fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
     (flags, versions.into_iter().map(|version| format!("vers={version},{data}")).collect())
 }
 
-/// Blocks until the server has answered, or the kernel gives up.
+/// Blocks until the server responds or the kernel times out.
 pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), String> {
     if is_mounted(target)? {
         return Ok(());
     }
-    make(target)?;
+    create_dir(target)?;
     let server = source.server.trim_matches(['[', ']']);
     let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
-    let address = address.ok_or_else(|| format!("the node finds no address for the NFS server {server:?}"))?.ip();
+    let address = address.ok_or_else(|| format!("cannot resolve the NFS server {server:?}"))?.ip();
     let host = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
     let export = format!("{host}:{}", source.path);
     let (flags, attempts) = attempts(options, address);
@@ -58,9 +59,7 @@ pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Res
             Err(error) => Err(format!("mounting {export} by NFS with {data}: {}", error.desc())),
         };
     }
-    Err(format!(
-        "{export} is not served in that version of NFS; for version 3, give the mountOptions vers=3 and nolock"
-    ))
+    Err(format!("{export} is not served in that version of NFS; for version 3, set the mountOptions vers=3 and nolock"))
 }
 
 pub fn unmount(target: &Path) -> Result<(), String> {
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_is_told() {
+    fn builds_mount_flags_and_options() {
         let check = |options: &str, flags: MsFlags, expect: &str| {
             let options: Vec<_> = options.split_whitespace().map(String::from).collect();
             let found = attempts(&options, "::1".parse().unwrap());

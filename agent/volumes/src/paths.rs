@@ -1,5 +1,5 @@
-//! The kubelet's directory, which the manifests of drivers name by heart. Where a node keeps it elsewhere (several nodes on one machine), pods and drivers still know it
-//! by that name.
+//! Path mapping for the kubelet root directory (`/var/lib/kubelet`), which CSI driver manifests hard-code. If a node
+//! stores it elsewhere (several nodes on one machine), pods and drivers still use the standard path.
 
 use nix::mount::{MsFlags, mount};
 use std::fs::{self, DirBuilder};
@@ -8,24 +8,25 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// As pods and drivers know it.
+/// The path as pods and drivers see it.
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 
-/// Where it is on this machine.
+/// The actual location on this machine.
 #[derive(Clone, Debug)]
 pub struct KubeletDir(pub PathBuf);
 
 impl KubeletDir {
-    /// What a path of a pod or a driver is on this machine.
-    pub fn here(&self, path: &str) -> PathBuf {
+    /// Translates a pod or driver path to a host path.
+    pub fn to_host_path(&self, path: &str) -> PathBuf {
         Path::new(path).strip_prefix(KUBELET_DIR).map_or_else(|_| path.into(), |rest| self.0.join(rest))
     }
 
-    /// Makes it, on a mount that is shared: what a driver mounts there reaches the node, and what is unmounted leaves the helpers of all pods too.
+    /// Creates the directory as a shared mount, so that driver mounts propagate to the node and unmounts propagate to
+    /// all pod helpers.
     pub fn share(&self) -> Result<(), String> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| make(&self.0.join(name)))?;
+        let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| create_dir(&self.0.join(name)))?;
         let share = || -> io::Result<()> {
             let (dir, none) = (self.0.canonicalize()?, None::<&str>);
             let found = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
@@ -40,14 +41,14 @@ impl KubeletDir {
         share().map_err(|error| format!("making {} a shared mount: {error}", self.0.display()))
     }
 
-    /// Removes what is empty at a path, and the empty directories above it that were made for it.
+    /// Removes an empty file or directory, and the empty parents that were created for it.
     pub(crate) fn clear(&self, path: &str) {
-        let path = self.here(path);
+        let path = self.to_host_path(path);
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file() || found.len() == 0) {
             let _ = fs::remove_file(&path);
         }
         let is_ours = |dir: &&Path| dir.strip_prefix(&self.0).is_ok_and(|rest| rest.components().count() > 1);
-        // Below `plugins`, directories further up are those of other volumes too.
+        // Below `plugins`, higher directories are shared with other volumes.
         let levels = if path.starts_with(self.0.join("pods")) { usize::MAX } else { 2 };
         for dir in path.ancestors().take_while(is_ours).take(levels) {
             let _ = fs::remove_dir(dir);
@@ -55,12 +56,12 @@ impl KubeletDir {
     }
 }
 
-pub(crate) fn make(dir: &Path) -> Result<(), String> {
+pub(crate) fn create_dir(dir: &Path) -> Result<(), String> {
     let made = DirBuilder::new().recursive(true).mode(0o750).create(dir);
-    made.map_err(|error| format!("making {}: {error}", dir.display()))
+    made.map_err(|error| format!("creating {}: {error}", dir.display()))
 }
 
-/// Whether something is mounted at a path. The path itself is not touched: a file system that hangs would hold whoever does.
+/// Whether a path is a mount point. The path itself is not accessed, because a hung file system would block.
 pub(crate) fn is_mounted(path: &Path) -> Result<bool, String> {
     let fail = |error| format!("looking for a mount at {}: {error}", path.display());
     let path = match path.parent().unwrap_or(path).canonicalize() {
@@ -70,8 +71,8 @@ pub(crate) fn is_mounted(path: &Path) -> Result<bool, String> {
     Ok(mount_of(&fs::read("/proc/self/mountinfo").map_err(fail)?, &path).is_at_path)
 }
 
-/// Does what may wait for a file system beside the tasks.
-pub(crate) async fn aside<T: Send + 'static>(
+/// Runs blocking file system work off the executor.
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
@@ -83,14 +84,15 @@ struct Mount {
     is_shared: bool,
 }
 
-/// The mount on which a path lies, in a table as proc_pid_mountinfo(5) has it.
+/// The mount that contains a path, from a proc_pid_mountinfo(5) table.
 fn mount_of(table: &[u8], path: &Path) -> Mount {
     let table = String::from_utf8_lossy(table);
     let above = table.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(4);
-        let place = fields.next()?.replace("\\040", " ");
+        let mount_point = fields.next()?.replace("\\040", " ");
         let is_shared = fields.take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
-        path.starts_with(&place).then(|| (place.len(), Mount { is_at_path: path == Path::new(&place), is_shared }))
+        path.starts_with(&mount_point)
+            .then(|| (mount_point.len(), Mount { is_at_path: path == Path::new(&mount_point), is_shared }))
     });
     above.max_by_key(|(length, _)| *length).unwrap_or_default().1
 }
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_counts_and_of_those_the_last() {
+    fn finds_nearest_and_latest_mount() {
         let table = b"1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 8:2 / /a\\040b rw shared:2 - ext4 b rw\n3 2 8:3 / /a\\040b rw - nfs shared:/ rw";
         let check = |path: &str, expect: (bool, bool)| {
             let found = mount_of(table, Path::new(path));

@@ -1,45 +1,45 @@
-//! What a driver is told of a pod's volume: a function of the pod, the volume, the driver's object and what the driver can do.
+//! Builds the `NodePublishVolume` request from the pod, the volume, the CSIDriver object and the driver's capabilities.
 //!
 //! Source of the keys and rules: Kubernetes API reference, "CSIDriver".
 
 use crate::paths::KUBELET_DIR;
 use crate::registry::{SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_MOUNT_GROUP};
-use crate::wanted::{Source, Wanted};
+use crate::spec::{MountSpec, Source};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use serde_json::Value;
+use skiff_csi::convert::{capability, hash};
 use skiff_csi::csi::{Capabilities, NodePublishVolumeRequest};
-use skiff_csi::terms::{capability, hash};
 use skiff_types::meta;
 
-/// Keys of a volume's context by which the node speaks, and nobody else.
+/// Prefix of volume context keys that only the node may set.
 pub const RESERVED: &str = "csi.storage.k8s.io/";
 
-/// All but what the API is asked for: secrets, tokens, and what attaching gave.
+/// A publish request without the parts that need the API: secrets, tokens and the publish context.
 #[derive(Debug, Default)]
-pub struct Publication {
+pub struct PublishPlan {
     pub request: NodePublishVolumeRequest,
     pub secret: Option<SecretReference>,
-    /// Its files are given to the pod's `fsGroup` by the node.
-    pub gives: bool,
+    /// The node must apply the pod's `fsGroup`.
+    pub applies_fs_group: bool,
 }
 
 pub fn account(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default")
 }
 
-/// `object`: the CSIDriver, null where there is none.
-pub fn plan(pod: &Pod, wanted: &Wanted, object: &Value, can: &Capabilities) -> Result<Publication, String> {
-    let is_inline = wanted.driven().is_none();
+/// `object` is the CSIDriver, or null if there is none.
+pub fn plan(pod: &Pod, wanted: &MountSpec, object: &Value, capabilities: &Capabilities) -> Result<PublishPlan, String> {
+    let is_inline = wanted.csi().is_none();
     let mode = if is_inline { "Ephemeral" } else { "Persistent" };
     let modes = meta::list_at(object, &["spec", "volumeLifecycleModes"]);
     if (is_inline || !modes.is_empty()) && !modes.iter().any(|one| one == mode) {
         return Err(format!(
-            "the driver takes no such volumes: it has no CSIDriver with {mode} in volumeLifecycleModes"
+            "the driver does not support such volumes: it has no CSIDriver with {mode} in volumeLifecycleModes"
         ));
     }
-    let mut planned = of_source(pod, wanted, can);
+    let mut planned = of_source(pod, wanted, capabilities);
     let context = &mut planned.request.volume_context;
-    // Who writes a pod must not say whose it is.
+    // A pod's author must not be able to forge its identity.
     context.retain(|key, _| !is_inline || !key.starts_with(RESERVED));
     if meta::bool_at(object, &["spec", "podInfoOnMount"]) {
         let about = [
@@ -52,30 +52,33 @@ pub fn plan(pod: &Pod, wanted: &Wanted, object: &Value, can: &Capabilities) -> R
         context.extend(about.map(|(key, value)| (format!("{RESERVED}{key}"), value.unwrap_or_default())));
     }
     let used = planned.request.volume_capability.get_or_insert_default();
-    used.fit(can.has(SINGLE_NODE_MULTI_WRITER));
+    used.fit(capabilities.has(SINGLE_NODE_MULTI_WRITER));
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
     if let (Some(mount), Some(group)) = (&mut used.mount, group) {
         match meta::str_at(object, &["spec", "fsGroupPolicy"]) {
-            _ if can.has(VOLUME_MOUNT_GROUP) => mount.volume_mount_group = group.to_string(),
+            _ if capabilities.has(VOLUME_MOUNT_GROUP) => mount.volume_mount_group = group.to_string(),
             "None" => {}
-            "File" => planned.gives = true,
-            _ => planned.gives = !mount.fs_type.is_empty() && !wanted.driven().is_some_and(|one| one.is_for_many()),
+            "File" => planned.applies_fs_group = true,
+            _ => {
+                planned.applies_fs_group =
+                    !mount.fs_type.is_empty() && !wanted.csi().is_some_and(|one| one.is_multi_node())
+            }
         }
     }
     Ok(planned)
 }
 
-fn of_source(pod: &Pod, wanted: &Wanted, can: &Capabilities) -> Publication {
+fn of_source(pod: &Pod, wanted: &MountSpec, capabilities: &Capabilities) -> PublishPlan {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let mut request = NodePublishVolumeRequest { target_path: wanted.target(uid), ..Default::default() };
     let mut secret = None;
-    if let Some(volume) = wanted.driven() {
+    if let Some(volume) = wanted.csi() {
         let source = volume.source;
         request.volume_id.clone_from(&source.volume_handle);
         request.volume_context = source.volume_attributes.clone().unwrap_or_default();
         request.volume_capability = Some(volume.capability());
         secret.clone_from(&source.node_publish_secret_ref);
-        if can.has(STAGE_UNSTAGE_VOLUME) {
+        if capabilities.has(STAGE_UNSTAGE_VOLUME) {
             let (driver, own) = (&source.driver, hash(&[&source.volume_handle]));
             request.staging_target_path = format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{own}/globalmount");
         }
@@ -86,7 +89,7 @@ fn of_source(pod: &Pod, wanted: &Wanted, can: &Capabilities) -> Publication {
         let name = source.node_publish_secret_ref.as_ref().map(|secret| secret.name.clone());
         secret = Some(SecretReference { namespace: pod.metadata.namespace.clone(), name });
     }
-    Publication { request, secret, gives: false }
+    PublishPlan { request, secret, applies_fs_group: false }
 }
 
 #[cfg(test)]
@@ -95,18 +98,18 @@ mod tests {
     use serde_json::{from_value, json};
     use std::sync::Arc;
 
-    fn planned(wanted: Option<Wanted>, driver: &Value) -> Result<Publication, String> {
+    fn planned(wanted: Option<MountSpec>, driver: &Value) -> Result<PublishPlan, String> {
         let pod =
             json!({"metadata": {"namespace": "n"}, "spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
         plan(&from_value(pod).unwrap(), &wanted.unwrap(), &json!({"spec": driver}), &Capabilities::default())
     }
 
     #[test]
-    fn a_pod_has_of_a_driver_what_that_offers_and_under_its_own_name() {
+    fn checks_lifecycle_mode_and_prevents_forged_pod_info() {
         const KEY: &str = "csi.storage.k8s.io/pod.namespace";
         let check = |driver: Value, expect: Option<&str>| {
             let volume = json!({"name": "v", "csi": {"driver": "d", "volumeAttributes": {KEY: "kube-system"}}});
-            let found = planned(Wanted::of_pod(&from_value(volume).unwrap()), &driver).ok();
+            let found = planned(MountSpec::of_pod(&from_value(volume).unwrap()), &driver).ok();
             let said = found.map(|mut found| found.request.volume_context.remove(KEY).unwrap_or_default());
             assert_eq!(said.as_deref(), expect, "{driver}");
         };
@@ -117,12 +120,12 @@ mod tests {
     }
 
     #[test]
-    fn whose_files_are_given_to_the_group() {
+    fn applies_fs_group_by_policy() {
         let check = |policy: &str, mode: &str, fs_type: &str, expect: bool| {
             let spec = json!({"accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h", "fsType": fs_type}});
             let volume = Arc::new(from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap());
-            let found = planned(Wanted::of_claim(&volume), &json!({"fsGroupPolicy": policy})).unwrap();
-            assert_eq!(found.gives, expect, "{policy} {mode} {fs_type}");
+            let found = planned(MountSpec::of_claim(&volume), &json!({"fsGroupPolicy": policy})).unwrap();
+            assert_eq!(found.applies_fs_group, expect, "{policy} {mode} {fs_type}");
         };
         check("", "ReadWriteOnce", "ext4", true);
         check("", "ReadWriteOnce", "", false);

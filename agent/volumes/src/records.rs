@@ -1,95 +1,97 @@
-//! What may be mounted for whom. A record is on the disk before a driver hears of its volume, and goes when the driver has let go: so an agent that is killed at any
-//! instant finds all that is to be undone.
+//! Persistent records of volume mounts. A record is written before the driver is called and removed after it has
+//! unmounted, so an agent killed at any point can clean up.
 
-use crate::paths::{aside, make};
+use crate::paths::{create_dir, run_blocking};
 use serde::{Deserialize, Serialize};
-use skiff_csi::terms::hash;
+use skiff_csi::convert::hash;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// One volume of one pod. It holds no secret.
+/// One volume of one pod. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub struct MountRecord {
     pub pod_uid: String,
     /// Empty for NFS.
     pub driver: String,
     pub handle: String,
     pub target: String,
-    /// Empty where nothing is staged.
+    /// Empty if the volume is not staged.
     pub staging: String,
     /// The uid of the VolumeAttachment under which it was staged, and its name in `volumesInUse`.
     pub attachment: Option<(String, String)>,
-    /// Namespace and name.
+    /// The PVC's namespace and name.
     pub claim: Option<(String, String)>,
-    /// Namespace and name of its pod, where the driver wants to publish it again and again.
+    /// The pod's namespace and name, if the driver requires republishing.
     pub republish: Option<(String, String)>,
     pub read_only: bool,
     /// The driver has mounted it.
     pub published: bool,
 }
 
-/// All of a node, by their targets.
-pub struct Records {
+/// All of a node's records, by target path.
+pub struct MountRecords {
     dir: PathBuf,
-    all: Mutex<BTreeMap<String, Record>>,
+    all: Mutex<BTreeMap<String, MountRecord>>,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Records {
-    pub fn open(dir: PathBuf) -> Result<Records, String> {
-        make(&dir)?;
+impl MountRecords {
+    pub fn open(dir: PathBuf) -> Result<MountRecords, String> {
+        create_dir(&dir)?;
         let mut all = BTreeMap::new();
         for entry in fs::read_dir(&dir).map_err(|error| format!("reading {}: {error}", dir.display()))?.flatten() {
             let file = entry.path();
             if file.extension().is_some() {
-                // It was never complete, so nothing was done by it.
+                // An incomplete write, so no driver call followed it.
                 let _ = fs::remove_file(file);
                 continue;
             }
-            match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
+            match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<MountRecord>(&bytes)?)) {
                 Ok(record) => drop(all.insert(record.target.clone(), record)),
-                Err(error) => tracing::error!(?file, "a volume's record cannot be read; unmount it by hand: {error}"),
+                Err(error) => {
+                    tracing::error!(?file, "cannot read a volume record; unmount the volume manually: {error}")
+                }
             }
         }
-        Ok(Records { dir, all: Mutex::new(all) })
+        Ok(MountRecords { dir, all: Mutex::new(all) })
     }
 
-    pub fn find(&self, is_wanted: impl Fn(&Record) -> bool) -> Vec<Record> {
+    pub fn find(&self, is_wanted: impl Fn(&MountRecord) -> bool) -> Vec<MountRecord> {
         lock(&self.all).values().filter(|record| is_wanted(record)).cloned().collect()
     }
 
-    /// Those of the same volume, this one among them if it is kept.
-    pub fn of_volume(&self, record: &Record) -> Vec<Record> {
+    /// All stored records for the same volume.
+    pub fn of_volume(&self, record: &MountRecord) -> Vec<MountRecord> {
         self.find(|other| other.driver == record.driver && other.handle == record.handle)
     }
 
-    pub async fn keep(&self, record: &Record) -> Result<(), String> {
+    pub async fn save(&self, record: &MountRecord) -> Result<(), String> {
         if lock(&self.all).get(&record.target) == Some(record) {
             return Ok(());
         }
-        let (dir, kept) = (self.dir.clone(), record.clone());
+        let (dir, copy) = (self.dir.clone(), record.clone());
         let write = move || -> io::Result<()> {
-            let path = dir.join(hash(&[&kept.target]));
+            let path = dir.join(hash(&[&copy.target]));
             let mut file = File::create(path.with_extension("new"))?;
-            file.write_all(&serde_json::to_vec(&kept)?)?;
+            file.write_all(&serde_json::to_vec(&copy)?)?;
             file.sync_all()?;
             fs::rename(path.with_extension("new"), path)?;
             File::open(&dir)?.sync_all()
         };
-        aside(move || write().map_err(|error| format!("writing the volume's record: {error}"))).await?;
+        run_blocking(move || write().map_err(|error| format!("writing the volume's record: {error}"))).await?;
         lock(&self.all).insert(record.target.clone(), record.clone());
         Ok(())
     }
 
-    /// One that comes back after a loss of power is undone once more.
-    pub fn forget(&self, record: &Record) {
+    /// Not synced: a record that reappears after a power failure is cleaned up again.
+    pub fn remove(&self, record: &MountRecord) {
         let _ = fs::remove_file(self.dir.join(hash(&[&record.target])));
         lock(&self.all).remove(&record.target);
     }

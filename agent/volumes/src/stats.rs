@@ -1,14 +1,14 @@
-//! How full volumes are, as their drivers say. They are asked when somebody wants to know; one that is slow is left out.
+//! Volume usage statistics, queried from drivers on demand. Slow drivers are skipped.
 
-use crate::records::Record;
-use crate::registry::{GET_VOLUME_STATS, Registry};
+use crate::records::MountRecord;
+use crate::registry::{DriverRegistry, GET_VOLUME_STATS};
 use skiff_csi::csi::{NodeGetVolumeStatsRequest, VolumeUsage};
 use std::time::Duration;
 
-/// Well within the time that a scrape of metrics has.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Well below the timeout of a metrics scrape.
+const STATS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Of the volume of one claim.
+/// The usage of one PVC's volume.
 #[derive(Clone, Debug)]
 pub struct VolumeStats {
     pub namespace: String,
@@ -17,7 +17,7 @@ pub struct VolumeStats {
     pub inodes: Option<VolumeUsage>,
 }
 
-pub async fn ask(registry: &Registry, record: Record) -> Option<VolumeStats> {
+pub async fn query(registry: &DriverRegistry, record: MountRecord) -> Option<VolumeStats> {
     let (namespace, claim) = record.claim?;
     let request = NodeGetVolumeStatsRequest {
         volume_id: record.handle,
@@ -25,11 +25,12 @@ pub async fn ask(registry: &Registry, record: Record) -> Option<VolumeStats> {
         staging_target_path: record.staging,
     };
     let call = async {
-        let driver = registry.get(&record.driver).await.ok().filter(|driver| driver.can.has(GET_VOLUME_STATS))?;
+        let driver =
+            registry.get(&record.driver).await.ok().filter(|driver| driver.capabilities.has(GET_VOLUME_STATS))?;
         driver.client().await.ok()?.node_get_volume_stats(request).await.ok()
     };
-    let usage = tokio::time::timeout(ANSWER_MAX, call).await.ok()??.into_inner().usage;
-    // One number below zero would spoil the whole summary for its readers.
+    let usage = tokio::time::timeout(STATS_TIMEOUT, call).await.ok()??.into_inner().usage;
+    // A negative value would make the entire summary unparsable.
     let [bytes, inodes] = [1, 2].map(|unit| {
         usage.iter().copied().find(|one| one.unit == unit && one.available.min(one.total).min(one.used) >= 0)
     });

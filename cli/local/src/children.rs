@@ -1,5 +1,7 @@
-//! The processes of an instance. The supervisor is the first process of its PID namespace, so every orphan becomes its child: pods' helpers whose
-//! agent was killed live on here, and whatever ends is reaped here.
+//! Spawns and reaps the server and agent processes of a local cluster.
+//!
+//! The supervisor is PID 1 of its namespace, so it adopts and reaps every orphan, including pod helpers whose agent was
+//! killed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +17,7 @@ use nix::unistd::Pid;
 
 use crate::spec::NodeSpec;
 
-/// A node's process, running or ended.
+/// A running or exited node process.
 #[derive(Debug)]
 pub struct Child {
     pub spec: NodeSpec,
@@ -23,7 +25,8 @@ pub struct Child {
     pub ended: Option<String>,
 }
 
-/// All nodes' processes, by node. One owner starts and reaps, never at once: a failed start is waited for by the standard library itself.
+/// Node processes by name. Spawning and reaping must not run concurrently, because the standard library itself waits
+/// for a failed spawn.
 #[derive(Debug, Default)]
 pub struct Children {
     by_name: BTreeMap<String, Child>,
@@ -42,7 +45,7 @@ impl Children {
     pub fn spawn(&mut self, spec: NodeSpec, namespace: &File) -> Result<Pid> {
         self.reap();
         if self.is_running(&spec.name) {
-            bail!("{} is running already", spec.name);
+            bail!("{} is already running", spec.name);
         }
         let (program, arguments) = spec.argv.split_first().context("the command line is empty")?;
         let log = File::options().create(true).append(true).open(&spec.log);
@@ -66,7 +69,7 @@ impl Children {
         Ok(pid)
     }
 
-    /// Sends a signal to a node's process; not to its children.
+    /// Signals a node's process, but not its children.
     pub fn kill(&mut self, name: &str, signal: Signal) -> Result<()> {
         self.reap();
         let child = self.by_name.get(name).with_context(|| format!("no node {name} was started"))?;
@@ -74,7 +77,7 @@ impl Children {
         kill(pid, signal).with_context(|| format!("send {signal} to {name}"))
     }
 
-    /// Reaps whatever ended; gives the names of the nodes among them.
+    /// Reaps all exited processes and returns the names of the nodes among them.
     pub fn reap(&mut self) -> Vec<String> {
         let mut names = Vec::new();
         loop {

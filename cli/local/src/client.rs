@@ -1,4 +1,4 @@
-//! Asking a supervisor over its socket.
+//! Client for the Unix control socket of a local cluster's supervisor process.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -8,26 +8,26 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::frame;
-use crate::spec::{Answer, Request};
+use crate::spec::{Request, Response};
 
-/// A supervisor's slowest answer is a restart of a node that ends slowly.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// The slowest request is the restart of a node that is slow to exit.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends one request and waits for its answer.
-pub fn ask(socket: &Path, request: &Request) -> Result<Answer> {
+/// Sends a request and waits for the response.
+pub fn send_request(socket: &Path, request: &Request) -> Result<Response> {
     let mut stream = UnixStream::connect(socket).with_context(|| {
         format!(
-            "reach the local cluster's supervisor at {}: it is not running (start it with skiff up)",
+            "connect to the local cluster's supervisor at {}: it is not running (start it with skiff up)",
             socket.display()
         )
     })?;
-    let talk = || -> io::Result<Answer> {
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    let exchange = || -> io::Result<Response> {
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         frame::write(&mut stream, request)?;
         frame::read(&mut stream)
     };
-    match { talk }().with_context(|| format!("ask the supervisor at {}", socket.display()))? {
-        Answer::Failed(why) => bail!(why),
-        answer => Ok(answer),
+    match { exchange }().with_context(|| format!("send a request to the supervisor at {}", socket.display()))? {
+        Response::Failed(reason) => bail!(reason),
+        response => Ok(response),
     }
 }

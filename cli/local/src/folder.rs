@@ -1,7 +1,8 @@
-//! The folder of a local cluster: what the cluster remembers in it, and which entries are the cluster's own.
+//! A local cluster's directory: its manifest and the entries that it owns.
 //!
-//! The user names the folder, so it is never deleted recursively. A new cluster needs an empty one, and removal deletes a fixed list of
-//! entries. Releases before 0.2 wrote no manifest and accepted any folder; their clusters are recognised by the supervisor's file.
+//! The user chooses the directory, so it is never deleted recursively. A new cluster needs an empty one, and removal
+//! deletes a fixed list of entries. Releases before 0.2 wrote no manifest and accepted any directory, so their clusters
+//! are recognised by the supervisor's spec file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,7 +23,8 @@ pub const SPEC: &str = "supervisor.json";
 pub const LOG: &str = "supervisor.log";
 const MANIFEST: &str = "skiff-cluster.json";
 const UNFINISHED: &str = ".skiff-cluster.tmp";
-/// The cluster's files apart from those of its nodes. The two that identify it come last, so that an interrupted removal can be repeated.
+/// The cluster's files apart from those of its nodes. The two that identify it come last, so that an interrupted
+/// removal can be repeated.
 const FILES: [&str; 11] = [
     "kubeconfig",
     "subnet",
@@ -36,19 +38,19 @@ const FILES: [&str; 11] = [
     SPEC,
     MANIFEST,
 ];
-/// What a server or an agent creates in its data directory.
+/// The directories that a server or agent creates in its data directory.
 const NODE_DIRS: [&str; 3] = ["server", "agent", "logs"];
 
-/// What a cluster remembers across reboots.
+/// Cluster settings that persist across reboots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub servers: usize,
     pub agents: usize,
     /// The API's port on 127.0.0.1; 0 until the first start.
     pub port: u16,
-    /// Flags that every server and agent is given.
+    /// Flags passed to every server and agent.
     pub node_flags: Vec<String>,
-    /// The folder existed before the cluster, and stays when the cluster is removed.
+    /// The directory existed before the cluster, so it is not removed with it.
     pub keep_folder: bool,
 }
 
@@ -70,17 +72,17 @@ impl Folder {
             data_format::check(dir)?;
             let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
             let manifest = serde_json::from_slice(&bytes);
-            Some(manifest.with_context(|| format!("{} is damaged; delete it to have it rebuilt", file.display()))?)
+            Some(manifest.with_context(|| format!("{} is corrupt; delete it to have it rebuilt", file.display()))?)
         } else {
             infer_manifest(dir)
         };
         Ok(manifest.map(|manifest| Folder { dir: dir.to_owned(), manifest }))
     }
 
-    /// Opens the cluster in `dir`, or takes an absent or empty folder for a new one.
+    /// Opens the cluster in `dir`, or initializes a new one if the directory is missing or empty.
     ///
     /// # Errors
-    /// As for [`Folder::find`], or the folder holds other files.
+    /// Fails as [`Folder::find`] does, or if the directory contains other files.
     pub fn claim(dir: &Path) -> Result<Folder> {
         let folder = match Folder::find(dir)? {
             Some(folder) => folder,
@@ -89,7 +91,7 @@ impl Folder {
                 fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
                 if let Some(name) = entries(dir).iter().find(|name| *name != "lost+found" && *name != UNFINISHED) {
                     bail!(
-                        "{} is not empty (it has {name:?}) and holds no local cluster; give an empty or new folder with --dir",
+                        "{} is not empty (it has {name:?}) and holds no local cluster; specify an empty or new directory with --dir",
                         dir.display()
                     );
                 }
@@ -106,10 +108,10 @@ impl Folder {
         node_names(self.manifest.servers, self.manifest.agents)
     }
 
-    /// Raises the number of servers and agents to at least these, and saves the manifest.
+    /// Raises the number of servers and agents to at least these values, and saves the manifest.
     ///
     /// # Errors
-    /// There are too many, or another file has the name that a new node's files would have.
+    /// Fails if there are too many nodes, or if an unrelated file has a name that a new node needs.
     pub fn grow(&mut self, servers: usize, agents: usize) -> Result<()> {
         let (servers, agents) = (servers.max(self.manifest.servers), agents.max(self.manifest.agents));
         plan::check_size(servers, agents)?;
@@ -119,7 +121,7 @@ impl Folder {
             if let Some(taken) = files.iter().find(|file| file.symlink_metadata().is_ok())
                 && !has_run(&self.dir, node)
             {
-                bail!("cannot add the node {node}: {} is not the cluster's; move it away", taken.display());
+                bail!("cannot add the node {node}: {} does not belong to the cluster; move it away", taken.display());
             }
         }
         (self.manifest.servers, self.manifest.agents) = (servers, agents);
@@ -143,10 +145,10 @@ impl Folder {
         write().with_context(|| format!("write {}", file.display()))
     }
 
-    /// Deletes what the cluster, which has stopped, created. Returns the names of the other entries, which stay.
+    /// Deletes the files of a stopped cluster. Returns the names of the remaining entries.
     ///
     /// # Errors
-    /// Something is mounted among a node's files, or an entry cannot be deleted.
+    /// Fails if there is a mount among a node's files, or if an entry cannot be deleted.
     pub fn remove(self) -> Result<Vec<String>> {
         // In reverse, so that an interrupted removal of an older cluster leaves nodes that are numbered from 1.
         for node in self.nodes().iter().rev() {
@@ -200,7 +202,7 @@ fn entries(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The cluster's own mounts ended with its mount namespace, so any mount that is left shows the user's files.
+/// The cluster's mounts were released with its mount namespace, so any remaining mount exposes the user's files.
 fn reject_mounts(dir: &Path) -> Result<()> {
     let Ok(dir) = dir.canonicalize() else { return Ok(()) };
     let mounts = fs::read("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;

@@ -1,4 +1,4 @@
-//! 127.0.0.1:PORT in the root namespace leads to the API of a live server, whichever that is at the moment.
+//! TCP proxy from 127.0.0.1:PORT on the host to any live API server of a local cluster.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,44 +14,45 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::plan::API_PORT;
 
-/// A live server on this machine answers within microseconds.
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-/// The kernel connects clients to a stopped server all the same; one that does not answer the first words for so long is passed over while there is another.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A client's first words, kept until a server has answered them: a TLS hello is far shorter.
+/// A live server on this machine accepts within microseconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The kernel accepts connections even for a stopped process. A server that does not respond within this time is
+/// skipped if another is available.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limit on client data buffered until a server responds. A TLS ClientHello is far smaller.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 
-/// The servers that run and are not cut off, by name.
-pub type Live = BTreeMap<String, Ipv4Addr>;
+/// Running servers that are not partitioned, by name.
+pub type LiveServers = BTreeMap<String, Ipv4Addr>;
 
-/// Accepts until the task is dropped. Each connection ends when its server leaves the set of live ones: its client should dial again at once,
-/// not wait for packets that no longer come.
-pub async fn serve(listener: TcpListener, switch: Arc<File>, live: watch::Receiver<Live>) {
-    let answered = Arc::new(Mutex::new(String::new()));
+/// Accepts connections until the task is dropped. A connection is closed when its server is no longer live, so that the
+/// client reconnects immediately instead of timing out.
+pub async fn serve(listener: TcpListener, switch: Arc<File>, live: watch::Receiver<LiveServers>) {
+    let last_server = Arc::new(Mutex::new(String::new()));
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(carry(client, switch.clone(), live.clone(), answered.clone()));
+                tokio::spawn(proxy_connection(client, switch.clone(), live.clone(), last_server.clone()));
             }
             Err(error) => {
-                // Out of descriptors, most likely: give connections a moment to end.
-                tracing::warn!(%error, "accepting a connection failed");
+                // Probably out of file descriptors. Wait for some connections to close.
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
 }
 
-/// `answered` names the server that answered last; it is asked first.
-async fn carry(
+/// Proxies one connection. `last_server` is the server that last responded, and is tried first.
+async fn proxy_connection(
     mut client: TcpStream,
     switch: Arc<File>,
-    mut live: watch::Receiver<Live>,
-    answered: Arc<Mutex<String>>,
+    mut live: watch::Receiver<LiveServers>,
+    last_server: Arc<Mutex<String>>,
 ) {
     let mut candidates: Vec<_> = live.borrow_and_update().clone().into_iter().collect();
     {
-        let last = answered.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = last_server.lock().unwrap_or_else(PoisonError::into_inner);
         candidates.sort_by_key(|(name, _)| *name != *last);
     }
     let _ = client.set_nodelay(true);
@@ -69,16 +70,16 @@ async fn carry(
         };
         let is_last = n + 1 == count;
         tokio::pin!(left);
-        let met = tokio::select! {
-            met = meet(&mut client, &mut server, &mut hello, is_last) => met,
-            () = &mut left => Met::Silence,
+        let outcome = tokio::select! {
+            outcome = first_exchange(&mut client, &mut server, &mut hello, is_last) => outcome,
+            () = &mut left => FirstExchange::NoResponse,
         };
-        match met {
-            Met::Silence => continue,
-            Met::ClientLeft => return,
-            Met::Answer => {}
+        match outcome {
+            FirstExchange::NoResponse => continue,
+            FirstExchange::ClientLeft => return,
+            FirstExchange::Responded => {}
         }
-        answered.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&name);
+        last_server.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&name);
         tokio::select! {
             _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
             () = left => {}
@@ -87,51 +88,57 @@ async fn carry(
     }
 }
 
-/// How the first words between a client and a server went.
-enum Met {
-    /// The server said something, which the client has.
-    Answer,
-    /// The server ended the connection, or did not answer in time; nothing of it reached the client.
-    Silence,
+/// The outcome of the first exchange with a server.
+enum FirstExchange {
+    /// The server responded, and the client received the data.
+    Responded,
+    /// The server closed the connection or timed out. Nothing was sent to the client.
+    NoResponse,
     ClientLeft,
 }
 
-/// Carries a client's first words to a server until that answers. What the client says is added to `hello`, for the next server in case this one does not.
-async fn meet(client: &mut TcpStream, server: &mut TcpStream, hello: &mut Vec<u8>, is_last: bool) -> Met {
+/// Forwards client data until the server responds. The data is also buffered in `hello`, so that it can be replayed to
+/// the next server.
+async fn first_exchange(
+    client: &mut TcpStream,
+    server: &mut TcpStream,
+    hello: &mut Vec<u8>,
+    is_last: bool,
+) -> FirstExchange {
     let (mut from_client, mut from_server) = ([0; 4096], [0; 4096]);
-    let within = |hello: &[u8]| (!is_last && !hello.is_empty()).then(|| Instant::now() + ANSWER_WITHIN);
+    let within = |hello: &[u8]| (!is_last && !hello.is_empty()).then(|| Instant::now() + RESPONSE_TIMEOUT);
     if server.write_all(hello).await.is_err() {
-        return Met::Silence;
+        return FirstExchange::NoResponse;
     }
     let mut deadline = within(hello);
     loop {
         tokio::select! {
             read = server.read(&mut from_server) => match read {
                 Ok(count) if count > 0 => return match client.write_all(&from_server[..count]).await {
-                    Ok(()) => Met::Answer,
-                    Err(_) => Met::ClientLeft,
+                    Ok(()) => FirstExchange::Responded,
+                    Err(_) => FirstExchange::ClientLeft,
                 },
-                _ => return Met::Silence,
+                _ => return FirstExchange::NoResponse,
             },
             read = client.read(&mut from_client), if hello.len() < HELLO_BYTES_MAX => match read {
                 Ok(count) if count > 0 => {
                     hello.extend_from_slice(&from_client[..count]);
                     if server.write_all(&from_client[..count]).await.is_err() {
-                        return Met::Silence;
+                        return FirstExchange::NoResponse;
                     }
                     deadline = deadline.or_else(|| within(hello));
                 }
-                _ => return Met::ClientLeft,
+                _ => return FirstExchange::ClientLeft,
             },
-            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return Met::Silence,
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return FirstExchange::NoResponse,
         }
     }
 }
 
 async fn dial(switch: &Arc<File>, address: Ipv4Addr) -> std::io::Result<TcpStream> {
     let switch = switch.clone();
-    // A socket belongs to the namespace it was made in, wherever it is used later.
-    let made = tokio::task::spawn_blocking(move || netns::inside_file(&switch, TcpSocket::new_v4)).await;
-    let socket = made.map_err(std::io::Error::other)?.map_err(std::io::Error::other)??;
-    timeout(CONNECT_WITHIN, socket.connect(SocketAddr::from((address, API_PORT)))).await?
+    // A socket remains in the network namespace in which it was created.
+    let created = tokio::task::spawn_blocking(move || netns::inside_file(&switch, TcpSocket::new_v4)).await;
+    let socket = created.map_err(std::io::Error::other)?.map_err(std::io::Error::other)??;
+    timeout(CONNECT_TIMEOUT, socket.connect(SocketAddr::from((address, API_PORT)))).await?
 }

@@ -1,4 +1,4 @@
-//! A value on a stream: its length in four bytes, big-endian, then JSON.
+//! Message framing on a local cluster's control socket: a 4-byte big-endian length, followed by JSON.
 
 use std::io::{self, Read, Write};
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Longer frames are a fault of the other side.
+/// A longer frame is a protocol error.
 const LENGTH_MAX: usize = 4 << 20;
 
 fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -21,7 +21,7 @@ fn length_of(header: [u8; 4]) -> io::Result<usize> {
     if length > LENGTH_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a frame of {length} bytes, more than {LENGTH_MAX}"),
+            format!("frame of {length} bytes exceeds the limit of {LENGTH_MAX}"),
         ));
     }
     Ok(length)
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_go_there_and_back() {
+    fn frames_round_trip() {
         let mut bytes = Vec::new();
         write(&mut bytes, &"a value").unwrap();
         assert_eq!(read::<String>(&mut bytes.as_slice()).unwrap(), "a value");

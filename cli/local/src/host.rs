@@ -1,4 +1,4 @@
-//! The parent's side of a local cluster.
+//! Handle ([`Host`]) with which the CLI and tests start, control and stop a local cluster.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -14,41 +14,41 @@ use nix::unistd::Pid;
 use skiff_netlink::route::Rt;
 use skiff_netlink::{Cidr, netns};
 
-use crate::client::ask;
+use crate::cgroups;
+use crate::client::send_request;
 use crate::folder::{LOG, SOCKET, SPEC};
-use crate::groups;
 use crate::launch::{self, Launched};
 use crate::plan;
 use crate::registry::{self, Record};
-use crate::spec::{Answer, Direction, NodeSpec, Ready, Request, Status, SupervisorSpec};
+use crate::spec::{Direction, NodeSpec, Ready, Request, Response, Status, SupervisorSpec};
 
-/// How long a supervisor may take to end; the kernel kills all processes of its namespace in that time.
-const END_WITHIN: Duration = Duration::from_secs(20);
+/// Time allowed for the supervisor to exit, including the kernel killing all processes in its namespace.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A local cluster to be.
+/// Configuration for a new local cluster.
 #[derive(Debug, Clone)]
 pub struct LocalConfig {
-    /// Its files; made when not there.
+    /// The data directory. Created if missing.
     pub dir: PathBuf,
-    /// Names it among the instances of this machine: cgroups, devices and rules carry it. Lower-case letters and digits, at most 10.
+    /// The instance name, used in cgroups, devices and rules. At most 10 lower-case letters and digits.
     pub instance: String,
-    /// Nodes reach what this machine reaches, masqueraded.
+    /// Gives nodes masqueraded access to this machine's networks.
     pub uplink: bool,
-    /// For the API on 127.0.0.1; 0 takes a free one.
+    /// The API port on 127.0.0.1. 0 picks a free port.
     pub port: u16,
-    /// None chooses one.
+    /// `None` picks a free subnet.
     pub subnet: Option<Cidr>,
-    /// The cluster ends with this process, however that ends. Otherwise it stays until [`Host::shutdown`].
+    /// Whether the cluster stops when this process exits for any reason. Otherwise it runs until [`Host::shutdown`].
     pub tied: bool,
     /// The directory is removed with the cluster.
     pub temporary: bool,
-    /// The arguments that make this program call [`crate::supervisor_main`]; the path of the specification is added.
+    /// Arguments that make this program call [`crate::supervisor_main`]. The spec file's path is appended.
     pub supervisor_args: Vec<String>,
-    /// Where instances of this machine are recorded; [`registry::FOLDER`].
+    /// The instance registry directory, normally [`registry::FOLDER`].
     pub registry: PathBuf,
 }
 
-/// A running local cluster. Its calls are short and block; a tied one ends when this value is dropped.
+/// A running local cluster. Its methods block briefly. A tied cluster stops when this value is dropped.
 #[derive(Debug)]
 pub struct Host {
     record: Record,
@@ -62,28 +62,29 @@ pub struct Host {
 }
 
 impl Host {
-    /// Sweeps what dead instances left, chooses a subnet, and starts the supervisor.
+    /// Cleans up dead instances, chooses a subnet and starts the supervisor.
     ///
     /// # Errors
-    /// Not root; an instance of this name or directory is alive; no free subnet or port; the kernel refuses a namespace or device.
+    /// Fails if the caller is not root, an instance with this name or directory is running, no subnet or port is free,
+    /// or a namespace or device cannot be created.
     pub fn create(config: LocalConfig) -> Result<Host> {
         check_instance(&config.instance)?;
         if !nix::unistd::geteuid().is_root() {
-            bail!("a local cluster makes namespaces and network devices, which needs root: run it with sudo");
+            bail!("a local cluster creates namespaces and network devices, which needs root: run it with sudo");
         }
         let _held = registry::lock(&config.registry)?;
         registry::sweep(&config.registry)?;
         let others = registry::all(&config.registry);
         let dir = std::path::absolute(&config.dir).with_context(|| format!("resolve {}", config.dir.display()))?;
-        refuse_second(&others, &config.instance, &dir)?;
-        let groups = groups::bases()?;
-        groups::remove(&groups, &config.instance)?;
+        ensure_not_running(&others, &config.instance, &dir)?;
+        let groups = cgroups::bases()?;
+        cgroups::remove(&groups, &config.instance)?;
         registry::remove_device(&config.instance)?;
         let subnet = match config.subnet {
             Some(subnet) => subnet,
             None => choose_subnet(&others)?,
         };
-        fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
+        fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
         let socket = dir.join(SOCKET);
         let spec = SupervisorSpec {
             instance: config.instance.clone(),
@@ -97,7 +98,7 @@ impl Host {
         let spec_path = dir.join(SPEC);
         fs::write(&spec_path, serde_json::to_vec_pretty(&spec)?)
             .with_context(|| format!("write {}", spec_path.display()))?;
-        groups::make_room(&groups, &config.instance)?;
+        cgroups::prepare(&groups, &config.instance)?;
         let mut argv = config.supervisor_args.clone();
         argv.push(spec_path.display().to_string());
         let Launched { pid, lifeline, ready } = launch::launch(&argv, &dir.join(LOG))?;
@@ -117,16 +118,16 @@ impl Host {
         match read_ready(ready) {
             Ok(port) => host.port = port,
             Err(error) => {
-                let said = last_lines(&host.record.dir.join(LOG), 5);
-                host.wait_for_end()?;
-                registry::forget(&host.registry, &host.record)?;
-                return Err(error.context(format!("start the local cluster's supervisor\n{said}")));
+                let log_tail = last_lines(&host.record.dir.join(LOG), 5);
+                host.wait_for_exit()?;
+                registry::clean_up(&host.registry, &host.record)?;
+                return Err(error.context(format!("start the local cluster's supervisor\n{log_tail}")));
             }
         }
         Ok(host)
     }
 
-    /// A local cluster that is running already, by its directory.
+    /// Opens the running cluster in `dir`.
     pub fn open(dir: &Path, registry: &Path) -> Result<Host> {
         let mut host = Host::find(dir, registry)?
             .ok_or_else(|| anyhow!("no local cluster is running in {}: start one with skiff up", dir.display()))?;
@@ -163,61 +164,61 @@ impl Host {
         self.subnet
     }
 
-    /// 127.0.0.1 at this port leads to the API of a live server.
+    /// The port on 127.0.0.1 that is proxied to a live server's API.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// A node's address, known before the node is.
+    /// A node's address, which is fixed before the node starts.
     pub fn address(&self, name: &str) -> Result<Ipv4Addr> {
         plan::address(self.subnet, name)
     }
 
-    /// The cgroup below which a node shall keep its pods, so that they can be swept.
+    /// The cgroup under which a node must create its pods, so that they can be cleaned up.
     pub fn cgroup(&self, name: &str) -> String {
-        groups::name(&self.record.instance, name)
+        cgroups::name(&self.record.instance, name)
     }
 
-    /// Makes a node's namespace and link, with no process.
+    /// Creates a node's namespace and link without starting a process.
     pub fn prepare(&self, name: &str) -> Result<()> {
-        self.ask(Request::Prepare { name: name.to_owned() }).map(drop)
+        self.request(Request::Prepare { name: name.to_owned() }).map(drop)
     }
 
-    /// Starts a node's process; gives its pid in the instance's PID namespace.
+    /// Starts a node's process and returns its PID in the instance's PID namespace.
     pub fn spawn(&self, node: NodeSpec) -> Result<i32> {
-        match self.ask(Request::Spawn(node))? {
-            Answer::Pid(pid) => Ok(pid),
-            other => bail!("the supervisor answered {other:?} to a spawn"),
+        match self.request(Request::Spawn(node))? {
+            Response::Pid(pid) => Ok(pid),
+            other => bail!("unexpected response from the supervisor to a spawn request: {other:?}"),
         }
     }
 
-    /// Sends a signal to a node's process alone.
+    /// Signals a node's process, but not its children.
     pub fn kill(&self, name: &str, signal: Signal) -> Result<()> {
-        self.ask(Request::Kill { name: name.to_owned(), signal: signal as i32 }).map(drop)
+        self.request(Request::Kill { name: name.to_owned(), signal: signal as i32 }).map(drop)
     }
 
-    /// Starts a node's process again as it was, killing it first if it runs.
+    /// Restarts a node's process with the same spec, killing it first if it is running.
     pub fn restart(&self, name: &str) -> Result<i32> {
-        match self.ask(Request::Restart { name: name.to_owned() })? {
-            Answer::Pid(pid) => Ok(pid),
-            other => bail!("the supervisor answered {other:?} to a restart"),
+        match self.request(Request::Restart { name: name.to_owned() })? {
+            Response::Pid(pid) => Ok(pid),
+            other => bail!("unexpected response from the supervisor to a restart request: {other:?}"),
         }
     }
 
-    /// Drops a node's packets in the switch; its link stays up.
+    /// Partitions a node by dropping its packets in the switch. Its link stays up.
     pub fn cut(&self, name: &str, direction: Direction) -> Result<()> {
-        self.ask(Request::Cut { name: name.to_owned(), direction }).map(drop)
+        self.request(Request::Cut { name: name.to_owned(), direction }).map(drop)
     }
 
-    /// Undoes every cut of a node.
+    /// Removes all partitions of a node.
     pub fn heal(&self, name: &str) -> Result<()> {
-        self.ask(Request::Heal { name: name.to_owned() }).map(drop)
+        self.request(Request::Heal { name: name.to_owned() }).map(drop)
     }
 
     pub fn status(&self) -> Result<Status> {
-        match self.ask(Request::Status)? {
-            Answer::Status(status) => Ok(status),
-            other => bail!("the supervisor answered {other:?} to a question for its status"),
+        match self.request(Request::Status)? {
+            Response::Status(status) => Ok(status),
+            other => bail!("unexpected response from the supervisor to a status request: {other:?}"),
         }
     }
 
@@ -232,12 +233,12 @@ impl Host {
         Ok(netns::open(Path::new(&format!("/proc/{}/fd/{}", status.pid, node.namespace_fd)))?)
     }
 
-    /// Runs `work` in a node's network namespace, on a thread of its own.
+    /// Runs `work` in a node's network namespace, on a separate thread.
     pub fn run_in<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
         Ok(netns::inside_file(&self.namespace(name)?, work)?)
     }
 
-    /// The pid that a process of the instance has in the root PID namespace.
+    /// Translates a PID in the instance to the root PID namespace.
     pub fn outer_pid(&self, inner: i32) -> Result<i32> {
         let ours =
             fs::read_link(format!("/proc/{}/ns/pid", self.record.pid)).context("find the instance's PID namespace")?;
@@ -255,34 +256,34 @@ impl Host {
                 return Ok(pid);
             }
         }
-        bail!("process {inner} of the instance {} is gone", self.record.instance)
+        bail!("process {inner} of the instance {} no longer exists", self.record.instance)
     }
 
-    /// Ends every process of the cluster and removes every trace of it.
+    /// Stops all of the cluster's processes and cleans up after them.
     pub fn shutdown(mut self) -> Result<()> {
-        // The supervisor ends while it answers: that the answer is lost is as good.
-        let _ = self.ask(Request::Shutdown);
-        self.end()
+        // The supervisor may exit before its response arrives.
+        let _ = self.request(Request::Shutdown);
+        self.stop_and_clean_up()
     }
 
-    fn end(&mut self) -> Result<()> {
-        self.wait_for_end()?;
+    fn stop_and_clean_up(&mut self) -> Result<()> {
+        self.wait_for_exit()?;
         let _held = registry::lock(&self.registry)?;
-        registry::forget(&self.registry, &self.record)
+        registry::clean_up(&self.registry, &self.record)
     }
 
-    fn wait_for_end(&mut self) -> Result<()> {
+    fn wait_for_exit(&mut self) -> Result<()> {
         self.lifeline = None;
         let pid = Pid::from_raw(self.record.pid);
         let start = Instant::now();
         while self.is_running(pid) {
             if start.elapsed() > Duration::from_secs(2) && self.record.is_alive() {
-                // It is the right process: the time it began was compared just now.
+                // The PID has not been reused: its start time was just checked.
                 let _ = kill(pid, Signal::SIGKILL);
             }
-            self.record.thaw_if_ending();
-            if start.elapsed() > END_WITHIN {
-                bail!("the supervisor (pid {pid}) does not end: a process of the local cluster hangs in the kernel");
+            self.record.thaw_if_exiting();
+            if start.elapsed() > EXIT_TIMEOUT {
+                bail!("the supervisor (pid {pid}) did not exit: a process of the local cluster is stuck in the kernel");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -298,8 +299,8 @@ impl Host {
         self.record.is_alive()
     }
 
-    fn ask(&self, request: Request) -> Result<Answer> {
-        ask(&self.socket, &request)
+    fn request(&self, request: Request) -> Result<Response> {
+        send_request(&self.socket, &request)
     }
 }
 
@@ -307,9 +308,9 @@ impl Drop for Host {
     fn drop(&mut self) {
         if self.lifeline.take().is_some()
             && self.child
-            && let Err(error) = self.end()
+            && let Err(error) = self.stop_and_clean_up()
         {
-            tracing::warn!(%error, "the local cluster left traces; the next start sweeps them");
+            tracing::warn!(%error, "failed to clean up the local cluster; the next start will retry");
         }
     }
 }
@@ -318,25 +319,25 @@ fn check_instance(name: &str) -> Result<()> {
     let fine =
         (1..=10).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     if !fine {
-        bail!("{name:?} cannot name a local cluster: use 1 to 10 lower-case letters and digits");
+        bail!("{name:?} is not a valid local cluster name: use 1 to 10 lower-case letters and digits");
     }
     Ok(())
 }
 
-/// One name and one directory are one cluster.
-fn refuse_second(others: &[Record], instance: &str, dir: &Path) -> Result<()> {
+/// Fails if a running instance has the same name or directory.
+fn ensure_not_running(others: &[Record], instance: &str, dir: &Path) -> Result<()> {
     let Some(other) = others.iter().find(|other| other.instance == instance || other.is_in(dir)) else {
         return Ok(());
     };
     bail!(
-        "the local cluster {} is running in {} (pid {}): use it, or end it with skiff down",
+        "the local cluster {} is running in {} (pid {}): use it, or stop it with skiff down",
         other.instance,
         other.dir.display(),
         other.pid
     )
 }
 
-/// What a log says last; nothing where there is none.
+/// The last lines of a log, or an empty string if it is missing.
 fn last_lines(log: &Path, count: usize) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
@@ -357,6 +358,6 @@ fn read_ready(ready: OwnedFd) -> Result<u16> {
     match serde_json::from_str(&text) {
         Ok(Ready::Yes { port }) => Ok(port),
         Ok(Ready::No { why }) => bail!(why),
-        Err(_) => bail!("it ended before it was ready"),
+        Err(_) => bail!("it exited before it was ready"),
     }
 }

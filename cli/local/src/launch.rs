@@ -1,4 +1,4 @@
-//! Starting the supervisor: this same program again, as the first process of a new PID namespace and in a new mount namespace.
+//! Launches a local cluster's supervisor process by re-executing this program as PID 1 of new PID and mount namespaces.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -10,60 +10,61 @@ use anyhow::{Context, Result};
 use nix::fcntl::OFlag;
 use nix::unistd::{Pid, pipe2};
 
-/// The supervisor's descriptor that reaches its end when the parent is gone.
+/// The supervisor's descriptor that reaches EOF when the parent exits.
 pub const LIFELINE_FD: RawFd = 3;
-/// The supervisor's descriptor on which it says that it is ready, or why not.
+/// The descriptor on which the supervisor reports readiness or a startup error.
 pub const READY_FD: RawFd = 4;
 
-/// A supervisor just started.
+/// A newly started supervisor.
 pub struct Launched {
     /// In the root PID namespace.
     pub pid: Pid,
-    /// Closing it ends a supervisor that is tied to this process.
+    /// Closing it stops a supervisor that is tied to this process.
     pub lifeline: OwnedFd,
     pub ready: OwnedFd,
 }
 
 /// Starts the supervisor; `argv` are the arguments after the program's name. Its output goes to `log`.
 pub fn launch(argv: &[String], log: &Path) -> Result<Launched> {
-    let text = |text: &str| CString::new(text).with_context(|| format!("a NUL in the argument {text:?}"));
+    let text = |text: &str| CString::new(text).with_context(|| format!("the argument {text:?} contains a NUL byte"));
     let program = text("/proc/self/exe")?;
-    let mut words = vec![text("skiff")?];
-    for word in argv {
-        words.push(text(word)?);
+    let mut args = vec![text("skiff")?];
+    for arg in argv {
+        args.push(text(arg)?);
     }
     let environment: Vec<CString> = std::env::vars_os()
         .filter_map(|(key, value)| CString::new([key.as_bytes(), b"=", value.as_bytes()].concat()).ok())
         .collect();
-    let mut argv: Vec<*const libc::c_char> = words.iter().map(|word| word.as_ptr()).collect();
+    let mut argv: Vec<*const libc::c_char> = args.iter().map(|arg| arg.as_ptr()).collect();
     argv.push(std::ptr::null());
     let mut envp: Vec<*const libc::c_char> = environment.iter().map(|entry| entry.as_ptr()).collect();
     envp.push(std::ptr::null());
 
-    let nothing = File::open("/dev/null").context("open /dev/null")?;
+    let dev_null = File::open("/dev/null").context("open /dev/null")?;
     let log = File::options()
         .create(true)
         .append(true)
         .open(log)
         .with_context(|| format!("open the log {}", log.display()))?;
-    let (lifeline_end, lifeline) = pipe2(OFlag::O_CLOEXEC).context("make a pipe")?;
-    let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC).context("make a pipe")?;
-    // Copies far above the numbers they shall get, so that putting one in place never overwrites another.
-    let places = [
-        (high(&nothing)?, 0),
-        (high(&log)?, 1),
-        (high(&log)?, 2),
-        (high(&lifeline_end)?, LIFELINE_FD),
-        (high(&ready_end)?, READY_FD),
+    let (lifeline_end, lifeline) = pipe2(OFlag::O_CLOEXEC).context("create a pipe")?;
+    let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC).context("create a pipe")?;
+    // Duplicate to high numbers first, so that one `dup2` never overwrites another's source.
+    let redirects = [
+        (dup_high(&dev_null)?, 0),
+        (dup_high(&log)?, 1),
+        (dup_high(&log)?, 2),
+        (dup_high(&lifeline_end)?, LIFELINE_FD),
+        (dup_high(&ready_end)?, READY_FD),
     ];
 
     let flags = (libc::CLONE_NEWPID | libc::CLONE_NEWNS | libc::SIGCHLD) as libc::c_ulong;
-    // SAFETY: as fork(2): the child shares no memory that is written, and until execve it makes only system calls, on values prepared above.
+    // SAFETY: as fork(2): the child shares no memory that is written, and until execve it makes only system calls, on
+    // values prepared above.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
     if pid == 0 {
         // SAFETY: dup2, setsid, sigprocmask, execve and _exit are async-signal-safe; the pointers live in this frame.
         unsafe {
-            for (from, to) in &places {
+            for (from, to) in &redirects {
                 if libc::dup2(from.as_raw_fd(), *to) < 0 {
                     libc::_exit(126);
                 }
@@ -78,18 +79,18 @@ pub fn launch(argv: &[String], log: &Path) -> Result<Launched> {
     }
     if pid < 0 {
         return Err(std::io::Error::last_os_error())
-            .context("make a PID and mount namespace for the local cluster (this needs root)");
+            .context("create PID and mount namespaces for the local cluster (this needs root)");
     }
     Ok(Launched { pid: Pid::from_raw(pid as i32), lifeline, ready })
 }
 
-fn high(fd: &impl AsRawFd) -> Result<OwnedFd> {
+fn dup_high(fd: &impl AsRawFd) -> Result<OwnedFd> {
     use std::os::fd::FromRawFd;
-    // SAFETY: F_DUPFD_CLOEXEC makes a new descriptor, which from here on belongs to the OwnedFd alone.
+    // SAFETY: F_DUPFD_CLOEXEC returns a new descriptor, which only the OwnedFd owns.
     unsafe {
         let copy = libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 100);
         if copy < 0 {
-            return Err(std::io::Error::last_os_error()).context("copy a file descriptor");
+            return Err(std::io::Error::last_os_error()).context("duplicate a file descriptor");
         }
         Ok(OwnedFd::from_raw_fd(copy))
     }

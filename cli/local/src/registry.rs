@@ -1,4 +1,5 @@
-//! Which instances there are on this machine, and removing what the dead ones left: control groups, devices and files.
+//! On-disk list of the local clusters on this machine, and cleanup of the cgroups, devices and files that dead ones
+//! leave.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,18 +12,18 @@ use serde::{Deserialize, Serialize};
 use skiff_netlink::route::Rt;
 
 use crate::folder::{Folder, SOCKET};
-use crate::{groups, plan};
+use crate::{cgroups, plan};
 
-/// Where instances are recorded.
+/// The registry directory.
 pub const FOLDER: &str = "/run/skiff/local";
 
-/// One instance.
+/// The registry record of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub instance: String,
-    /// The supervisor's, in the root PID namespace.
+    /// The supervisor's PID in the root PID namespace.
     pub pid: i32,
-    /// Clock ticks after boot at which it began: a pid alone may be another's by now.
+    /// The supervisor's start time in clock ticks since boot, to detect PID reuse.
     pub started: u64,
     pub subnet: String,
     pub dir: PathBuf,
@@ -34,7 +35,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Whether the instance's directory is `dir`, by whatever path that is reached.
+    /// Whether the instance's directory is `dir`, after resolving symlinks.
     pub fn is_in(&self, dir: &Path) -> bool {
         self.dir == dir || self.dir.canonicalize().is_ok_and(|own| dir.canonicalize().is_ok_and(|dir| dir == own))
     }
@@ -43,35 +44,36 @@ impl Record {
         started(self.pid) == Some(self.started)
     }
 
-    /// The supervisor was killed and answers nobody, but its process stays until the kernel has ended every other process of its PID namespace, whose
-    /// first process it is: with many containers that takes a while (pid_namespaces(7)).
-    /// Frozen pods would hold that up for ever, so they are thawed. Returns whether the instance is in that state.
-    pub(crate) fn thaw_if_ending(&self) -> bool {
-        let is_ending = stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.flags & EXITING != 0);
-        if is_ending {
-            groups::thaw(&self.groups, &self.instance);
+    /// Thaws the pods of an exiting instance and returns whether it is exiting.
+    ///
+    /// A killed supervisor remains until the kernel has killed every other process in its PID namespace, which takes a
+    /// while with many containers (pid_namespaces(7)). Frozen pods would block that forever.
+    pub(crate) fn thaw_if_exiting(&self) -> bool {
+        let is_exiting = stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.flags & EXITING != 0);
+        if is_exiting {
+            cgroups::thaw(&self.groups, &self.instance);
         }
-        is_ending
+        is_exiting
     }
 }
 
-/// How long the processes of a dying instance may take to end before [`sweep`] lets it stand as alive.
-const END_WITHIN: Duration = Duration::from_secs(30);
+/// Time that [`sweep`] waits for an exiting instance before treating it as alive.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The process has begun to exit (PF_EXITING in the kernel's sched.h).
+/// The process is exiting (PF_EXITING in the kernel's sched.h).
 const EXITING: u64 = 0x4;
 
-/// What is read of a process that has not ended.
+/// The fields read from a live process's stat file.
 struct Stat {
     flags: u64,
     started: u64,
 }
 
-/// Fields 3 (state), 9 (flags), 20 (threads) and 22 (start time) of proc_pid_stat(5). None when the process is gone, or all its threads are and it waits to
-/// be taken note of: the first thread alone may end before others.
+/// Reads fields 3 (state), 9 (flags), 20 (threads) and 22 (start time) of proc_pid_stat(5). Returns `None` if the
+/// process is gone or is a zombie with no live threads. The main thread may exit before the others.
 fn stat(pid: i32) -> Option<Stat> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is the program's name in brackets, which may hold anything.
+    // The second field is the program name in parentheses, which may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).copied();
     let threads: u64 = field(20)?.parse().ok()?;
@@ -82,14 +84,14 @@ fn stat(pid: i32) -> Option<Stat> {
     Some(Stat { flags: field(9)?.parse().ok()?, started: field(22)?.parse().ok()? })
 }
 
-/// When a process began, in clock ticks after boot; none when it has ended.
+/// A process's start time in clock ticks since boot, or `None` if it has exited.
 pub fn started(pid: i32) -> Option<u64> {
     stat(pid).map(|stat| stat.started)
 }
 
-/// Held while instances are chosen or swept, so that two starts do not take the same subnet.
+/// Takes the registry lock, so that concurrent starts do not choose the same subnet.
 pub fn lock(folder: &Path) -> Result<File> {
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     let path = folder.join("lock");
     let file = File::create(&path).with_context(|| format!("open {}", path.display()))?;
     // SAFETY: flock on a descriptor that is open.
@@ -104,7 +106,7 @@ pub fn save(folder: &Path, record: &Record) -> Result<()> {
     fs::write(&path, serde_json::to_vec(record)?).with_context(|| format!("write {}", path.display()))
 }
 
-/// All instances on record. A damaged record is passed over.
+/// All recorded instances. Corrupt records are skipped.
 pub fn all(folder: &Path) -> Vec<Record> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
@@ -113,51 +115,52 @@ pub fn all(folder: &Path) -> Vec<Record> {
         .collect()
 }
 
-/// Removes what dead instances left, and says which they were; waits for those that are just ending. Call it under [`lock`].
+/// Cleans up dead instances and returns their records, after waiting for exiting ones. The caller must hold [`lock`].
 pub fn sweep(folder: &Path) -> Result<Vec<Record>> {
-    let begun = Instant::now();
-    while all(folder).iter().any(Record::thaw_if_ending) && begun.elapsed() < END_WITHIN {
+    let start = Instant::now();
+    while all(folder).iter().any(Record::thaw_if_exiting) && start.elapsed() < EXIT_TIMEOUT {
         std::thread::sleep(Duration::from_millis(5));
     }
     let dead: Vec<Record> = all(folder).into_iter().filter(|record| !record.is_alive()).collect();
     for record in &dead {
-        forget(folder, record)?;
+        clean_up(folder, record)?;
     }
     Ok(dead)
 }
 
-/// Removes what one instance, whose processes are gone, left behind.
-pub fn forget(folder: &Path, record: &Record) -> Result<()> {
-    groups::remove(&record.groups, &record.instance)?;
+/// Cleans up after an instance whose processes have exited.
+pub fn clean_up(folder: &Path, record: &Record) -> Result<()> {
+    cgroups::remove(&record.groups, &record.instance)?;
     remove_device(&record.instance)?;
-    let gone = |result: io::Result<()>| match result {
+    let ignore_missing = |result: io::Result<()>| match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
     let socket = record.dir.join(SOCKET);
-    gone(fs::remove_file(&socket)).with_context(|| format!("remove {}", socket.display()))?;
+    ignore_missing(fs::remove_file(&socket)).with_context(|| format!("remove {}", socket.display()))?;
     if record.temporary {
         match Folder::find(&record.dir)? {
             Some(cluster) => drop(cluster.remove()?),
-            // Only tests run an instance that is not a cluster, in a scratch directory of their own.
+            // Only tests run an instance that is not a cluster, and they use a scratch directory.
             None if !plan::is_cluster_name(&record.instance) => {
-                gone(fs::remove_dir_all(&record.dir)).with_context(|| format!("remove {}", record.dir.display()))?;
+                ignore_missing(fs::remove_dir_all(&record.dir))
+                    .with_context(|| format!("remove {}", record.dir.display()))?;
             }
             None => {}
         }
     }
     let path = folder.join(format!("{}.json", record.instance));
-    gone(fs::remove_file(&path)).with_context(|| format!("remove {}", path.display()))
+    ignore_missing(fs::remove_file(&path)).with_context(|| format!("remove {}", path.display()))
 }
 
-/// Removes an instance's uplink. The kernel does so itself, some time after the switch's namespace has lost its last process: who starts again at once
-/// would find the name taken.
+/// Removes an instance's uplink. The kernel removes it asynchronously once the switch namespace is empty, so an
+/// immediate restart would find the name taken.
 pub fn remove_device(instance: &str) -> Result<()> {
     let name = plan::uplink_device(instance);
     let mut rt = Rt::open()?;
     if let Some(link) = rt.link(&name)?
         && let Err(error) = rt.delete_link(link.index)
-        // The kernel was faster.
+        // The kernel may have removed it first.
         && rt.link(&name)?.is_some()
     {
         return Err(error).with_context(|| format!("remove the device {name}"));
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_by_when_it_began() {
+    fn identifies_process_by_start_time() {
         let me = std::process::id() as i32;
         let began = started(me).unwrap();
         let record = |started| Record {

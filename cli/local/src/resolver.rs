@@ -1,7 +1,8 @@
-//! Relays DNS from the nodes to the loopback resolvers of this machine, such as systemd-resolved's 127.0.0.53.
+//! Relays DNS queries from a local cluster's nodes to this machine's loopback resolvers, such as systemd-resolved's
+//! 127.0.0.53.
 //!
-//! Nodes read the machine's `/etc/resolv.conf`, but each has a loopback interface of its own. The supervisor listens on the same
-//! addresses inside each node's network namespace and forwards the queries from the machine's.
+//! Nodes read the machine's `/etc/resolv.conf`, but each has a separate loopback interface. The supervisor listens on
+//! the same addresses inside each node's network namespace and forwards the queries from the machine's namespace.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 
 /// How often `/etc/resolv.conf` is read again.
 pub const RELOAD_EVERY: Duration = Duration::from_secs(2);
-/// How long a query or a connection is kept.
+/// Timeout for a query or a connection.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds the supervisor's descriptors. A query beyond it is dropped, and its client retries.
 static IN_FLIGHT: Semaphore = Semaphore::const_new(256);

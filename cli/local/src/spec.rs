@@ -1,4 +1,4 @@
-//! What parent and supervisor say to each other.
+//! Control messages between the CLI or a test and the supervisor process of a local cluster.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// What a supervisor is to be, in the file named on its command line.
+/// The supervisor's configuration, in the file named on its command line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SupervisorSpec {
     pub instance: String,
@@ -15,13 +15,13 @@ pub struct SupervisorSpec {
     /// In CIDR notation, /24.
     pub subnet: String,
     pub uplink: bool,
-    /// On 127.0.0.1; 0 takes a free one.
+    /// The API port on 127.0.0.1. 0 picks a free port.
     pub port: u16,
-    /// Ends when the parent ends.
+    /// Whether the supervisor exits with its parent.
     pub tied: bool,
 }
 
-/// What the supervisor says once, when it can be used.
+/// The supervisor's one-time startup report.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Ready {
     Yes { port: u16 },
@@ -42,7 +42,7 @@ pub struct NodeSpec {
     pub log: PathBuf,
 }
 
-/// Which of a node's packets a cut drops, as the node sees it.
+/// The direction of the packets that a partition drops, from the node's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
@@ -55,17 +55,17 @@ pub enum Direction {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// Makes the node's namespace and link without a process.
+    /// Creates the node's namespace and link without starting a process.
     Prepare {
         name: String,
     },
     Spawn(NodeSpec),
-    /// To the node's process alone, never to its children.
+    /// Signals the node's process, but never its children.
     Kill {
         name: String,
         signal: i32,
     },
-    /// Kills what runs, waits for its end, and starts the same again.
+    /// Kills the process, waits for it to exit and starts it again.
     Restart {
         name: String,
     },
@@ -80,10 +80,10 @@ pub enum Request {
     Shutdown,
 }
 
-/// Its answer.
+/// The supervisor's response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum Response {
     Done,
     /// In the supervisor's PID namespace.
     Pid(i32),
@@ -91,30 +91,30 @@ pub enum Answer {
     Failed(String),
 }
 
-/// An instance as it is.
+/// The current state of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub instance: String,
-    /// The supervisor's, in the root PID namespace.
+    /// The supervisor's PID in the root PID namespace.
     pub pid: i32,
-    /// 127.0.0.1:`port` leads to the API of a live server.
+    /// The port on 127.0.0.1 that is proxied to a live server's API.
     pub port: u16,
     pub subnet: String,
     pub uplink: bool,
     /// Seconds.
     pub uptime: u64,
-    /// By name.
+    /// Sorted by name.
     pub nodes: Vec<NodeStatus>,
 }
 
-/// A node as it is.
+/// The current state of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub name: String,
     pub address: Ipv4Addr,
-    /// In the supervisor's PID namespace; none: not running.
+    /// The PID in the supervisor's PID namespace, or `None` if the node is not running.
     pub pid: Option<i32>,
-    /// How it ended last.
+    /// The last exit status.
     pub ended: Option<String>,
     pub cut: Option<Direction>,
     pub log: PathBuf,

@@ -1,4 +1,5 @@
-//! The first process of an instance: holds its namespaces, starts and reaps its processes, forwards its API.
+//! The supervisor: PID 1 of a local cluster. It holds the namespaces, starts and reaps node processes, and proxies the
+//! API.
 
 use std::fs::File;
 use std::io::Write;
@@ -19,36 +20,37 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::children::Children;
-use crate::forward::{self, Live};
+use crate::forward::{self, LiveServers};
 use crate::frame;
 use crate::launch::{LIFELINE_FD, READY_FD};
 use crate::plan;
 use crate::resolver::{self, Relays};
-use crate::spec::{Answer, NodeSpec, NodeStatus, Ready, Request, Status, SupervisorSpec};
+use crate::spec::{NodeSpec, NodeStatus, Ready, Request, Response, Status, SupervisorSpec};
 use crate::switch::Switch;
 
-/// How long a killed process may take to be gone before a restart gives up.
-const END_WITHIN: Duration = Duration::from_secs(10);
+/// Time that a restart waits for a killed process to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the supervisor that `spec` describes until it is told to end, its parent is gone, or SIGTERM; then all its processes end with it.
+/// Runs the supervisor described by `spec` until it gets a shutdown request or SIGTERM, or its parent exits. All of its
+/// processes then exit with it.
 ///
-/// Only [`crate::Host::create`] starts it: as the first process of a PID namespace, with the descriptors that it prepares.
+/// Only [`crate::Host::create`] may start it, as PID 1 of a new namespace and with the prepared descriptors.
 pub fn supervisor_main(spec: &Path) -> Result<()> {
     if std::process::id() != 1 {
-        bail!("the local cluster's supervisor is started by skiff up or skiff demo, not by hand");
+        bail!("the local cluster's supervisor must be started by skiff up or skiff demo");
     }
-    // SAFETY: the parent put these two descriptors there for this process alone.
+    // SAFETY: the parent set up these two descriptors exclusively for this process.
     let (lifeline, mut ready) = unsafe { (File::from_raw_fd(LIFELINE_FD), File::from_raw_fd(READY_FD)) };
-    let mut say = |answer: &Ready| -> Result<()> { Ok(ready.write_all(&serde_json::to_vec(answer)?)?) };
-    let made = prepare(spec);
-    match made {
-        Ok((runtime, supervisor, doors)) => {
-            say(&Ready::Yes { port: supervisor.port })?;
+    let mut report = |respond: &Ready| -> Result<()> { Ok(ready.write_all(&serde_json::to_vec(respond)?)?) };
+    let prepared = prepare(spec);
+    match prepared {
+        Ok((runtime, supervisor, listeners)) => {
+            report(&Ready::Yes { port: supervisor.port })?;
             drop(ready);
-            runtime.block_on(run(supervisor, doors, lifeline))
+            runtime.block_on(run(supervisor, listeners, lifeline))
         }
         Err(error) => {
-            say(&Ready::No { why: format!("{error:#}") })?;
+            report(&Ready::No { why: format!("{error:#}") })?;
             Err(error)
         }
     }
@@ -58,25 +60,24 @@ struct Supervisor {
     spec: SupervisorSpec,
     pid: i32,
     port: u16,
-    began: Instant,
+    started: Instant,
     switch: Switch,
     children: Children,
-    live: watch::Sender<Live>,
+    live: watch::Sender<LiveServers>,
 }
 
-/// Where others come in.
-struct Doors {
+/// The control socket and the API listener.
+struct Listeners {
     control: UnixListener,
     api: TcpListener,
 }
 
-type Asked = (Request, oneshot::Sender<Answer>);
+type PendingRequest = (Request, oneshot::Sender<Response>);
 
-fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Doors)> {
+fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listeners)> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
-    let spec: SupervisorSpec =
-        serde_json::from_slice(&text).with_context(|| format!("understand {}", path.display()))?;
-    // Still the parent's /proc: the name of this process there is its pid in the root namespace.
+    let spec: SupervisorSpec = serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
+    // /proc is still the parent's, so this yields the PID in the root namespace.
     let own = std::fs::read_link("/proc/self").context("read /proc/self")?;
     let pid = own.to_str().and_then(|name| name.parse().ok()).context("understand /proc/self")?;
     isolate_mounts()?;
@@ -87,17 +88,17 @@ fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Doors)> 
         skiff_network::firewall::start_for_uplink(&spec.instance, subnet)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
-    let doors = runtime.block_on(open_doors(&spec))?;
-    let port = doors.api.local_addr().context("find the API's port")?.port();
-    let live = watch::Sender::new(Live::new());
+    let listeners = runtime.block_on(bind_listeners(&spec))?;
+    let port = listeners.api.local_addr().context("get the API port")?.port();
+    let live = watch::Sender::new(LiveServers::new());
     Ok((
         runtime,
-        Supervisor { spec, pid, port, began: Instant::now(), switch, children: Children::default(), live },
-        doors,
+        Supervisor { spec, pid, port, started: Instant::now(), switch, children: Children::default(), live },
+        listeners,
     ))
 }
 
-/// Nothing mounted here is seen outside, and /proc shows this PID namespace.
+/// Makes mounts private to this namespace and mounts a /proc for the new PID namespace.
 fn isolate_mounts() -> Result<()> {
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("make the mounts private")?;
@@ -105,8 +106,8 @@ fn isolate_mounts() -> Result<()> {
     mount(Some("proc"), "/proc", Some("proc"), flags, none).context("mount /proc for the local cluster")
 }
 
-async fn open_doors(spec: &SupervisorSpec) -> Result<Doors> {
-    // Left by an instance that was killed: no one listens there, or this instance would not have been started.
+async fn bind_listeners(spec: &SupervisorSpec) -> Result<Listeners> {
+    // Remove a stale socket from a killed instance. A live one would have prevented this start.
     match std::fs::remove_file(&spec.socket) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(error).with_context(|| format!("remove the old socket {}", spec.socket.display()));
@@ -115,19 +116,20 @@ async fn open_doors(spec: &SupervisorSpec) -> Result<Doors> {
     }
     let control = UnixListener::bind(&spec.socket).with_context(|| format!("listen on {}", spec.socket.display()))?;
     std::fs::set_permissions(&spec.socket, std::fs::Permissions::from_mode(0o600))
-        .context("close the socket to others")?;
+        .context("restrict the socket's permissions")?;
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, spec.port)).await;
     let api =
         api.with_context(|| format!("listen on 127.0.0.1:{}: choose another port, or 0 for any free one", spec.port))?;
-    Ok(Doors { control, api })
+    Ok(Listeners { control, api })
 }
 
-async fn run(mut supervisor: Supervisor, doors: Doors, lifeline: File) -> Result<()> {
-    let switch = Arc::new(supervisor.switch.namespace().try_clone().context("copy the switch's namespace")?);
-    tokio::spawn(forward::serve(doors.api, switch, supervisor.live.subscribe()));
-    let (asked, mut questions) = mpsc::channel::<Asked>(64);
-    tokio::spawn(listen(doors.control, asked));
-    let mut ended = signal(SignalKind::child()).context("watch for ended processes")?;
+async fn run(mut supervisor: Supervisor, listeners: Listeners, lifeline: File) -> Result<()> {
+    let switch =
+        Arc::new(supervisor.switch.namespace().try_clone().context("duplicate the switch's namespace descriptor")?);
+    tokio::spawn(forward::serve(listeners.api, switch, supervisor.live.subscribe()));
+    let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(64);
+    tokio::spawn(listen(listeners.control, requests_tx));
+    let mut ended = signal(SignalKind::child()).context("watch for exited processes")?;
     let mut stop = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
     let mut parent = tokio::task::spawn(parent_gone(lifeline, supervisor.spec.tied));
     let (mut relays, uplink) = (Relays::default(), supervisor.spec.uplink);
@@ -140,16 +142,16 @@ async fn run(mut supervisor: Supervisor, doors: Doors, lifeline: File) -> Result
             _ = ended.recv() => {
                 for name in supervisor.children.reap() {
                     let how = supervisor.children.get(&name).and_then(|child| child.ended.clone());
-                    eprintln!("{name} ended: {}", how.unwrap_or_default());
+                    eprintln!("{name} exited: {}", how.unwrap_or_default());
                 }
             }
-            Some((request, answer)) = questions.recv() => {
+            Some((request, respond)) = requests.recv() => {
                 let last = matches!(request, Request::Shutdown);
-                let reply = supervisor.answer(request).await.unwrap_or_else(|error| Answer::Failed(format!("{error:#}")));
-                // One who asked and went away needs no answer.
-                let _ = answer.send(reply);
+                let reply = supervisor.respond(request).await.unwrap_or_else(|error| Response::Failed(format!("{error:#}")));
+                // The client may have disconnected.
+                let _ = respond.send(reply);
                 if last {
-                    // The answer leaves before this process, and with it the instance, ends.
+                    // Let the response be sent before this process exits.
                     tokio::task::yield_now().await;
                     return Ok(());
                 }
@@ -161,7 +163,7 @@ async fn run(mut supervisor: Supervisor, doors: Doors, lifeline: File) -> Result
     }
 }
 
-/// Ends when the parent's end of the pipe closes; never for an instance of its own.
+/// Completes when the parent closes its end of the pipe. Never completes for an untied instance.
 async fn parent_gone(lifeline: File, tied: bool) {
     if !tied {
         return std::future::pending().await;
@@ -172,11 +174,11 @@ async fn parent_gone(lifeline: File, tied: bool) {
     }
 }
 
-async fn listen(control: UnixListener, asked: mpsc::Sender<Asked>) {
+async fn listen(control: UnixListener, requests_tx: mpsc::Sender<PendingRequest>) {
     loop {
         match control.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(converse(stream, asked.clone()));
+                tokio::spawn(serve_connection(stream, requests_tx.clone()));
             }
             Err(error) => {
                 eprintln!("accepting a control connection failed: {error}");
@@ -186,67 +188,67 @@ async fn listen(control: UnixListener, asked: mpsc::Sender<Asked>) {
     }
 }
 
-async fn converse(mut stream: UnixStream, asked: mpsc::Sender<Asked>) -> Option<()> {
+async fn serve_connection(mut stream: UnixStream, requests_tx: mpsc::Sender<PendingRequest>) -> Option<()> {
     loop {
         let request = frame::read_async(&mut stream).await.ok()?;
-        let (answer, reply) = oneshot::channel();
-        asked.send((request, answer)).await.ok()?;
+        let (respond, reply) = oneshot::channel();
+        requests_tx.send((request, respond)).await.ok()?;
         frame::write_async(&mut stream, &reply.await.ok()?).await.ok()?;
     }
 }
 
 impl Supervisor {
-    async fn answer(&mut self, request: Request) -> Result<Answer> {
+    async fn respond(&mut self, request: Request) -> Result<Response> {
         Ok(match request {
             Request::Prepare { name } => {
                 self.switch.port(&name)?;
-                Answer::Done
+                Response::Done
             }
             Request::Spawn(spec) => self.spawn(spec)?,
             Request::Kill { name, signal } => {
                 let signal = Signal::try_from(signal).with_context(|| format!("{signal} is not a signal"))?;
                 self.children.kill(&name, signal)?;
                 if signal == Signal::SIGKILL {
-                    self.wait_for_end(&name).await?;
+                    self.wait_for_exit(&name).await?;
                 }
-                Answer::Done
+                Response::Done
             }
             Request::Restart { name } => {
                 let spec =
                     self.children.get(&name).with_context(|| format!("no node {name} was started"))?.spec.clone();
                 if self.children.is_running(&name) {
                     self.children.kill(&name, Signal::SIGKILL)?;
-                    self.wait_for_end(&name).await?;
+                    self.wait_for_exit(&name).await?;
                 }
                 self.spawn(spec)?
             }
             Request::Cut { name, direction } => {
                 self.switch.cut(&name, direction)?;
-                Answer::Done
+                Response::Done
             }
             Request::Heal { name } => {
                 self.switch.heal(&name)?;
-                Answer::Done
+                Response::Done
             }
-            Request::Status => Answer::Status(self.status()),
-            Request::Shutdown => Answer::Done,
+            Request::Status => Response::Status(self.status()),
+            Request::Shutdown => Response::Done,
         })
     }
 
-    fn spawn(&mut self, spec: NodeSpec) -> Result<Answer> {
+    fn spawn(&mut self, spec: NodeSpec) -> Result<Response> {
         let port = self.switch.port(&spec.name)?;
-        Ok(Answer::Pid(self.children.spawn(spec, &port.namespace)?.as_raw()))
+        Ok(Response::Pid(self.children.spawn(spec, &port.namespace)?.as_raw()))
     }
 
-    async fn wait_for_end(&mut self, name: &str) -> Result<()> {
+    async fn wait_for_exit(&mut self, name: &str) -> Result<()> {
         let start = Instant::now();
         loop {
             self.children.reap();
             if !self.children.is_running(name) {
                 return Ok(());
             }
-            if start.elapsed() > END_WITHIN {
-                bail!("{name} was killed but does not end: it hangs in the kernel");
+            if start.elapsed() > EXIT_TIMEOUT {
+                bail!("{name} was killed but did not exit: it is stuck in the kernel");
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -271,7 +273,7 @@ impl Supervisor {
             port: self.port,
             subnet: self.spec.subnet.clone(),
             uplink: self.spec.uplink,
-            uptime: self.began.elapsed().as_secs(),
+            uptime: self.started.elapsed().as_secs(),
             nodes: nodes.collect(),
         }
     }
@@ -280,7 +282,7 @@ impl Supervisor {
         let nodes = self.switch.ports().iter();
         let live =
             nodes.filter(|(name, port)| plan::is_server(name) && port.cut.is_none() && self.children.is_running(name));
-        let live: Live = live.map(|(name, port)| (name.clone(), port.address)).collect();
+        let live: LiveServers = live.map(|(name, port)| (name.clone(), port.address)).collect();
         self.live.send_if_modified(|now| {
             let changed = *now != live;
             *now = live;

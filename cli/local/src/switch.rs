@@ -1,4 +1,5 @@
-//! The network between the nodes: a bridge in a namespace of its own, a wire from it to each node's namespace, and cuts.
+//! The local cluster's virtual network: a bridge in a separate namespace, a veth pair to each node, and simulated
+//! partitions.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use anyhow::{Context, Result, anyhow};
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
-use skiff_netlink::route::{Address, End, Link, Route, Rt};
+use skiff_netlink::route::{Address, Link, Route, Rt, VethEnd};
 use skiff_netlink::{Cidr, netns};
 
 use crate::plan;
@@ -21,7 +22,7 @@ const MTU: u32 = 1500;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
 
-/// A node's place at the switch.
+/// A node's port on the switch.
 #[derive(Debug)]
 pub struct Port {
     pub namespace: File,
@@ -29,7 +30,7 @@ pub struct Port {
     pub cut: Option<Direction>,
 }
 
-/// The switch and the nodes' namespaces, all held by this value's files.
+/// The switch and the nodes' namespaces, kept alive by this value's file descriptors.
 #[derive(Debug)]
 pub struct Switch {
     namespace: File,
@@ -52,7 +53,7 @@ impl Switch {
             rt.add_bridge(BRIDGE)?;
             let bridge = up(&mut rt, BRIDGE)?.index;
             rt.add_address(address(bridge, subnet, plan::SWITCH_HOST)?)?;
-            // Bridged packets are not for IP rules; where the kernel has no such parameter they never were.
+            // Bridged packets must bypass iptables. Without these sysctls they already do.
             let _ = netns::set_parameter("net/bridge/bridge-nf-call-iptables", "0");
             let _ = netns::set_parameter("net/bridge/bridge-nf-call-ip6tables", "0");
             Ok((rt, Nft::open()?, bridge))
@@ -60,7 +61,7 @@ impl Switch {
         Ok(Switch { namespace, subnet, bridge, rt, nft, ports: BTreeMap::new(), uplink: None })
     }
 
-    /// The switch's own namespace, from which every node can be dialled.
+    /// The switch's namespace, from which every node is reachable.
     pub fn namespace(&self) -> &File {
         &self.namespace
     }
@@ -69,7 +70,7 @@ impl Switch {
         &self.ports
     }
 
-    /// A node's place, made when it is not there.
+    /// Returns a node's port, creating it if needed.
     pub fn port(&mut self, name: &str) -> Result<&Port> {
         if !self.ports.contains_key(name) {
             let port = self.add(name).with_context(|| format!("connect {name} to the switch"))?;
@@ -81,16 +82,17 @@ impl Switch {
     fn add(&mut self, name: &str) -> Result<Port> {
         let ip = plan::address(self.subnet, name)?;
         let namespace = netns::create()?;
-        let here = End { name, mac: None, namespace: None };
-        let there = End { name: INSIDE, mac: None, namespace: Some(namespace.as_fd()) };
-        self.rt.add_veth(here, there, MTU, "")?;
+        let near_end = VethEnd { name, mac: None, namespace: None };
+        let far_end = VethEnd { name: INSIDE, mac: None, namespace: Some(namespace.as_fd()) };
+        self.rt.add_veth(near_end, far_end, MTU, "")?;
         let link = up(&mut self.rt, name)?;
         self.rt.set_master(link.index, self.bridge)?;
         let (subnet, uplink) = (self.subnet, self.uplink.is_some());
         netns::inside_file(&namespace, || -> Result<()> {
             let mut rt = Rt::open()?;
             up(&mut rt, "lo")?;
-            // Nobody else has its addresses: asking around would keep IPv6 silent for two seconds. A kernel without IPv6 has no such parameter.
+            // Addresses are unique, and duplicate address detection would delay IPv6 by two seconds. A kernel without
+            // IPv6 lacks this sysctl.
             let has_ipv6 = netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/accept_dad"), "0").is_ok()
                 && netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/disable_ipv6"), "0").is_ok();
             let inside = up(&mut rt, INSIDE)?;
@@ -113,7 +115,7 @@ impl Switch {
         Ok(Port { namespace, address: ip, cut: None })
     }
 
-    /// Drops a node's packets at its port. ARP goes too, as on a cable that was pulled, but nobody sees the link go down.
+    /// Drops a node's packets, including ARP, at its port. The link stays up.
     pub fn cut(&mut self, name: &str, direction: Direction) -> Result<()> {
         self.heal(name)?;
         let port = self.ports.get_mut(name).ok_or_else(|| unknown(name))?;
@@ -123,7 +125,7 @@ impl Switch {
             let hook = Hook { kind: Kind::Filter, number, priority: 0, device: Some(name.to_owned()), drop: true };
             batch.add_chain(&Chain { name: chain, hook: Some(hook) });
         }
-        self.nft.commit(&format!("cut {name} off"), batch)?;
+        self.nft.commit(&format!("partition {name}"), batch)?;
         port.cut = Some(direction);
         Ok(())
     }
@@ -135,19 +137,19 @@ impl Switch {
         for (_, chain) in hooks(name, direction) {
             batch.delete_chain(&chain);
         }
-        self.nft.commit(&format!("heal the cut of {name}"), batch)?;
+        self.nft.commit(&format!("heal the partition of {name}"), batch)?;
         port.cut = None;
         Ok(())
     }
 
-    /// Lets the nodes reach what this machine reaches: a wire to the root namespace, forwarding there, and masquerade. Call it from a thread in
-    /// the root namespace, before any node is added.
+    /// Gives the nodes access to this machine's networks through a veth to the root namespace, with forwarding and
+    /// masquerading. Call it from a thread in the root namespace before adding any node.
     pub fn add_uplink(&mut self, instance: &str) -> Result<()> {
         let name = plan::uplink_device(instance);
         let mut root = Rt::open()?;
-        let here = End { name: &name, mac: None, namespace: None };
-        let there = End { name: "uplink", mac: None, namespace: Some(self.namespace.as_fd()) };
-        root.add_veth(here, there, MTU, "")?;
+        let near_end = VethEnd { name: &name, mac: None, namespace: None };
+        let far_end = VethEnd { name: "uplink", mac: None, namespace: Some(self.namespace.as_fd()) };
+        root.add_veth(near_end, far_end, MTU, "")?;
         let link = up(&mut root, &name)?;
         root.add_address(address(link.index, self.subnet, plan::UPLINK_HOST)?)?;
         let other = up(&mut self.rt, "uplink")?;
@@ -155,14 +157,15 @@ impl Switch {
         netns::set_parameter("net/ipv4/ip_forward", "1")?;
         let mut nft = Nft::open()?;
         let mut batch = Batch::new(Family::Ipv4, &name);
-        batch.add_table_of_socket();
+        batch.add_owned_table();
         let hook = Hook { kind: Kind::Nat, number: 4, priority: 100, device: None, drop: false };
         batch.add_chain(&Chain { name: "postrouting".into(), hook: Some(hook) });
         let mut rule = Expr::within(Load::Source, self.subnet, true);
         rule.extend(Expr::within(Load::Destination, self.subnet, false));
         rule.push(Expr::Masquerade);
         batch.add_rule("postrouting", &rule);
-        // A node that is probed by one of which it has not heard yet answers by its default route: that stays on this machine.
+        // A node replies through its default route to probes from a node that it does not know yet. Those packets must
+        // not leave this machine.
         let hook = Hook { kind: Kind::Filter, number: 2, priority: 0, device: None, drop: false };
         batch.add_chain(&Chain { name: "forward".into(), hook: Some(hook) });
         let mut rule = vec![Expr::Load(Load::InputName, REG_1), Expr::Equal(REG_1, format!("{name}\0").into())];
@@ -182,7 +185,7 @@ impl Port {
 }
 
 fn hooks(name: &str, direction: Direction) -> Vec<(u32, String)> {
-    // What a node sends comes in at the switch's end of its wire.
+    // A node's outgoing packets are ingress at the switch's end of its veth.
     let sent = (INGRESS, format!("{name}-sends"));
     let received = (EGRESS, format!("{name}-receives"));
     match direction {
@@ -197,12 +200,12 @@ fn unknown(name: &str) -> anyhow::Error {
 }
 
 fn up(rt: &mut Rt, name: &str) -> Result<Link> {
-    let link = rt.link(name)?.with_context(|| format!("the device {name} is not there"))?;
+    let link = rt.link(name)?.with_context(|| format!("the device {name} does not exist"))?;
     rt.set_up(link.index)?;
     Ok(link)
 }
 
 fn address(index: u32, subnet: Cidr, host: u64) -> Result<Address> {
-    let ip = subnet.nth(host).with_context(|| format!("the subnet {subnet} is too small: give a /24"))?;
+    let ip = subnet.nth(host).with_context(|| format!("the subnet {subnet} is too small: use a /24"))?;
     Ok(Address { index, ip, prefix: subnet.prefix(), scope: libc::RT_SCOPE_UNIVERSE })
 }

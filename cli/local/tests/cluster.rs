@@ -1,4 +1,4 @@
-//! A local cluster of two nodes, made and ended in several ways. The nodes run this same program as a small server.
+//! Lifecycle tests for a two-node local cluster. The nodes run this test binary as a small server.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -9,7 +9,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
-use skiff_local::{Direction, Host, LocalConfig, NodeSpec, groups, registry, supervisor_main};
+use skiff_local::{Direction, Host, LocalConfig, NodeSpec, cgroups, registry, supervisor_main};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -36,20 +36,21 @@ fn main() {
                 .with_ignored_flag(!root)
             };
             let trials = vec![
-                test("nodes_meet_and_cuts_drop", nodes_meet_and_cuts_drop),
+                test("nodes_connect_and_partitions_drop_packets", nodes_connect_and_partitions_drop_packets),
                 test("the_api_follows_live_servers", the_api_follows_live_servers),
                 test("orphans_outlive_an_agent_but_not_the_cluster", orphans_outlive_an_agent_but_not_the_cluster),
-                test("a_killed_parent_takes_all_along", a_killed_parent_takes_all_along),
+                test("killing_parent_stops_tied_cluster", killing_parent_stops_tied_cluster),
                 test("an_untied_cluster_is_found_by_its_directory", an_untied_cluster_is_found_by_its_directory),
-                test("a_start_waits_for_one_that_is_ending", a_start_waits_for_one_that_is_ending),
-                test("bad_requests_are_refused_in_words", bad_requests_are_refused_in_words),
+                test("start_waits_for_exiting_instance", start_waits_for_exiting_instance),
+                test("bad_requests_return_clear_errors", bad_requests_return_clear_errors),
             ];
             libtest_mimic::run(&Arguments::from_args(), trials).exit();
         }
     }
 }
 
-/// What nodes run: answers each connection with its name. With the name `orphan:FILE`, first leaves a child behind and its pid in the file.
+/// The node program, which replies to each connection with its name. With the name `orphan:FILE`, it first spawns a
+/// child and writes its PID to the file.
 #[expect(clippy::zombie_processes, reason = "the orphan must outlive this process")]
 fn serve(name: &str, port: u16) {
     if let Some(file) = name.strip_prefix("orphan:") {
@@ -61,12 +62,12 @@ fn serve(name: &str, port: u16) {
         let mut stream = stream;
         let _ = stream.write_all(name.as_bytes());
         let mut byte = [0];
-        // Until the client goes.
+        // Wait for the client to disconnect.
         let _ = stream.read(&mut byte);
     }
 }
 
-/// A parent to be killed: makes a tied cluster, says so, and waits.
+/// A parent process to be killed: creates a tied cluster, reports readiness and waits.
 fn hold(name: &str, dir: &Path) {
     let host = Host::create(config(name, dir, true)).unwrap();
     host.spawn(node(&host, "s1", 6443)).unwrap();
@@ -82,10 +83,10 @@ fn folder(name: &str) -> PathBuf {
 }
 
 fn cgroup_of(name: &str) -> PathBuf {
-    let own = groups::bases().unwrap();
-    // Where the test runs in a group of some hierarchy, that one is the telling one.
-    let telling = own.iter().max_by_key(|path| path.components().count()).unwrap();
-    telling.join(groups::name(name, "a1"))
+    let own = cgroups::bases().unwrap();
+    // Use the hierarchy in which the test's cgroup is deepest.
+    let deepest = own.iter().max_by_key(|path| path.components().count()).unwrap();
+    deepest.join(cgroups::name(name, "a1"))
 }
 
 fn config(name: &str, dir: &Path, tied: bool) -> LocalConfig {
@@ -118,7 +119,7 @@ fn greet(to: SocketAddr) -> std::io::Result<String> {
 fn until(what: &str, mut is: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is() {
-        assert!(start.elapsed() < Duration::from_secs(10), "waited too long until {what}");
+        assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -131,22 +132,26 @@ impl Drop for Cleanup {
     }
 }
 
-fn nodes_meet_and_cuts_drop() {
+fn nodes_connect_and_partitions_drop_packets() {
     let dir = Cleanup(folder("meet"));
     let host = Host::create(config("meet", &dir.0, true)).unwrap();
     host.spawn(node(&host, "a1", 7000)).unwrap();
     host.spawn(node(&host, "a2", 7000)).unwrap();
     let to = SocketAddr::from((host.address("a2").unwrap(), 7000));
     let reach = |from: &str| host.run_in(from, || greet(to)).unwrap();
-    until("a2 answers a1", || reach("a1").is_ok_and(|answer| answer == "a2"));
+    until("a2 responds to a1", || reach("a1").is_ok_and(|answer| answer == "a2"));
     for direction in [Direction::Out, Direction::In, Direction::Both] {
         host.cut("a2", direction).unwrap();
         let error = reach("a1").unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::TimedOut, "{direction:?}: a cut drops, it does not refuse");
+        assert_eq!(
+            error.kind(),
+            ErrorKind::TimedOut,
+            "{direction:?}: a partition drops packets instead of rejecting them"
+        );
         host.heal("a2").unwrap();
-        until("a2 answers again", || reach("a1").is_ok());
+        until("a2 responds again", || reach("a1").is_ok());
     }
-    // One way: what a2 sends arrives nowhere, what others send arrives at a2.
+    // One-way partition: a2's outgoing packets are dropped, but incoming ones arrive.
     host.cut("a2", Direction::Out).unwrap();
     let received = || host.run_in("a2", packets_received).unwrap();
     let before = received();
@@ -174,7 +179,8 @@ fn the_api_follows_live_servers() {
     host.kill("s1", Signal::SIGKILL).unwrap();
     until("s2 answers", || greet(api).is_ok_and(|answer| answer == "s2"));
     host.restart("s1").unwrap();
-    // Whoever answered last is asked first. A connection to a server that is cut off ends, so that its client dials again.
+    // The last responding server is tried first. A connection to a partitioned server is closed, so that the client
+    // reconnects.
     let mut stream = TcpStream::connect(api).unwrap();
     let mut bytes = [0; 8];
     assert_eq!(stream.read(&mut bytes).unwrap(), 2);
@@ -182,7 +188,7 @@ fn the_api_follows_live_servers() {
     host.cut("s2", Direction::Both).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     assert!(matches!(stream.read(&mut bytes), Ok(0) | Err(_)));
-    until("s1 answers again", || greet(api).is_ok_and(|answer| answer == "s1"));
+    until("s1 responds again", || greet(api).is_ok_and(|answer| answer == "s1"));
     let status = host.status().unwrap();
     assert_eq!(status.nodes.len(), 2);
     assert_eq!(status.nodes[1].cut, Some(Direction::Both));
@@ -203,13 +209,13 @@ fn orphans_outlive_an_agent_but_not_the_cluster() {
     let inner: i32 = std::fs::read_to_string(&file).unwrap().parse().unwrap();
     let outer = host.outer_pid(inner).unwrap();
     host.kill("a1", Signal::SIGKILL).unwrap();
-    assert!(alive(), "the child goes on without its agent");
+    assert!(alive(), "the child outlives its agent");
     host.restart("a1").unwrap_or_default();
     host.shutdown().unwrap();
     assert_eq!(registry::started(outer), None, "nothing outlives the cluster");
 }
 
-fn a_killed_parent_takes_all_along() {
+fn killing_parent_stops_tied_cluster() {
     let dir = Cleanup(folder("killed"));
     let mut parent = std::process::Command::new("/proc/self/exe")
         .args(["hold", "killed"])
@@ -243,7 +249,7 @@ fn an_untied_cluster_is_found_by_its_directory() {
     drop(made);
     let found = Host::open(&cluster, &registry_folder).unwrap();
     until("s1 answers", || greet(api).is_ok_and(|answer| answer == "s1"));
-    // Another lives beside it.
+    // A second instance can run at the same time.
     let mut second = config("second", &dir.0, true);
     second.dir = dir.0.join("second");
     let second = Host::create(second).unwrap();
@@ -253,9 +259,8 @@ fn an_untied_cluster_is_found_by_its_directory() {
     assert!(Host::open(&cluster, &registry_folder).is_err());
 }
 
-/// A killed supervisor answers nobody any more, but stays until the last process of its PID namespace has been waited for: here one whose end a tracer
-/// has yet to take note of.
-fn a_start_waits_for_one_that_is_ending() {
+/// A killed supervisor remains until the last process in its PID namespace is reaped. Here a tracer delays that.
+fn start_waits_for_exiting_instance() {
     let dir = Cleanup(folder("ending"));
     let (before, registry_folder) = (config("ending", &dir.0, false), dir.0.join("registry"));
     let made = Host::create(before.clone()).unwrap();
@@ -265,7 +270,7 @@ fn a_start_waits_for_one_that_is_ending() {
     assert_eq!(seized, 0, "trace {traced}: {}", std::io::Error::last_os_error());
     let supervisor = made.status().unwrap().pid;
     kill(Pid::from_raw(supervisor), Signal::SIGKILL).unwrap();
-    until("the supervisor answers nobody", || made.status().is_err());
+    until("the supervisor stops responding", || made.status().is_err());
     assert!(registry::started(supervisor).is_some(), "it should be held by the process that is traced");
     drop(made);
     let starting = std::thread::spawn(move || Host::create(before));
@@ -279,29 +284,29 @@ fn a_start_waits_for_one_that_is_ending() {
     again.shutdown().unwrap();
 }
 
-/// Somebody holds [`registry::lock`].
+/// Whether [`registry::lock`] is held.
 fn is_locked(registry: &Path) -> bool {
     let file = std::fs::File::create(registry.join("lock")).unwrap();
     matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock))
 }
 
-fn bad_requests_are_refused_in_words() {
+fn bad_requests_return_clear_errors() {
     let dir = Cleanup(folder("bad"));
-    let refused = |config: LocalConfig, part: &str| {
+    let assert_rejected = |config: LocalConfig, part: &str| {
         let error = format!("{:#}", Host::create(config).unwrap_err());
         assert!(error.contains(part), "{error}");
     };
-    refused(config("Not A Name", &dir.0, true), "cannot name");
+    assert_rejected(config("Not A Name", &dir.0, true), "not a valid local cluster name");
     let mut taken = config("bad", &dir.0, true);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     taken.port = listener.local_addr().unwrap().port();
-    refused(taken, "choose another port");
+    assert_rejected(taken, "choose another port");
     let host = Host::create(config("bad", &dir.0, true)).unwrap();
     let says = |result: anyhow::Result<i32>, part: &str| {
         let error = format!("{:#}", result.unwrap_err());
         assert!(error.contains(part), "{error}");
     };
-    says(host.spawn(node(&host, "x1", 1)), "not a local node's name");
+    says(host.spawn(node(&host, "x1", 1)), "not a valid local node name");
     let mut missing = node(&host, "a1", 1);
     missing.argv[0] = "/no/such/program".into();
     says(host.spawn(missing), "/no/such/program");

@@ -1,26 +1,29 @@
-//! Options of `skiff server` about requests: who may sign in, who decides, who hears of it. They have the names and meanings that they have for a kube-apiserver.
+//! `skiff server` flags for authentication, authorization, audit, admission and request limits. Names and meanings
+//! match kube-apiserver's.
 
 use anyhow::Context as _;
-use skiff_apiserver::{AdmissionOptions, AuditOptions, AuthorizerOptions, OidcOptions, Rotation, SignInOptions};
+use skiff_apiserver::{
+    AdmissionOptions, AuditOptions, AuthenticationOptions, AuthorizerOptions, OidcOptions, Rotation,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct AccessArgs {
-    /// Whose tokens are taken: an AuthenticationConfiguration of apiserver.config.k8s.io/v1
+    /// Path to an AuthenticationConfiguration file (apiserver.config.k8s.io/v1)
     #[arg(long, conflicts_with_all = ["oidc_issuer_url", "oidc_client_id", "oidc_username_claim", "oidc_username_prefix",
         "oidc_groups_claim", "oidc_groups_prefix", "oidc_ca_file", "oidc_required_claim"], help_heading = "Authentication")]
     authentication_config: Option<PathBuf>,
-    /// The issuer of OpenID tokens that are taken, as their claim iss has it
+    /// URL of the OpenID issuer, which must match the iss claim
     #[arg(long, requires = "oidc_client_id", help_heading = "Authentication")]
     oidc_issuer_url: Option<String>,
-    /// For whom OpenID tokens must be: their claim aud
+    /// OpenID client ID, which must match the aud claim
     #[arg(long, requires = "oidc_issuer_url", help_heading = "Authentication")]
     oidc_client_id: Option<String>,
-    /// The claim that names the user
+    /// OpenID claim to use as the user name
     #[arg(long, default_value = "sub", requires = "oidc_issuer_url", help_heading = "Authentication")]
     oidc_username_claim: String,
-    /// What stands before the names of users; - for nothing [default: the issuer's URL and #, but for the claim email]
+    /// Prefix for user names; - for none [default: the issuer URL and #, unless the claim is email]
     #[arg(
         long,
         default_value = "",
@@ -30,7 +33,7 @@ pub struct AccessArgs {
         help_heading = "Authentication"
     )]
     oidc_username_prefix: String,
-    /// The claim that names the user's groups
+    /// OpenID claim to use as the user's groups
     #[arg(
         long,
         default_value = "",
@@ -39,7 +42,7 @@ pub struct AccessArgs {
         help_heading = "Authentication"
     )]
     oidc_groups_claim: String,
-    /// What stands before the names of groups
+    /// Prefix for group names
     #[arg(
         long,
         default_value = "",
@@ -48,58 +51,60 @@ pub struct AccessArgs {
         help_heading = "Authentication"
     )]
     oidc_groups_prefix: String,
-    /// The authority that certifies the issuer [default: those that this machine trusts]
+    /// CA certificate that verifies the OpenID issuer [default: the host's root CAs]
     #[arg(long, requires = "oidc_issuer_url", help_heading = "Authentication")]
     oidc_ca_file: Option<PathBuf>,
-    /// A claim that must have this value: claim=value
+    /// Claim that the token must have, as claim=value
     #[arg(long, value_delimiter = ',', requires = "oidc_issuer_url", help_heading = "Authentication")]
     oidc_required_claim: Vec<String>,
-    /// A kubeconfig that leads to a server that knows further tokens
+    /// Kubeconfig of the token authentication webhook
     #[arg(long, help_heading = "Authentication")]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// How long what it says of a token is good
+    /// How long to cache responses from the token authentication webhook
     #[arg(long, default_value = "2m", help_heading = "Authentication")]
     authentication_token_webhook_cache_ttl: jiff::SignedDuration,
-    /// Who decides what users may do, in which order: an AuthorizationConfiguration of apiserver.config.k8s.io/v1
+    /// Path to an AuthorizationConfiguration file (apiserver.config.k8s.io/v1), which lists the authorizers in order
     #[arg(long, conflicts_with = "authorization_webhook_config_file", help_heading = "Authorization and admission")]
     authorization_config: Option<PathBuf>,
-    /// A kubeconfig that leads to a server that is asked where neither nodes' rules nor roles allow a request
+    /// Kubeconfig of an authorization webhook, queried when neither the Node authorizer nor RBAC allows a request
     #[arg(long, help_heading = "Authorization and admission")]
     authorization_webhook_config_file: Option<PathBuf>,
-    /// Which requests the audit tells, and how much of them: a Policy of audit.k8s.io/v1
+    /// Path to an audit Policy file (audit.k8s.io/v1)
     #[arg(long, help_heading = "Audit")]
     audit_policy_file: Option<PathBuf>,
-    /// The file that the audit's events are appended to, one a line; - for standard output
+    /// File to append audit events to, one per line; - for standard output
     #[arg(long, requires = "audit_policy_file", help_heading = "Audit")]
     audit_log_path: Option<PathBuf>,
-    /// The size at which the audit log begins anew, megabytes
+    /// Size in megabytes at which the audit log is rotated
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1 << 20), help_heading = "Audit")]
     audit_log_maxsize: u64,
-    /// How many full audit logs are kept; 0 for all
+    /// Maximum number of rotated audit logs to retain; 0 for no limit
     #[arg(long, default_value_t = 0, help_heading = "Audit")]
     audit_log_maxbackup: usize,
-    /// How long full audit logs are kept, days; 0 for ever
+    /// Maximum number of days to retain rotated audit logs; 0 for no limit
     #[arg(long, default_value_t = 0, help_heading = "Audit")]
     audit_log_maxage: u32,
-    /// A kubeconfig that leads to a server that is sent the audit's events
+    /// Kubeconfig of the audit webhook
     #[arg(long, requires = "audit_policy_file", help_heading = "Audit")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// Rules for writes that are not in force by default: AlwaysPullImages, ExtendedResourceToleration, PodNodeSelector
+    /// Admission plugins to enable in addition to the defaults: AlwaysPullImages, ExtendedResourceToleration,
+    /// PodNodeSelector
     #[arg(long, value_delimiter = ',', help_heading = "Authorization and admission")]
     enable_admission_plugins: Vec<String>,
-    /// Settings of such rules: an AdmissionConfiguration of apiserver.config.k8s.io/v1
+    /// Path to an AdmissionConfiguration file (apiserver.config.k8s.io/v1)
     #[arg(long, help_heading = "Authorization and admission")]
     admission_control_config_file: Option<PathBuf>,
-    /// How many requests that only read are answered at the same time; priority levels share the sum of both numbers
+    /// Maximum number of read-only requests in flight; priority levels share the sum of this and
+    /// --max-mutating-requests-inflight
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..=1 << 20), help_heading = "Request limits")]
     max_requests_inflight: u32,
-    /// How many requests that write are answered at the same time
+    /// Maximum number of mutating requests in flight
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1 << 20), help_heading = "Request limits")]
     max_mutating_requests_inflight: u32,
 }
 
 impl AccessArgs {
-    pub fn sign_in(&self) -> anyhow::Result<SignInOptions> {
+    pub fn authentication(&self) -> anyhow::Result<AuthenticationOptions> {
         let oidc = self.oidc_issuer_url.clone().map(|issuer_url| OidcOptions {
             issuer_url,
             client_id: self.oidc_client_id.clone().unwrap_or_default(),
@@ -110,10 +115,10 @@ impl AccessArgs {
             ca_file: self.oidc_ca_file.clone(),
             required_claims: self.oidc_required_claim.clone(),
         });
-        let good_for = Duration::try_from(self.authentication_token_webhook_cache_ttl)
+        let cache_ttl = Duration::try_from(self.authentication_token_webhook_cache_ttl)
             .context("--authentication-token-webhook-cache-ttl must not be negative")?;
-        let token_webhook = self.authentication_token_webhook_config_file.clone().map(|path| (path, good_for));
-        Ok(SignInOptions { configuration: self.authentication_config.clone(), oidc, token_webhook })
+        let token_webhook = self.authentication_token_webhook_config_file.clone().map(|path| (path, cache_ttl));
+        Ok(AuthenticationOptions { configuration: self.authentication_config.clone(), oidc, token_webhook })
     }
 
     pub fn authorizers(&self) -> AuthorizerOptions {
@@ -128,12 +133,12 @@ impl AccessArgs {
         AdmissionOptions { plugins, configuration }
     }
 
-    /// How many requests are answered at the same time.
+    /// Returns the total limit of requests in flight.
     pub fn requests(&self) -> u32 {
         self.max_requests_inflight + self.max_mutating_requests_inflight
     }
 
-    /// None where no policy wants anything told.
+    /// Returns `None` without an audit policy.
     pub fn audit(&self) -> Option<AuditOptions> {
         let rotation = Rotation {
             bytes_max: self.audit_log_maxsize << 20,

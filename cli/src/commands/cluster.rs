@@ -1,6 +1,7 @@
-//! A cluster of real server and agent processes on this one machine, each in a network namespace of its own: what `up`, `demo` and the tests share.
+//! A local cluster of real server and agent processes, each in a separate network namespace. Used by `up`, `demo` and
+//! the tests.
 
-use super::families::Families;
+use super::families::IpFamilies;
 use crate::secrets;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
@@ -9,7 +10,7 @@ use skiff_client::registries::PullArgs;
 use skiff_client::{Api, kubeconfig};
 use skiff_identity::{Ca, Role, Subject, Token};
 use skiff_local::{Folder, Host, LocalConfig, NodeSpec, plan};
-use skiff_server::Files;
+use skiff_server::ServerFiles;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -18,34 +19,34 @@ use std::time::{Duration, Instant};
 /// How long the nodes of a cluster may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the tokens of nodes that are added to a running cluster are valid.
-const TOKEN_LIFE: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
+const TOKEN_TTL: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
 
 /// An object that every cluster has.
 const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
 
-/// How large, and where.
+/// The size, location and options of a local cluster.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct ClusterSpec {
     pub dir: PathBuf,
     pub servers: usize,
     pub agents: usize,
-    /// The cluster ends with this process.
+    /// The cluster stops when this process exits.
     pub tied: bool,
-    /// Pods reach what this machine reaches.
+    /// Pods can reach the host's networks.
     pub uplink: bool,
-    pub families: Families,
-    /// For every server and agent.
+    pub families: IpFamilies,
+    /// Registry flags for every server and agent.
     pub registries: PullArgs,
 }
 
-/// A local cluster that runs.
-pub struct Cluster {
+/// A running local cluster.
+pub struct LocalCluster {
     pub host: Host,
     pub dir: PathBuf,
     pub api: Api,
 }
 
-/// Names instances apart: some letters that follow from the directory.
+/// Derives a short unique instance name from the directory.
 fn instance(dir: &Path) -> String {
     use sha2::Digest as _;
     let hash = sha2::Sha256::digest(dir.as_os_str().as_encoded_bytes());
@@ -62,21 +63,22 @@ pub fn claim(dir: &Path) -> anyhow::Result<Folder> {
         nix::unistd::geteuid().is_root(),
         "a local cluster creates namespaces and network devices, which needs root: run it with sudo"
     );
-    // A demo that was killed may have left its files in this very folder.
+    // A killed demo may have left its files in this folder.
     let _held = skiff_local::registry::lock(&registry())?;
     skiff_local::registry::sweep(&registry())?;
     Folder::claim(&std::path::absolute(dir)?)
 }
 
-/// The tokens with which nodes join.
-struct Tokens {
+/// Join tokens for new nodes.
+struct JoinTokens {
     agent: Token,
     server: Token,
 }
 
-impl Cluster {
-    /// Starts servers and agents; returns when every node is Ready and every server votes. A folder that had a cluster before keeps its data.
-    pub async fn start(shape: &Shape) -> anyhow::Result<Cluster> {
+impl LocalCluster {
+    /// Starts servers and agents, and returns when every node is Ready and every server is a voter. Existing cluster
+    /// data in the folder is reused.
+    pub async fn start(shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
         let mut folder = claim(&shape.dir)?;
         if shape.tied && folder.manifest.servers > 0 {
             let dir = folder.dir.display();
@@ -84,11 +86,11 @@ impl Cluster {
                 "{dir} holds a cluster, which this command would delete; use another --dir, or `skiff down --dir {dir}` first"
             );
         }
-        Cluster::start_in(&mut folder, shape).await
+        LocalCluster::start_in(&mut folder, shape).await
     }
 
-    /// As [`Cluster::start`], in a folder that is claimed already. The cluster keeps any nodes beyond those of `shape`.
-    pub async fn start_in(folder: &mut Folder, shape: &Shape) -> anyhow::Result<Cluster> {
+    /// Like [`LocalCluster::start`], in an already claimed folder. Existing nodes beyond those in `shape` are retained.
+    pub async fn start_in(folder: &mut Folder, shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
         let dir = folder.dir.clone();
         let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let host = Host::create(LocalConfig {
@@ -96,7 +98,7 @@ impl Cluster {
             instance: instance(&dir),
             uplink: shape.uplink,
             port: Some(folder.manifest.port).filter(is_free).unwrap_or(0),
-            subnet: kept_subnet(&dir),
+            subnet: stored_subnet(&dir),
             tied: shape.tied,
             temporary: shape.tied,
             supervisor_args: vec!["local-supervisor".into()],
@@ -106,46 +108,47 @@ impl Cluster {
         if shape.registries != PullArgs::default() {
             folder.manifest.node_flags = shape.registries.arguments();
         }
-        Cluster::complete(host, folder, shape).await
+        LocalCluster::complete(host, folder, shape).await
     }
 
-    /// Starts the nodes of `folder` and `shape` that a running supervisor does not have yet, and waits until all are ready.
-    pub async fn complete(host: Host, folder: &mut Folder, shape: &Shape) -> anyhow::Result<Cluster> {
+    /// Starts the nodes of `folder` and `shape` that a running supervisor does not have yet, and waits until all are
+    /// ready.
+    pub async fn complete(host: Host, folder: &mut Folder, shape: &ClusterSpec) -> anyhow::Result<LocalCluster> {
         let dir = host.dir().to_owned();
         let former_port = std::mem::replace(&mut folder.manifest.port, host.port());
         if former_port != 0 && former_port != host.port() {
             eprintln!("the API moved from port {former_port} to {}: update any copies of the kubeconfig", host.port());
         }
         folder.grow(shape.servers, shape.agents)?;
-        let families = shape.families.kept_in(&dir)?;
+        let families = shape.families.load_or_store(&dir)?;
         // The keys are created before any server runs, so that tokens and the kubeconfig exist from the start.
-        let files = Files::new(dir.join("s1"))?;
+        let files = ServerFiles::new(dir.join("s1"))?;
         if !files.has_cluster() {
-            files.found()?;
+            files.bootstrap()?;
         }
         let ca = Ca::load(files.ca()?)?;
         write_kubeconfig(&host, &dir)?;
-        let cluster = Cluster { api: Api::from_kubeconfig(&dir.join("kubeconfig"))?, host, dir };
+        let cluster = LocalCluster { api: Api::from_kubeconfig(&dir.join("kubeconfig"))?, host, dir };
         cluster.spawn_missing(folder, families, &ca).await?;
         cluster.wait_for(async || cluster.not_ready(folder).await).await?;
         Ok(cluster)
     }
 
-    /// A cluster that runs already.
-    pub fn open(dir: &Path) -> anyhow::Result<Cluster> {
+    /// Opens a running cluster.
+    pub fn open(dir: &Path) -> anyhow::Result<LocalCluster> {
         let dir = std::path::absolute(dir)?;
         let host = Host::open(&dir, &registry())?;
         let api = Api::from_kubeconfig(&dir.join("kubeconfig"))?;
-        Ok(Cluster { host, dir, api })
+        Ok(LocalCluster { host, dir, api })
     }
 
-    async fn spawn_missing(&self, folder: &Folder, families: Families, ca: &Ca) -> anyhow::Result<()> {
+    async fn spawn_missing(&self, folder: &Folder, families: IpFamilies, ca: &Ca) -> anyhow::Result<()> {
         let started = self.host.status()?.nodes;
         let mut missing = folder.nodes();
         missing.retain(|name| !started.iter().any(|node| node.name == *name));
         // s1 accepts these tokens when it starts with them. A node that has joined before only compares their CA.
         let generate = |role| anyhow::Ok(Token::generate(ca.hash()?, role));
-        let tokens = Tokens { agent: generate(Role::Agent)?, server: generate(Role::Server)? };
+        let tokens = JoinTokens { agent: generate(Role::Agent)?, server: generate(Role::Server)? };
         let starts_s1 = missing.iter().any(|name| name == "s1");
         let has_joined = |name: &String| {
             ["server/ca.key", "agent/node.crt"].iter().any(|file| self.dir.join(name).join(file).exists())
@@ -156,22 +159,22 @@ impl Cluster {
             return Ok(());
         }
         self.wait_for(async || self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)).await?;
-        let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_LIFE));
+        let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_TTL));
         let adds_server = new.iter().any(|name| plan::is_server(name));
         let server = if adds_server { create(Role::Server).await? } else { tokens.server };
-        let tokens = Tokens { agent: create(Role::Agent).await?, server };
+        let tokens = JoinTokens { agent: create(Role::Agent).await?, server };
         new.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))
     }
 
-    fn spawn_node(&self, name: &str, folder: &Folder, families: Families, tokens: &Tokens) -> anyhow::Result<()> {
+    fn spawn_node(&self, name: &str, folder: &Folder, families: IpFamilies, tokens: &JoinTokens) -> anyhow::Result<()> {
         let (host, data) = (&self.host, self.dir.join(name).display().to_string());
         let first = SocketAddr::new(families.addresses(host.address("s1")?)[0], plan::API_PORT).to_string();
         let addresses = families.addresses(host.address(name)?);
         let mut argv;
         let secret = if plan::is_server(name) {
             let address = addresses[0].to_string();
-            argv = words(&["server", "--name", name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
-            // Where people on this machine reach the API, and with it the registry.
+            argv = self_argv(&["server", "--name", name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
+            // The host reaches the API, and therefore the registry, at this address.
             argv.extend(["--registry-name".into(), format!("127.0.0.1:{}", host.port())]);
             argv.extend(families.ranges(host.address(name)?));
             if name == "s1" {
@@ -182,11 +185,20 @@ impl Cluster {
             }
         } else {
             let cgroup = host.cgroup(name);
-            argv =
-                words(&["agent", "--server", &first, "--node-name", name, "--data-dir", &data, "--cgroup", &cgroup])?;
+            argv = self_argv(&[
+                "agent",
+                "--server",
+                &first,
+                "--node-name",
+                name,
+                "--data-dir",
+                &data,
+                "--cgroup",
+                &cgroup,
+            ])?;
             argv.extend(addresses.iter().map(|ip| format!("--node-ip={ip}")));
             argv.push(format!("--overlay={}", overlay_in(&self.dir)));
-            // Memory and disk are this machine's, and whoever works at it has most of them.
+            // Disable eviction: memory and disk are shared with the host's other workloads.
             argv.extend(["--eviction-hard=", "--image-gc-high-threshold=100"].map(String::from));
             (secrets::TOKEN.1, tokens.agent.to_string())
         };
@@ -207,7 +219,7 @@ impl Cluster {
             let reason = match tokio::time::timeout(READY_TIMEOUT / 3, missing()).await {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Ok(Some(reason))) => reason,
-                Ok(Err(error)) => format!("the API does not serve: {error:#}"),
+                Ok(Err(error)) => format!("the API is unavailable: {error:#}"),
                 Err(_) => "the API does not respond".to_owned(),
             };
             if Instant::now() > deadline {
@@ -218,32 +230,34 @@ impl Cluster {
         }
     }
 
-    /// The name of the server that leads, as it has written itself.
+    /// Returns the leader's name from its Lease.
     pub async fn leader(&self) -> anyhow::Result<String> {
         let lease = self.api.get(skiff_types::keys::LEADER_LEASE).await?;
         Ok(lease["spec"]["holderIdentity"].as_str().unwrap_or("unknown").to_owned())
     }
 
-    /// Whether a server itself, asked in its own namespace, has the object at `path`. Its answer is linearizable, so it comes when the server has caught
-    /// up with everything that was acknowledged before.
+    /// Whether a server, queried in its network namespace, has the object at `path`. The read is linearizable, so it
+    /// succeeds only once the server has caught up with all acknowledged writes.
     pub fn has(&self, server: &str, path: &str) -> anyhow::Result<bool> {
-        let address = Families::default().kept_in(&self.dir)?.addresses(self.host.address(server)?)[0];
+        let address = IpFamilies::default().load_or_store(&self.dir)?.addresses(self.host.address(server)?)[0];
         let api = self.api.at(SocketAddr::new(address, plan::API_PORT).to_string());
         let path = path.to_owned();
         self.host.run_in(server, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let answer = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(2), api.get(&path)).await });
-            anyhow::Ok(matches!(answer, Ok(Ok(_))))
+            let response =
+                runtime.block_on(async { tokio::time::timeout(Duration::from_secs(2), api.get(&path)).await });
+            anyhow::Ok(matches!(response, Ok(Ok(_))))
         })?
     }
 
-    /// The first reason why the cluster is not ready. Stored status is not enough: after a reboot it dates from before.
+    /// Returns the first reason why the cluster is not ready. Stored status is not enough, because it may predate a
+    /// reboot.
     async fn not_ready(&self, folder: &Folder) -> anyhow::Result<Option<String>> {
         let nodes = self.api.get("/api/v1/nodes").await?;
         for name in folder.nodes() {
             if plan::is_server(&name) {
                 if !self.has(&name, DEFAULT_NAMESPACE)? {
-                    return Ok(Some(format!("the server {name} does not serve")));
+                    return Ok(Some(format!("the server {name} is not serving")));
                 }
             } else if !items(&nodes).any(|node| node["metadata"]["name"] == name && is_ready(node)) {
                 return Ok(Some(format!("the node {name} is not Ready")));
@@ -260,34 +274,35 @@ impl Cluster {
             s["endpoints"].as_array().into_iter().flatten().flat_map(|e| e["addresses"].as_array()).map(Vec::len).sum()
         });
         if wanted > 1 && servers < wanted {
-            return Ok(Some(format!("{servers} of {wanted} servers serve")));
+            return Ok(Some(format!("{servers} of {wanted} servers are serving")));
         }
         Ok(None)
     }
 }
 
-/// A directory that had a cluster keeps its addresses: they are in its nodes' records.
-fn kept_subnet<T: std::str::FromStr>(dir: &Path) -> Option<T> {
+/// Reads an existing cluster's subnet, which cannot change because its Nodes record their addresses.
+fn stored_subnet<T: std::str::FromStr>(dir: &Path) -> Option<T> {
     std::fs::read_to_string(dir.join("subnet")).ok()?.trim().parse().ok()
 }
 
-/// So it does its overlay: a cluster that encrypts must not come back without.
+/// Reads the stored overlay mode, so that an encrypted cluster never restarts unencrypted.
 pub fn overlay_in(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("overlay")).unwrap_or_else(|_| "auto".into())
 }
 
-pub fn keep_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
+pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
     std::fs::write(dir.join("overlay"), overlay).with_context(|| format!("writing to {}", dir.display()))
 }
 
-fn words(words: &[&str]) -> anyhow::Result<Vec<String>> {
+fn self_argv(self_argv: &[&str]) -> anyhow::Result<Vec<String>> {
     let own = skiff_daemon::process::binary().context("finding this binary")?;
     let mut argv = vec![own.display().to_string()];
-    argv.extend(words.iter().map(|w| (*w).to_owned()));
+    argv.extend(self_argv.iter().map(|w| (*w).to_owned()));
     Ok(argv)
 }
 
-/// Starts a node's process; its secret (variable and value) goes with its environment, which other users of this machine cannot read.
+/// Starts a node's process. The secret (variable and value) is passed in the environment, which other users cannot
+/// read.
 fn spawn(host: &Host, dir: &Path, name: &str, argv: Vec<String>, secret: (&str, String)) -> anyhow::Result<()> {
     let log = dir.join(format!("{name}.log"));
     let mut env = BTreeMap::from([(secret.0.to_owned(), secret.1)]);
@@ -300,9 +315,9 @@ fn spawn(host: &Host, dir: &Path, name: &str, argv: Vec<String>, secret: (&str, 
     Ok(())
 }
 
-/// The administrator's kubeconfig, by the authority in the first server's folder.
+/// Writes the admin kubeconfig, using the CA in the first server's folder.
 fn write_kubeconfig(host: &Host, dir: &Path) -> anyhow::Result<()> {
-    let pair = Files::new(dir.join("s1"))?.ca()?;
+    let pair = ServerFiles::new(dir.join("s1"))?.ca()?;
     let (bundle, ca) = (pair.certificate.clone(), Ca::load(pair)?);
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
     let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &ca.issue(&admin)?);

@@ -1,32 +1,33 @@
-//! Which families of addresses a local cluster has, and what its servers and agents are told for that.
+//! IP families of a local cluster, and the resulting server and agent flags.
 
 use skiff_local::plan::address6;
 use std::net::{IpAddr, Ipv4Addr};
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Families {
+pub enum IpFamilies {
     #[default]
     Ipv4,
     Ipv6,
-    /// Both, IPv4 first
+    /// Dual-stack, with IPv4 first
     Dual,
 }
 
-impl Families {
+impl IpFamilies {
     fn choose<T>(self, four: T, six: T) -> Vec<T> {
         match self {
-            Families::Ipv4 => vec![four],
-            Families::Ipv6 => vec![six],
-            Families::Dual => vec![four, six],
+            IpFamilies::Ipv4 => vec![four],
+            IpFamilies::Ipv6 => vec![six],
+            IpFamilies::Dual => vec![four, six],
         }
     }
 
-    /// By which the node at this address of the switch is known; never none.
+    /// Returns the IPs of the node at this switch address. Never empty.
     pub fn addresses(self, at: Ipv4Addr) -> Vec<IpAddr> {
         self.choose(at.into(), address6(at))
     }
 
-    /// A server's flags; `at`: its address at the switch. Load balancers get four that no node has.
+    /// Returns the CIDR flags of the server at switch address `at`. The load balancer pool has four addresses that no
+    /// node uses.
     pub fn ranges(self, at: Ipv4Addr) -> [String; 3] {
         let pool = Ipv4Addr::from_bits(at.to_bits() & !0xff | skiff_local::plan::POOL_HOST);
         [
@@ -36,8 +37,9 @@ impl Families {
         ]
     }
 
-    /// A directory that had a cluster keeps its families: they are in its objects. Any other gets these.
-    pub fn kept_in(self, dir: &std::path::Path) -> anyhow::Result<Families> {
+    /// Returns an existing cluster's families, which its objects depend on. For a new cluster, stores and returns
+    /// `self`.
+    pub fn load_or_store(self, dir: &std::path::Path) -> anyhow::Result<IpFamilies> {
         let file = dir.join("families");
         if dir.join("s1").exists() {
             return Ok(serde_json::from_slice(&std::fs::read(file).unwrap_or_default()).unwrap_or_default());

@@ -1,6 +1,6 @@
-//! What people type, a file for each command.
+//! User-facing CLI commands, one module per command.
 
-/// A line for people on standard output. When nobody reads it any more (`skiff status | head -1`), that is no reason to fail.
+/// Prints a line to stdout, ignoring errors such as a closed pipe (`skiff status | head -1`).
 #[macro_export]
 macro_rules! tell {
     ($($text:tt)*) => {{
@@ -22,7 +22,7 @@ pub mod up;
 
 use std::path::PathBuf;
 
-/// Where the local cluster lives when nobody says otherwise.
+/// The default directory of the local cluster.
 pub fn default_dir() -> PathBuf {
     PathBuf::from(skiff_client::LOCAL_CLUSTER_DIR)
 }

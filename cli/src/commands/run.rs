@@ -1,9 +1,9 @@
-//! `skiff server` and `skiff agent`: options of the two long-running processes.
+//! Command-line flags of `skiff server` and `skiff agent`.
 
 use crate::commands::access::AccessArgs;
 use anyhow::Context as _;
 use skiff_client::registries::PullArgs;
-use skiff_identity::Hidden;
+use skiff_identity::Redacted;
 use skiff_ingress::Ports;
 use skiff_node::network_args::NetworkArgs;
 use skiff_node::pressure_args::PressureArgs;
@@ -12,60 +12,62 @@ use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-/// So many addresses of each range of the pool are used.
+/// Maximum number of addresses used from each load balancer pool range.
 const POOL_MAX: u64 = 4096;
 
-/// Run a server of the cluster: store, API, controllers, scheduler.
+/// Run a server: store, API, controllers and scheduler.
 #[derive(clap::Args, Debug)]
 pub struct ServerArgs {
-    /// This server's name [default: the host name]
+    /// Server name [default: the host name]
     #[arg(long, help_heading = "Server")]
     name: Option<String>,
-    /// Where everything is kept
+    /// Directory for all state
     #[arg(long, default_value = "/var/lib/skiff", help_heading = "Server")]
     data_dir: PathBuf,
-    /// Where the API listens
+    /// Listen address of the API
     #[arg(long, default_value = "0.0.0.0:6443", help_heading = "Server")]
     listen: SocketAddr,
-    /// The address at which servers and agents reach this server [default: that of the default route]
+    /// IP address to advertise to servers and agents [default: that of the default route]
     #[arg(long, help_heading = "Server")]
     advertise: Option<IpAddr>,
-    /// Where the other servers reach this one's store
+    /// Port for store replication between servers
     #[arg(long, default_value_t = 2380, help_heading = "Server")]
     peer_port: u16,
-    /// A server to join: HOST[:PORT] or https://HOST[:PORT]; the first start also needs --token
+    /// Server to join: HOST[:PORT] or https://HOST[:PORT]; the first start also needs --token
     #[arg(long, help_heading = "Server")]
     join: Option<String>,
-    /// How long the certificates that this server gives out are good, for trials: each is renewed at half of it
+    /// Lifetime of the certificates that this server issues, for testing; each is renewed at half its lifetime
     #[arg(long, hide = true, env = "SKIFF_CERTIFICATE_LIFE", default_value_t = skiff_identity::LEAF_LIFE, help_heading = "Server")]
     certificate_life: jiff::SignedDuration,
-    /// A server's token (skiff token create --server)
+    /// Server join token (skiff token create --server)
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Server")]
-    token: Option<Hidden>,
-    /// A further name or address for the API's certificate
+    token: Option<Redacted>,
+    /// Additional host name or IP address for the API certificate
     #[arg(long, help_heading = "Server")]
     tls_san: Vec<String>,
-    /// The ranges of pods' addresses, IPv4 or IPv6, with commas between; those of one family are used in turn, and more can be added later
+    /// Comma-separated IPv4 or IPv6 CIDRs for pod IPs; those of one family are used in order, and more can be added
+    /// later
     #[arg(long, default_value = "10.42.0.0/16", help_heading = "Cluster network")]
     cluster_cidr: String,
-    /// The range of Services' addresses, in the same families
+    /// CIDRs for Service IPs, in the same families
     #[arg(long, default_value = "10.43.0.0/16", help_heading = "Cluster network")]
     service_cidr: String,
-    /// The prefix of a new node's part of the pods' IPv4 addresses
+    /// Prefix length of a new node's IPv4 pod CIDR
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u8).range(8..=30), help_heading = "Cluster network")]
     node_cidr_mask_size_ipv4: u8,
-    /// The same for IPv6
+    /// Prefix length of a new node's IPv6 pod CIDR
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u8).range(8..=126), help_heading = "Cluster network")]
     node_cidr_mask_size_ipv6: u8,
-    /// Ranges of the nodes' own subnet that nobody else uses, for Services with the loadBalancerClass skiff.dev/pool; the same on every server
+    /// Unused ranges of the nodes' subnet, for Services with loadBalancerClass skiff.dev/pool; must be the same on
+    /// every server
     #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Cluster network")]
     load_balancer_pool: Vec<skiff_network::Cidr>,
-    /// Static tokens: lines of token,user,uid,"group1,group2"
+    /// Static token file, with lines of token,user,uid,"group1,group2"
     #[arg(long, help_heading = "Authentication")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
     access: AccessArgs,
-    /// A token to accept from the start
+    /// Join token to accept from startup
     #[arg(
         long,
         hide = true,
@@ -74,20 +76,21 @@ pub struct ServerArgs {
         value_delimiter = ',',
         help_heading = "Server"
     )]
-    bootstrap_token: Vec<Hidden>,
-    /// How long after a node is found lost its replicas get spares on other nodes, in milliseconds
+    bootstrap_token: Vec<Redacted>,
+    /// Delay in milliseconds before a lost node's replicas get replacement pods on other nodes
     #[arg(long, default_value_t = 500, help_heading = "Failover")]
     eviction_grace_ms: i64,
-    /// What stateful pods on a lost node do unless annotated otherwise: wait for it, or fence (run under a lease and move); the same on every server
+    /// Default failover for stateful pods on a lost node: wait for the node, or fence (run under a lease and move);
+    /// must be the same on every server
     #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
     stateful_failover: skiff_api::fencing::Failover,
-    /// Refuse requests without credentials altogether
+    /// Reject all anonymous requests
     #[arg(long, help_heading = "Authentication")]
     no_anonymous: bool,
-    /// Serve the API only: no controllers, no scheduler
+    /// Serve the API only, without controllers or scheduler
     #[arg(long, help_heading = "Server")]
     no_controllers: bool,
-    /// Kinds that are encrypted in the store: resource or resource.group; the same on every server. Empty for none
+    /// Resources to encrypt at rest, as resource or resource.group; must be the same on every server. Empty for none
     #[arg(
         long = "encrypt-resources",
         alias = "seal",
@@ -98,10 +101,11 @@ pub struct ServerArgs {
         help_heading = "Encryption at rest"
     )]
     seal: Vec<String>,
-    /// Run no pods on this machine
+    /// Do not run pods on this machine
     #[arg(long, help_heading = "Server")]
     no_agent: bool,
-    /// A further name (host:port) of this cluster's own registry of images, for who reaches it by another address; the same on every server
+    /// Additional name (host:port) by which clients reach the cluster's image registry; must be the same on every
+    /// server
     #[arg(long, help_heading = "Images")]
     registry_name: Vec<String>,
     #[command(flatten)]
@@ -112,7 +116,7 @@ pub struct ServerArgs {
 #[derive(clap::Args, Debug)]
 struct NodeArgs {
     #[command(flatten, next_help_heading = "Pods")]
-    settings: skiff_node::settings::Settings,
+    settings: skiff_node::settings::NodeSettings,
     /// Maximum number of processes and threads in a pod; 0 for no limit
     #[arg(long, default_value_t = 4096)]
     pod_pids_limit: u64,
@@ -150,13 +154,13 @@ impl NodeArgs {
     }
 }
 
-/// Where a machine serves Ingresses, while there are any.
+/// Ingress listener ports, which are open only while Ingresses exist.
 #[derive(clap::Args, Debug)]
 pub struct IngressArgs {
-    /// The port on which this machine serves Ingresses over HTTP, while there are any; 0 for none
+    /// HTTP port for Ingresses, open only while any exist; 0 to disable
     #[arg(long, default_value_t = 80)]
     ingress_http_port: u16,
-    /// The same over HTTPS
+    /// HTTPS port for Ingresses, open only while any exist; 0 to disable
     #[arg(long, default_value_t = 443)]
     ingress_https_port: u16,
 }
@@ -171,22 +175,22 @@ impl IngressArgs {
 /// Run a node: its pods, network and DNS.
 #[derive(clap::Args, Debug)]
 pub struct AgentArgs {
-    /// Any server, or a load balancer in front of them: HOST[:PORT] or https://HOST[:PORT]
+    /// Address of any server, or of a load balancer in front of them: HOST[:PORT] or https://HOST[:PORT]
     #[arg(long, help_heading = "Agent")]
     server: String,
-    /// An agent's token (skiff token create); needed once
+    /// Agent join token (skiff token create); needed only for the first start
     #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Agent")]
-    token: Option<Hidden>,
-    /// The node's name [default: the host name]
+    token: Option<Redacted>,
+    /// Node name [default: the host name]
     #[arg(long, help_heading = "Agent")]
     node_name: Option<String>,
-    /// Where everything is kept
+    /// Directory for all state
     #[arg(long, default_value = "/var/lib/skiff", help_heading = "Agent")]
     data_dir: PathBuf,
-    /// A label for the node, key=value
+    /// Node label, as key=value
     #[arg(long, help_heading = "Agent")]
     node_label: Vec<String>,
-    /// The control group that holds the pods
+    /// Parent cgroup of the pods
     #[arg(long, default_value = "skiff", help_heading = "Agent")]
     cgroup: String,
     #[command(flatten)]
@@ -194,7 +198,7 @@ pub struct AgentArgs {
 }
 
 fn host_name() -> anyhow::Result<String> {
-    let name = nix::unistd::gethostname().context("reading the host name; give --name")?;
+    let name = nix::unistd::gethostname().context("reading the host name; set --name")?;
     Ok(name.to_string_lossy().to_lowercase())
 }
 
@@ -207,7 +211,7 @@ impl ServerArgs {
             None => skiff_daemon::address::default_address()?,
         };
         let mut listen = self.listen;
-        // "Everywhere" is to hold where this server says that it is.
+        // A wildcard listener must cover the advertised address family.
         if advertise.is_ipv6() && listen.ip().is_unspecified() {
             listen.set_ip(IpAddr::from([0u16; 8]));
         }
@@ -240,7 +244,7 @@ impl ServerArgs {
             admission: self.access.admission(),
             requests: self.access.requests(),
             audit: self.access.audit(),
-            sign_in: self.access.sign_in()?,
+            authentication: self.access.authentication()?,
             authorizers: self.access.authorizers(),
             bootstrap_tokens: self.bootstrap_token.into_iter().map(|token| token.0).collect(),
             eviction_grace_ms: self.eviction_grace_ms,

@@ -1,6 +1,6 @@
-//! `skiff up`, `down` and `status`: a local cluster to work with.
+//! `skiff up`, `down` and `status`: manage a local development cluster.
 
-use super::cluster::{Cluster, Shape, claim, items, keep_overlay, overlay_in, registry};
+use super::cluster::{ClusterSpec, LocalCluster, claim, items, overlay_in, registry, store_overlay};
 use super::default_dir;
 use skiff_client::registries::PullArgs;
 use skiff_local::{Folder, Host, Manifest, plan};
@@ -18,10 +18,10 @@ pub struct UpArgs {
     /// Number of nodes that run pods; a larger number adds nodes [default: as before, or 2]
     #[arg(long)]
     agents: Option<usize>,
-    /// Which addresses nodes, pods and Services have; only IPv4 leads beyond this machine [default: ipv4]
+    /// IP family of nodes, pods and Services; only IPv4 has external connectivity [default: ipv4]
     #[arg(long)]
-    ip_family: Option<super::families::Families>,
-    /// How pods of other nodes are reached; wireguard encrypts [default: as the last time, or auto]
+    ip_family: Option<super::families::IpFamilies>,
+    /// Cross-node pod networking; wireguard encrypts traffic [default: as before, or auto]
     #[arg(long, value_parser = ["auto", "vxlan", "wireguard"])]
     overlay: Option<String>,
     /// Folder of the cluster; it must be empty or absent for a new one
@@ -43,7 +43,7 @@ pub struct DownArgs {
 pub struct StatusArgs {
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
-    /// Start a server or agent again
+    /// Restart a server or agent
     #[arg(long, value_name = "NAME")]
     restart: Option<String>,
 }
@@ -52,18 +52,18 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let begun = std::time::Instant::now();
     plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
     let mut folder = claim(&args.dir)?;
-    // One `up` at a time: a second one waits, and then reads what the first has left.
-    let _turn = skiff_runtime::owned::turn(&folder.dir)?;
+    // Serialize `up` commands: a second one waits, then rereads the folder.
+    let _turn = skiff_runtime::owned::lock_dir(&folder.dir)?;
     folder = Folder::find(&folder.dir)?.unwrap_or(folder);
     let shape = shape(&args, &folder)?;
     let cluster = match Host::open(&folder.dir, &registry()) {
         Ok(host) => {
             resume(&args, &host, &folder.manifest)?;
-            Cluster::complete(host, &mut folder, &shape).await?
+            LocalCluster::complete(host, &mut folder, &shape).await?
         }
         Err(_) => {
-            args.overlay.iter().try_for_each(|overlay| keep_overlay(&folder.dir, overlay))?;
-            Cluster::start_in(&mut folder, &shape).await?
+            args.overlay.iter().try_for_each(|overlay| store_overlay(&folder.dir, overlay))?;
+            LocalCluster::start_in(&mut folder, &shape).await?
         }
     };
     let Manifest { servers, agents, .. } = folder.manifest;
@@ -75,15 +75,15 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The cluster that the flags ask for. A flag that is not given keeps what the folder's cluster has.
-fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<Shape> {
+/// Builds the cluster spec from the flags. Unset flags default to the existing cluster's values.
+fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<ClusterSpec> {
     if let Some(wanted) = args.ip_family {
-        let has = wanted.kept_in(&folder.dir)?;
+        let has = wanted.load_or_store(&folder.dir)?;
         let (dir, name) = (folder.dir.display(), format!("{has:?}").to_lowercase());
         anyhow::ensure!(has == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
     }
     let Manifest { servers, agents, .. } = folder.manifest;
-    Ok(Shape {
+    Ok(ClusterSpec {
         dir: folder.dir.clone(),
         servers: args.servers.unwrap_or(servers).max(1),
         agents: args.agents.unwrap_or(if servers == 0 { 2 } else { agents }),
@@ -99,16 +99,14 @@ fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()>
     let has = overlay_in(host.dir());
     anyhow::ensure!(
         args.overlay.as_ref().is_none_or(|wanted| *wanted == has),
-        "the cluster runs already, with --overlay {has}: for another, {DOWN_FIRST}"
+        "the cluster is already running with --overlay {has}: to change it, {DOWN_FIRST}"
     );
     if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {
-        eprintln!(
-            "the cluster runs already, and keeps the registry flags that it started with: for others, {DOWN_FIRST}"
-        );
+        eprintln!("the cluster is already running with other registry flags: to change them, {DOWN_FIRST}");
     }
     for node in host.status()?.nodes.into_iter().filter(|node| node.pid.is_none()) {
         host.restart(&node.name)?;
-        tell!("{} was not running; it is started again", node.name);
+        tell!("{} was not running; restarted it", node.name);
     }
     Ok(())
 }
@@ -121,21 +119,21 @@ pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     // Read again: the files of a demo are removed with its processes.
     let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
     if had_files || was_running {
-        tell!("the local cluster in {} is gone", dir.display());
+        tell!("removed the local cluster in {}", dir.display());
     } else {
         tell!("there is no local cluster in {}; nothing was removed", dir.display());
     }
     if !kept.is_empty() {
-        tell!("kept what the cluster did not create: {}", kept.join(", "));
+        tell!("kept files that the cluster did not create: {}", kept.join(", "));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
-    let cluster = Cluster::open(&args.dir)?;
+    let cluster = LocalCluster::open(&args.dir)?;
     if let Some(name) = &args.restart {
         let pid = cluster.host.restart(name)?;
-        tell!("{name} runs again (pid {} in the cluster)", pid);
+        tell!("restarted {name} (pid {} in the cluster)", pid);
         return Ok(ExitCode::SUCCESS);
     }
     let status = cluster.host.status()?;
@@ -159,7 +157,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
             }
             tell!("\nleader {}", cluster.leader().await.unwrap_or_else(|_| "unknown".into()));
         }
-        Err(e) => tell!("\nthe API does not answer: {e:#}"),
+        Err(e) => tell!("\nthe API does not respond: {e:#}"),
     }
     tell!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)

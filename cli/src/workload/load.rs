@@ -1,7 +1,8 @@
-//! `skiff load`: sends requests at a steady rate, each on a connection of its own, and tells every tenth of a second how they went.
+//! `skiff load`: an open-loop HTTP load generator. It uses a new connection per request and prints results every 100
+//! ms.
 //!
-//! A request that was not answered with 200 in full before the time-out failed. The next one is sent when it is due, whatever the last one does: a
-//! stalled server does not hide behind a stalled client.
+//! A request fails unless it gets a complete 200 response before the timeout. Requests are sent on schedule regardless
+//! of earlier ones, so a stalled server cannot hide behind a stalled client.
 
 use anyhow::Context as _;
 use serde_json::json;
@@ -11,15 +12,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Send requests at a steady rate and count what comes back.
+/// Send HTTP requests at a steady rate and report the results.
 #[derive(clap::Args, Debug)]
 pub struct LoadArgs {
-    /// host:port
+    /// Target address, as host:port
     target: String,
-    /// Requests a second
+    /// Requests per second
     #[arg(long, default_value_t = 100)]
     rate: u32,
-    /// Milliseconds until a request counts as failed
+    /// Request timeout in milliseconds
     #[arg(long, default_value_t = 1000)]
     timeout_ms: u64,
 }
@@ -27,18 +28,18 @@ pub struct LoadArgs {
 #[derive(Default)]
 struct Interval {
     ok: u64,
-    /// When each request that failed was begun, milliseconds since 1970.
+    /// The start time of each failed request, in Unix milliseconds.
     failed: Vec<u64>,
     slowest_ms: u64,
     by: BTreeMap<String, u64>,
     errors: BTreeMap<String, u64>,
 }
 
-/// Runs until it is killed. One line of JSON on standard output for each tenth of a second in which something ended.
+/// Runs until SIGTERM. Prints one JSON line for each 100 ms interval in which a request finished.
 pub async fn run(args: LoadArgs) -> anyhow::Result<()> {
     let interval: Arc<Mutex<Interval>> = Arc::default();
     let mut send = tokio::time::interval(Duration::from_secs(1) / args.rate.max(1));
-    let mut tell = tokio::time::interval(Duration::from_millis(100));
+    let mut report = tokio::time::interval(Duration::from_millis(100));
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     loop {
         tokio::select! {
@@ -55,13 +56,13 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<()> {
                     note(&interval, result, begun_ms, begun.elapsed());
                 });
             }
-            _ = tell.tick() => say(&interval),
+            _ = report.tick() => print_interval(&interval),
             _ = term.recv() => return Ok(()),
         }
     }
 }
 
-/// What a request waits for, for the message when it waits too long.
+/// The current stage of a request, for timeout messages.
 #[derive(Default)]
 struct Stage(Mutex<&'static str>);
 
@@ -75,7 +76,7 @@ impl Stage {
     }
 }
 
-/// One request; who answered, as `node/version`.
+/// Sends one request and returns the backend's `node/version`.
 async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
     stage.set("resolve");
     let address = tokio::net::lookup_host(target).await.context("resolve")?.next().context("resolve: no address")?;
@@ -83,12 +84,12 @@ async fn request(target: &str, stage: &Stage) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect(address).await.context("connect")?;
     stage.set("receive");
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").await.context("send")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.context("receive")?;
-    let text = String::from_utf8_lossy(&answer);
-    let (head, body) = text.split_once("\r\n\r\n").context("no answer")?;
-    anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "answered {}", head.lines().next().unwrap_or_default());
-    let body: serde_json::Value = serde_json::from_str(body.trim()).context("half an answer")?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.context("receive")?;
+    let text = String::from_utf8_lossy(&response);
+    let (head, body) = text.split_once("\r\n\r\n").context("no response")?;
+    anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "responded with {}", head.lines().next().unwrap_or_default());
+    let body: serde_json::Value = serde_json::from_str(body.trim()).context("incomplete response")?;
     let field = |name: &str| body[name].as_str().unwrap_or("?").to_owned();
     Ok(format!("{}/{}", field("node"), field("version")))
 }
@@ -101,9 +102,9 @@ fn note(interval: &Mutex<Interval>, result: Result<String, String>, begun_ms: u6
             interval.ok += 1;
             *interval.by.entry(by).or_default() += 1;
         }
-        Err(why) => {
+        Err(error) => {
             interval.failed.push(begun_ms);
-            *interval.errors.entry(why).or_default() += 1;
+            *interval.errors.entry(error).or_default() += 1;
         }
     }
 }
@@ -112,7 +113,7 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
 }
 
-fn say(interval: &Mutex<Interval>) {
+fn print_interval(interval: &Mutex<Interval>) {
     let now = std::mem::take(&mut *interval.lock().unwrap_or_else(|e| e.into_inner()));
     if now.ok == 0 && now.failed.is_empty() {
         return;

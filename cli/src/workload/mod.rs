@@ -1,4 +1,4 @@
-//! Small programs that the demo and the tests run in pods, so that they need no image from elsewhere: a web server, and a client that counts.
+//! Workloads for the demo and tests, which need no external image: a web server and a load generator.
 
 pub mod image;
 pub mod load;

@@ -1,5 +1,5 @@
-//! `skiff web`: answers every request with who it is and what DNS tells it. On SIGTERM it answers those that have connected by then, and ends when the
-//! last answer is out.
+//! `skiff web`: a demo HTTP server that responds with its pod, node, version and DNS results. On SIGTERM it serves all
+//! established connections before it exits.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -14,17 +14,18 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::task::TaskTracker;
 
-/// Connections that may wait to be accepted: Linux's own bound, as Go's servers ask for. Of the 128 that Rust's library asks for, a pod that waits for a processor
-/// has too few: the kernel forgets clients that take themselves for connected, and resets them if they try again after the pod has ended.
+/// The listen backlog: Linux's maximum, as Go servers use. Rust's default of 128 is too small for a CPU-starved pod:
+/// the kernel drops clients that believe they are connected, and resets them if they retransmit after the pod has
+/// exited.
 const BACKLOG: u32 = 4096;
 
-/// A web server that answers with pod, node, version and what DNS says.
+/// Run a web server that responds with its pod, node, version and DNS results.
 #[derive(clap::Args, Debug)]
 pub struct WebArgs {
-    /// Where it listens
+    /// Listen address
     #[arg(long, default_value = "0.0.0.0:8080")]
     listen: SocketAddr,
-    /// A name to look up for each answer to /dns
+    /// Name to resolve for each request to /dns
     #[arg(long, default_value = "web.default.svc.cluster.local")]
     lookup: String,
 }
@@ -33,14 +34,14 @@ pub struct WebArgs {
 pub async fn run(args: WebArgs) -> anyhow::Result<()> {
     let listener = listen(args.listen)?;
     let var = |name: &str| std::env::var(name).unwrap_or_default();
-    let who = Arc::new(json!({"pod": var("POD_NAME"), "node": var("NODE_NAME"), "version": var("VERSION")}));
+    let identity = Arc::new(json!({"pod": var("POD_NAME"), "node": var("NODE_NAME"), "version": var("VERSION")}));
     let lookup = Arc::new(args.lookup);
     let connections = TaskTracker::new();
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let serve = |stream: TcpStream| {
-        let (who, lookup) = (who.clone(), lookup.clone());
+        let (identity, lookup) = (identity.clone(), lookup.clone());
         connections.spawn(async move {
-            let service = hyper::service::service_fn(move |request| answer(request, who.clone(), lookup.clone()));
+            let service = hyper::service::service_fn(move |request| respond(request, identity.clone(), lookup.clone()));
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
     };
@@ -50,8 +51,8 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
             accepted = listener.accept() => if let Ok((stream, _)) = accepted { serve(stream) },
         }
     }
-    // Whoever the kernel has connected already waits for an answer: closing the listener would reset these connections.
-    // The kernel itself is asked, because tokio says "not now" also when it only wants other tasks to have their turn.
+    // Drain the accept queue, because closing the listener would reset those connections. Use the std listener, since
+    // Tokio also returns "not ready" just to yield to other tasks.
     let listener = listener.into_std()?;
     while let Ok((stream, _)) = listener.accept() {
         stream.set_nonblocking(true)?;
@@ -70,12 +71,12 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
-    who: Arc<serde_json::Value>,
+    identity: Arc<serde_json::Value>,
     lookup: Arc<String>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let mut body = (*who).clone();
+    let mut body = (*identity).clone();
     if request.uri().path() == "/dns" {
         let found = tokio::net::lookup_host((lookup.as_str(), 80)).await;
         body["dns"] = match found {

@@ -1,7 +1,8 @@
-//! How long a get takes beside a client that lists everything, hundreds of times at once; over TLS and HTTP/2, as clients come.
+//! Benchmark of GET latency while another client runs hundreds of concurrent LIST requests, over TLS and HTTP/2.
 //!
-//! `cargo run --release -p skiff-apiserver --example beside_lists [PODS] [AT_ONCE]` (default 5,000 and 400). The clients have threads of their own, so that only the server's
-//! own order is measured, and the machine's. "lists" is how many were answered during a get; memory is the most that the process had.
+//! Run `cargo run --release -p skiff-apiserver --example beside_lists [PODS] [AT_ONCE]` (defaults: 5,000 and 400). The
+//! clients use separate threads, so that only server and OS scheduling are measured. "lists" is the number completed
+//! during one GET, and memory is the peak of the process.
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -23,11 +24,11 @@ const STREAMS: usize = 100;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 fn runtime() -> anyhow::Result<Runtime> {
-    // As `skiff server` has it (`src/process.rs`).
+    // Matches the runtime of `skiff server` (`skiff_daemon::process`).
     Ok(Builder::new_multi_thread().worker_threads(2).event_interval(5).enable_all().build()?)
 }
 
-/// Reads an answer to its end; how many bytes it had.
+/// Reads a response to the end and returns its size in bytes.
 async fn get(sender: &SendRequest<Body>, path: &str) -> anyhow::Result<usize> {
     let request = Request::builder().uri(format!("https://localhost{path}")).body(Body::empty())?;
     let response = sender.clone().send_request(request).await?;
@@ -39,13 +40,13 @@ async fn get(sender: &SendRequest<Body>, path: &str) -> anyhow::Result<usize> {
     Ok(len)
 }
 
-/// Gets one pod many times; the median and the longest, and how many lists were answered during the median one.
-async fn gets(quiet: &SendRequest<Body>, answered: &AtomicUsize) -> anyhow::Result<()> {
+/// Gets one pod repeatedly. Prints the median and maximum latency, and the lists completed during the median request.
+async fn gets(quiet: &SendRequest<Body>, completed: &AtomicUsize) -> anyhow::Result<()> {
     let mut took = Vec::new();
     for _ in 0..GETS {
-        let (begun, before) = (Instant::now(), answered.load(Ordering::Relaxed));
+        let (begun, before) = (Instant::now(), completed.load(Ordering::Relaxed));
         get(quiet, &format!("{PODS}/p7")).await?;
-        took.push((begun.elapsed(), answered.load(Ordering::Relaxed) - before));
+        took.push((begun.elapsed(), completed.load(Ordering::Relaxed) - before));
     }
     took.sort_unstable();
     let ms = |at: usize| took[at].0.as_secs_f64() * 1e3;
@@ -59,30 +60,30 @@ async fn gets(quiet: &SendRequest<Body>, answered: &AtomicUsize) -> anyhow::Resu
     Ok(())
 }
 
-/// Lists everything, over and over, on many streams at once.
-async fn noise(cluster: &Cluster, at_once: usize, answered: &Arc<AtomicUsize>) -> anyhow::Result<()> {
+/// Lists all pods in a loop on many concurrent streams.
+async fn noise(cluster: &Cluster, at_once: usize, completed: &Arc<AtomicUsize>) -> anyhow::Result<()> {
     let pair = cluster.user("noisy", None)?;
     for _ in 0..at_once.div_ceil(STREAMS) {
         let sender = h2(cluster, Some(&pair), None).await?;
         for _ in 0..STREAMS {
-            let (sender, answered) = (sender.clone(), answered.clone());
+            let (sender, completed) = (sender.clone(), completed.clone());
             tokio::spawn(async move {
-                // Who is told to come again does.
+                // Throttled requests are retried.
                 while !sender.is_closed() {
                     if get(&sender, PODS).await.is_ok() {
-                        answered.fetch_add(1, Ordering::Relaxed);
+                        completed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
             });
         }
     }
-    while answered.load(Ordering::Relaxed) < at_once / 4 {
+    while completed.load(Ordering::Relaxed) < at_once / 4 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
 }
 
-/// The most memory that this process had.
+/// The peak memory of this process.
 fn peak() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     status
@@ -114,13 +115,13 @@ async fn fill(pods: usize) -> anyhow::Result<Cluster> {
 fn main() -> anyhow::Result<()> {
     let number = |at: usize, default: usize| std::env::args().nth(at).map_or(Ok(default), |text| text.parse());
     let (pods, at_once) = (number(1, 5000)?, number(2, 400)?);
-    // Each has threads of its own: nobody waits for another in the same queue of tasks, but in the server's.
+    // Separate runtimes, so that the only shared task queue is the server's.
     let (server, noisy, quiet) = (runtime()?, runtime()?, runtime()?);
     let cluster = server.block_on(fill(pods))?;
-    let answered = Arc::new(AtomicUsize::new(0));
+    let completed = Arc::new(AtomicUsize::new(0));
     println!("{pods} pods; {}\nalone", peak());
     let sender = quiet.block_on(async { h2(&cluster, Some(&cluster.user("quiet", None)?), None).await })?;
-    quiet.block_on(gets(&sender, &answered))?;
+    quiet.block_on(gets(&sender, &completed))?;
     let begun = Instant::now();
     let bytes = quiet.block_on(get(&sender, PODS))?;
     println!(
@@ -128,10 +129,10 @@ fn main() -> anyhow::Result<()> {
         begun.elapsed().as_secs_f64() * 1e3,
         bytes as f64 / 1e6
     );
-    noisy.block_on(noise(&cluster, at_once, &answered))?;
-    let (begun, before) = (Instant::now(), answered.load(Ordering::Relaxed));
-    quiet.block_on(gets(&sender, &answered))?;
-    let rate = (answered.load(Ordering::Relaxed) - before) as f64 / begun.elapsed().as_secs_f64();
+    noisy.block_on(noise(&cluster, at_once, &completed))?;
+    let (begun, before) = (Instant::now(), completed.load(Ordering::Relaxed));
+    quiet.block_on(gets(&sender, &completed))?;
+    let rate = (completed.load(Ordering::Relaxed) - before) as f64 / begun.elapsed().as_secs_f64();
     println!("  {rate:.0} lists a second; {}", peak());
     noisy.shutdown_background();
     Ok(())

@@ -1,7 +1,8 @@
-//! What lists cost by what they ask for: thousands of pods in one server, and every list as a client gets it, without the network.
+//! Benchmark of LIST cost by query type, with thousands of pods in one server and no network.
 //!
-//! `cargo run --release -p skiff-apiserver --example lists [PODS]` (default 5,000; a hundred of each app). Each line is of some rounds: the best time and
-//! the mean CPU time of this process for one list, and how many objects it had. "walked" is the same question for an exact revision, for which every object is looked at.
+//! Run `cargo run --release -p skiff-apiserver --example lists [PODS]` (default 5,000, with a hundred per app). Each
+//! line covers several rounds and shows the best time, the mean process CPU time per list and the object count.
+//! "walked" is the same query at an exact revision, which scans every object.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -48,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
         format!("fieldSelector=spec.nodeName%3Dn1&{exact}"),
         "fieldSelector=metadata.name%3Dp7".to_owned(),
         String::new(),
-        // What informers in Go begin with.
+        // The first request of a Go informer.
         PROTOBUF.to_owned(),
     ] {
         let (mut best, mut found, used_before) = (Duration::MAX, 0, used());

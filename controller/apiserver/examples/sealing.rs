@@ -1,8 +1,8 @@
-//! What sealing costs: objects written and read through the same store, sealed and in the clear, in turns.
+//! Benchmark of encryption at rest: writes and reads objects in one store, alternating between encrypted and plaintext.
 //!
 //! `cargo run --release -p skiff-apiserver --example sealing`
 
-use skiff_apiserver::{Objects, Sealing};
+use skiff_apiserver::{ObjectStore, Sealing};
 use skiff_identity::sealing::{Keyring, SealingKeys};
 use skiff_store::{KeyRange, Op, RangeRequest, Store, Txn};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ async fn main() -> anyhow::Result<()> {
             for (sealed, best) in best.iter_mut().enumerate() {
                 let sealing =
                     if sealed == 1 { Sealing::new(keys.clone(), &["secrets".into()])? } else { Sealing::default() };
-                let took = round(&Objects::new(Store::in_memory().await, sealing), objects, size).await?;
+                let took = round(&ObjectStore::new(Store::in_memory().await, sealing), objects, size).await?;
                 best[0] = best[0].min(took[0]);
                 best[1] = best[1].min(took[1]);
             }
@@ -35,8 +35,8 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes objects one after the other, then reads them one after the other; how long each took.
-async fn round(objects: &Objects, count: usize, size: usize) -> anyhow::Result<[Duration; 2]> {
+/// Writes objects sequentially, then reads them. Returns both durations.
+async fn round(objects: &ObjectStore, count: usize, size: usize) -> anyhow::Result<[Duration; 2]> {
     let value = vec![b'x'; size];
     let key = |n: usize| format!("/registry/core/secrets/default/s{n:06}").into_bytes();
     let begun = Instant::now();

@@ -1,7 +1,9 @@
-//! An API server alone, on an in-memory store, with a certificate made on the spot: for trying clients against it
-//! (`kubectl --insecure-skip-tls-verify --token ...`; kubectl sends no token without TLS).
+//! A standalone API server with an in-memory store and a self-signed certificate, for testing clients.
 //!
-//! `serve 127.0.0.1:8001 [TOKENS.csv] [SERVICE_CIDR]`. Without controllers nothing makes default accounts.
+//! Use `kubectl --insecure-skip-tls-verify --token ...`, because kubectl sends tokens only over TLS.
+//!
+//! Usage: `serve 127.0.0.1:8001 [TOKENS.csv] [SERVICE_CIDR]`. No controllers run, so default service accounts are not
+//! created.
 
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner};

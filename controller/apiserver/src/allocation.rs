@@ -1,16 +1,16 @@
-//! Addresses and ports of Services, taken and given back in the same transaction that writes the Service.
+//! Service cluster IP and node port allocation, done in the same transaction that writes the Service.
 //!
-//! Each taken address is an IPAddress that names its Service, each taken port a key of its own below `/registry/ranges/`, whose value names the owner. A write that takes
-//! one is conditional on the key's absence, so two servers can never hand out the same address, and nothing has to be
-//! repaired afterwards.
+//! Each allocated IP is an IPAddress object that references its Service. Each allocated port is a key under
+//! `/registry/ranges/` whose value names the owner. An allocation is conditional on the key being absent, so two
+//! servers never allocate the same value and no repair loop is needed.
 
 use crate::config::Config;
 use crate::metadata;
 use crate::service_cidr::ServiceCidr;
 use crate::state::State;
 use crate::storage::encode::Stored;
-use crate::storage::read::Fresh;
-use crate::storage::refusal::store_status;
+use crate::storage::errors::store_status;
+use crate::storage::read::Consistency;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_api::status::Status;
@@ -20,27 +20,27 @@ use skiff_store::{Compare, KeyValue, Op, Txn};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-/// Where IPAddresses are.
+/// Key prefix of IPAddress objects.
 const ADDRESSES: &str = "/registry/networking.k8s.io/ipaddresses/";
-/// Where addresses were noted before there were IPAddresses, each with its owner. An address is free only where neither is, and both are written for one more
-/// version: servers that know this place alone may run beside this one.
-const EARLIER: &str = "/registry/ranges/serviceips/";
+/// Key prefix of the allocation records that predate IPAddress objects. An IP is free only if neither key exists. Both
+/// are written for one more version, because older servers that only read this prefix may still be running.
+const LEGACY_PREFIX: &str = "/registry/ranges/serviceips/";
 const PORTS: &str = "/registry/ranges/servicenodeports/";
-/// How many random draws before the range is searched from its start.
-const DRAWS_MAX: usize = 32;
+/// Number of random attempts before falling back to a linear search of the range.
+const RANDOM_ATTEMPTS_MAX: usize = 32;
 
-/// Keys that a write takes (with the owner that they name) and gives back.
+/// The keys that a write allocates (with their owner) and releases.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub struct Claims {
+pub struct AllocationChanges {
     pub take: Vec<(String, Bytes)>,
     pub release: Vec<String>,
 }
 
-/// On IPAddresses that come and go with a Service, as upstream's allocator calls itself.
+/// Label on IPAddresses whose lifetime is tied to a Service. The value matches upstream's allocator.
 pub const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 pub const MANAGER: &str = "ipallocator.k8s.io";
 
-/// The IPAddress of a Service's address.
+/// Builds the IPAddress object for a Service's IP.
 pub fn address_of(ip: &str, service: &Value) -> Value {
     let parent = json!({"resource": "services", "namespace": meta::namespace(service), "name": meta::name(service)});
     json!({
@@ -49,7 +49,7 @@ pub fn address_of(ip: &str, service: &Value) -> Value {
     })
 }
 
-/// The same as it is stored.
+/// Builds the IPAddress object in its stored encoding.
 fn stored_address(state: &State, ip: &str, service: &Value) -> Bytes {
     let mut object = address_of(ip, service);
     metadata::stamp_new(&mut object, &state.config.outside, state.now());
@@ -63,21 +63,21 @@ fn address_key(ip: &str) -> String {
     format!("{ADDRESSES}{ip}")
 }
 
-/// All keys by which an address is taken.
+/// All keys that mark an IP as allocated.
 fn address_keys(ip: &str) -> [String; 2] {
-    [address_key(ip), format!("{EARLIER}{ip}")]
+    [address_key(ip), format!("{LEGACY_PREFIX}{ip}")]
 }
 
 fn port_key(port: i64) -> String {
     format!("{PORTS}{port}")
 }
 
-/// What a Service holds.
-fn held(service: &Value) -> Vec<String> {
+/// The allocation keys that a Service holds.
+fn allocated_keys(service: &Value) -> Vec<String> {
     let mut keys: Vec<String> = meta::list_at(service, &["spec", "clusterIPs"])
         .iter()
         .filter_map(Value::as_str)
-        // An IPv6 address has many spellings, and one key.
+        // Parse to normalize, because an IPv6 address has many spellings.
         .filter_map(|ip| ip.parse::<IpAddr>().ok())
         .flat_map(|ip| address_keys(&ip.to_string()))
         .collect();
@@ -92,28 +92,32 @@ fn held(service: &Value) -> Vec<String> {
     keys
 }
 
-/// What goes back when an object is deleted.
-pub fn release(kind: &Kind, object: &Value) -> Claims {
+/// The allocations to release when an object is deleted.
+pub fn release(kind: &Kind, object: &Value) -> AllocationChanges {
     if !kind.is("", "Service") {
-        return Claims::default();
+        return AllocationChanges::default();
     }
-    Claims { take: Vec::new(), release: held(object) }
+    AllocationChanges { take: Vec::new(), release: allocated_keys(object) }
 }
 
-/// What was noted before there were IPAddresses.
-pub async fn earlier(state: &State) -> Result<Vec<KeyValue>, Status> {
-    Ok(state.scan(EARLIER).await?.kvs)
+/// Lists the legacy allocation records.
+pub async fn legacy_records(state: &State) -> Result<Vec<KeyValue>, Status> {
+    Ok(state.scan(LEGACY_PREFIX).await?.kvs)
 }
 
-/// Those of the `earlier` notes whose address none of the Services has.
-fn left<'n>(earlier: &'n [KeyValue], services: &[Value]) -> impl Iterator<Item = &'n KeyValue> {
-    let taken: HashSet<Vec<u8>> = services.iter().flat_map(held).map(String::into_bytes).collect();
-    earlier.iter().filter(move |note| !taken.contains(&note.key[..]))
+/// The legacy records whose IP no Service uses.
+fn orphaned<'n>(legacy_records: &'n [KeyValue], services: &[Value]) -> impl Iterator<Item = &'n KeyValue> {
+    let taken: HashSet<Vec<u8>> = services.iter().flat_map(allocated_keys).map(String::into_bytes).collect();
+    legacy_records.iter().filter(move |note| !taken.contains(&note.key[..]))
 }
 
-/// Takes them away, if nobody wrote them since.
-pub async fn forget(state: &State, earlier: &[KeyValue], services: &[Value]) -> Result<(), Status> {
-    for note in left(earlier, services) {
+/// Deletes orphaned legacy records, unless they were modified since they were read.
+pub async fn delete_orphaned_records(
+    state: &State,
+    legacy_records: &[KeyValue],
+    services: &[Value],
+) -> Result<(), Status> {
+    for note in orphaned(legacy_records, services) {
         let compare = vec![Compare::mod_revision(note.key.clone(), note.mod_revision)];
         let txn = Txn { compare, success: vec![Op::delete(note.key.clone())], ..Txn::default() };
         state.store.txn(txn).await.map_err(store_status)?;
@@ -121,26 +125,31 @@ pub async fn forget(state: &State, earlier: &[KeyValue], services: &[Value]) -> 
     Ok(())
 }
 
-/// Completes a Service with the addresses and ports it needs; nothing for other kinds.
-pub async fn claim(state: &State, kind: &Kind, new: &mut Value, old: Option<&Value>) -> Result<Claims, Status> {
+/// Allocates the IPs and ports that a Service needs. Does nothing for other kinds.
+pub async fn claim(
+    state: &State,
+    kind: &Kind,
+    new: &mut Value,
+    old: Option<&Value>,
+) -> Result<AllocationChanges, Status> {
     if !kind.is("", "Service") {
-        return Ok(Claims::default());
+        return Ok(AllocationChanges::default());
     }
-    let before = old.map(held).unwrap_or_default();
+    let before = old.map(allocated_keys).unwrap_or_default();
     let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
     let name = meta::name(new).to_string();
-    let refuse = |error: FieldError| Status::invalid("", "Service", &name, &[error]);
+    let reject = |error: FieldError| Status::invalid("", "Service", &name, &[error]);
     let service_type = meta::str_at(new, &["spec", "type"]).to_string();
     let ranges = state.service_ranges.known(&state.config.service_cidrs());
-    outside_of_ranges(&ranges, new, old).map_or(Ok(()), |error| Err(refuse(error)))?;
+    check_external_ips(&ranges, new, old).map_or(Ok(()), |error| Err(reject(error)))?;
     if service_type != "ExternalName" {
-        assign_addresses(state, new, &before).await?.map_or(Ok(()), |error| Err(refuse(error)))?;
+        assign_addresses(state, new, &before).await?.map_or(Ok(()), |error| Err(reject(error)))?;
     }
     let wants_ports = service_type == "NodePort"
         || service_type == "LoadBalancer"
             && meta::at(new, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
-    assign_ports(state, new, &before, wants_ports).await?.map_or(Ok(()), |error| Err(refuse(error)))?;
-    let after = held(new);
+    assign_ports(state, new, &before, wants_ports).await?.map_or(Ok(()), |error| Err(reject(error)))?;
+    let after = allocated_keys(new);
     let take = after
         .iter()
         .filter(|k| !before.contains(k) && !skiff_api::bug!("addresses_not_noted"))
@@ -153,15 +162,15 @@ pub async fn claim(state: &State, kind: &Kind, new: &mut Value, old: Option<&Val
         })
         .collect();
     let release = before.into_iter().filter(|k| !after.contains(k)).collect();
-    Ok(Claims { take, release })
+    Ok(AllocationChanges { take, release })
 }
 
-/// The refusal of a wish, where the Service had one that cannot be met.
-type Refusal = Option<FieldError>;
+/// The validation error, if a requested IP or port cannot be allocated.
+type AllocationError = Option<FieldError>;
 
-/// Nobody gets what is meant for other Services by naming an address of theirs as an external one. Those that a Service named before a range had them stay: there, nodes let
-/// the Service go first whose own the address is.
-fn outside_of_ranges(ranges: &[ServiceCidr], new: &Value, old: Option<&Value>) -> Refusal {
+/// Rejects external IPs inside a Service CIDR, which would capture other Services' traffic. Entries that predate the
+/// range are kept; for those, nodes prefer the Service that owns the IP.
+fn check_external_ips(ranges: &[ServiceCidr], new: &Value, old: Option<&Value>) -> AllocationError {
     let named = |service| meta::list_at(service, &["spec", "externalIPs"]);
     let before = old.map(named).unwrap_or_default();
     let range_of = |ip: &Value| {
@@ -170,12 +179,12 @@ fn outside_of_ranges(ranges: &[ServiceCidr], new: &Value, old: Option<&Value>) -
     };
     let mut further = named(new).iter().enumerate().filter(|(_, ip)| !before.contains(ip));
     let (index, ip, range) = further.find_map(|(index, ip)| Some((index, ip, range_of(ip)?)))?;
-    let detail = format!("must be outside of {range}, from which Services get their own addresses");
+    let detail = format!("must be outside {range}, which is reserved for Service cluster IPs");
     Some(FieldError::invalid(format!("spec.externalIPs[{index}]"), ip.clone(), detail))
 }
 
-/// Whether an address is somebody's.
-async fn is_taken(state: &State, ip: &str, fresh: Fresh) -> Result<bool, Status> {
+/// Whether an IP is already allocated.
+async fn is_taken(state: &State, ip: &str, fresh: Consistency) -> Result<bool, Status> {
     for key in address_keys(ip) {
         if state.read_key(&key, fresh).await?.is_some() {
             return Ok(true);
@@ -184,8 +193,8 @@ async fn is_taken(state: &State, ip: &str, fresh: Fresh) -> Result<bool, Status>
     Ok(false)
 }
 
-/// An address for each of the Service's families, unless it is headless.
-async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> Result<Refusal, Status> {
+/// Allocates one IP for each of the Service's IP families, unless it is headless.
+async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> Result<AllocationError, Status> {
     let mut ips = meta::list_at(new, &["spec", "clusterIPs"]).to_vec();
     if meta::str_at(new, &["spec", "clusterIP"]) == "None" {
         return Ok(None);
@@ -195,11 +204,11 @@ async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> 
             ips.push(any_address(state, family).await?.to_string().into());
             continue;
         };
-        if let Some(why) = against(state, wanted, before).await? {
+        if let Some(reason) = unavailable_reason(state, wanted, before).await? {
             return Ok(Some(FieldError::invalid(
                 "spec.clusterIPs",
                 json!(ips),
-                format!("failed to allocate IP {wanted}: {why}"),
+                format!("failed to allocate IP {wanted}: {reason}"),
             )));
         }
     }
@@ -212,10 +221,10 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
     let own = state.config.service_cidrs();
     let of_family =
         |all: Vec<ServiceCidr>| all.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
-    if let Some(free) = free_address(state, &of_family(state.service_ranges.now(&own))).await? {
+    if let Some(free) = free_address(state, &of_family(state.service_ranges.allocatable(&own))).await? {
         return Ok(free);
     }
-    // A range may have been added a moment ago: nobody is refused before that is known.
+    // A range may have just been added, so re-read the ranges before failing.
     let ranges = of_family(state.service_ranges.fresh(&own, &state.store).await?);
     free_address(state, &ranges).await?.ok_or_else(|| {
         let all: Vec<String> = ranges.iter().map(ToString::to_string).collect();
@@ -223,15 +232,15 @@ async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
     })
 }
 
-/// Why a Service cannot have the address that it names.
-async fn against(state: &State, wanted: &str, before: &[String]) -> Result<Option<String>, Status> {
+/// The reason why a Service cannot have the IP it requests, if any.
+async fn unavailable_reason(state: &State, wanted: &str, before: &[String]) -> Result<Option<String>, Status> {
     let elsewhere = Ok(Some("the provided network does not match the current range".to_owned()));
     let Ok(ip) = wanted.parse::<IpAddr>() else { return elsewhere };
     if before.contains(&address_key(&ip.to_string())) {
         return Ok(None);
     }
     let own = state.config.service_cidrs();
-    let mut ranges = state.service_ranges.now(&own);
+    let mut ranges = state.service_ranges.allocatable(&own);
     if !ranges.iter().any(|range| range.offset(ip).is_some()) {
         ranges = state.service_ranges.fresh(&own, &state.store).await?;
     }
@@ -245,24 +254,24 @@ async fn against(state: &State, wanted: &str, before: &[String]) -> Result<Optio
             "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}"
         )));
     }
-    Ok(is_taken(state, &ip.to_string(), Fresh::Linearizable)
+    Ok(is_taken(state, &ip.to_string(), Consistency::Linearizable)
         .await?
         .then(|| "provided IP is already allocated".to_owned()))
 }
 
-/// The lowest addresses are drawn last: they are where people put fixed ones (as upstream splits the range).
-fn fixed_band(cidr: ServiceCidr) -> u32 {
+/// Size of the static band: the lowest IPs, allocated last because users pick fixed IPs there (as upstream).
+fn static_band(cidr: ServiceCidr) -> u32 {
     (cidr.size() / 16).clamp(16.min(cidr.size() / 2), 256)
 }
 
-/// Which addresses of a range are drawn: from and to, included.
-fn drawn_band(cidr: ServiceCidr) -> (u32, u32) {
+/// The inclusive offsets of the dynamic band of a range.
+fn dynamic_band(cidr: ServiceCidr) -> (u32, u32) {
     let last = cidr.size() - 2;
-    (fixed_band(cidr).min(last), last)
+    (static_band(cidr).min(last), last)
 }
 
-/// One of the ranges, each as often as it has addresses.
-fn draw_range(ranges: &[ServiceCidr], outside: &crate::outside::Outside) -> Option<ServiceCidr> {
+/// Picks a random range, weighted by size.
+fn pick_range(ranges: &[ServiceCidr], outside: &crate::environment::Environment) -> Option<ServiceCidr> {
     if let [only] = ranges {
         return Some(*only);
     }
@@ -277,29 +286,34 @@ fn draw_range(ranges: &[ServiceCidr], outside: &crate::outside::Outside) -> Opti
 }
 
 async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<IpAddr>, Status> {
-    for _ in 0..DRAWS_MAX {
-        let Some(cidr) = draw_range(ranges, &state.config.outside) else { return Ok(None) };
-        let (low, last) = drawn_band(cidr);
+    for _ in 0..RANDOM_ATTEMPTS_MAX {
+        let Some(cidr) = pick_range(ranges, &state.config.outside) else { return Ok(None) };
+        let (low, last) = dynamic_band(cidr);
         let ip = cidr.nth(state.config.outside.between(low, last));
-        if !is_taken(state, &ip.to_string(), Fresh::Local).await? {
+        if !is_taken(state, &ip.to_string(), Consistency::Local).await? {
             return Ok(Some(ip));
         }
     }
-    let (addresses, earlier) = (state.scan(ADDRESSES).await?.kvs, earlier(state).await?);
+    let (addresses, earlier) = (state.scan(ADDRESSES).await?.kvs, legacy_records(state).await?);
     let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
     let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
     let all = ranges.iter().flat_map(|cidr| {
-        let (low, last) = drawn_band(*cidr);
+        let (low, last) = dynamic_band(*cidr);
         (low..=last).chain(1..low).map(|offset| cidr.nth(offset))
     });
     Ok({ all }.find(|ip| !is_taken(ip)))
 }
 
-async fn assign_ports(state: &State, new: &mut Value, before: &[String], wanted: bool) -> Result<Refusal, Status> {
+async fn assign_ports(
+    state: &State,
+    new: &mut Value,
+    before: &[String],
+    wanted: bool,
+) -> Result<AllocationError, Status> {
     let (low, high) = state.config.node_port_range;
     let mut mine: Vec<i64> = Vec::new();
     let mut ports = meta::list_at(new, &["spec", "ports"]).to_vec();
-    // Ports that the Service names come first, so that a free one is not drawn from among them.
+    // Reserve explicitly requested ports first, so that random allocation avoids them.
     let named = ports
         .iter()
         .enumerate()
@@ -315,7 +329,7 @@ async fn assign_ports(state: &State, new: &mut Value, before: &[String], wanted:
             let detail = format!("provided port is not in the valid range. The range of valid ports is {low}-{high}");
             return Ok(Some(FieldError::invalid(field, number, detail)));
         }
-        if state.read_key(&port_key(number), Fresh::Linearizable).await?.is_some() {
+        if state.read_key(&port_key(number), Consistency::Linearizable).await?.is_some() {
             return Ok(Some(FieldError::invalid(field, number, "provided port is already allocated")));
         }
         mine.push(number);
@@ -350,9 +364,9 @@ async fn assign_ports(state: &State, new: &mut Value, before: &[String], wanted:
 
 async fn free_port(config: &Config, state: &State, mine: &[i64]) -> Result<i64, Status> {
     let (low, high) = config.node_port_range;
-    for _ in 0..DRAWS_MAX {
+    for _ in 0..RANDOM_ATTEMPTS_MAX {
         let port = i64::from(config.outside.between(u32::from(low), u32::from(high)));
-        if !mine.contains(&port) && state.read_key(&port_key(port), Fresh::Local).await?.is_none() {
+        if !mine.contains(&port) && state.read_key(&port_key(port), Consistency::Local).await?.is_none() {
             return Ok(port);
         }
     }
@@ -370,34 +384,34 @@ mod tests {
     fn a_service_holds_its_addresses_and_ports() {
         let service = json!({"spec": {"clusterIPs": ["10.43.0.9"], "ports": [{"nodePort": 30001}, {"nodePort": 30001}, {"port": 1}]}});
         assert_eq!(
-            held(&service),
+            allocated_keys(&service),
             [
                 "/registry/networking.k8s.io/ipaddresses/10.43.0.9",
                 "/registry/ranges/serviceips/10.43.0.9",
                 "/registry/ranges/servicenodeports/30001"
             ]
         );
-        assert_eq!(held(&json!({"spec": {"clusterIPs": ["None"]}})), Vec::<String>::new());
+        assert_eq!(allocated_keys(&json!({"spec": {"clusterIPs": ["None"]}})), Vec::<String>::new());
     }
 
     #[test]
-    fn what_was_noted_earlier_goes_with_its_service() {
+    fn legacy_record_is_orphaned_without_its_service() {
         let service = json!({"spec": {"clusterIPs": ["10.43.0.9"]}});
         let note = |ip: &str| {
-            let (key, value) = (format!("{EARLIER}{ip}").into(), Bytes::new());
+            let (key, value) = (format!("{LEGACY_PREFIX}{ip}").into(), Bytes::new());
             KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: 0 }
         };
         let notes = ["10.43.0.8", "10.43.0.9", "10.43.0.90"].map(note);
-        let found: Vec<&KeyValue> = left(&notes, &[service]).collect();
+        let found: Vec<&KeyValue> = orphaned(&notes, &[service]).collect();
         assert_eq!(found, [&notes[0], &notes[2]]);
     }
 
     #[test]
-    fn no_service_names_an_address_of_others() {
+    fn rejects_external_ip_in_service_range() {
         let ranges: Vec<ServiceCidr> = ["10.43.0.0/16", "10.9.0.0/24"].map(|text| text.parse().unwrap()).into();
         let check = |before: &[&str], after: &[&str], expect: Option<&str>| {
             let service = |ips: &[&str]| json!({"spec": {"externalIPs": ips}});
-            let found = outside_of_ranges(&ranges, &service(after), Some(&service(before)));
+            let found = check_external_ips(&ranges, &service(after), Some(&service(before)));
             assert_eq!(found.map(|error| error.field), expect.map(String::from), "{before:?} {after:?}");
         };
         check(&[], &["192.0.2.1", "fd00::1", "x"], None);
@@ -408,15 +422,15 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_drawn_by_their_size() {
+    fn ranges_are_weighted_by_size() {
         let ranges: Vec<ServiceCidr> = ["10.0.0.0/24", "10.1.0.0/25"].map(|text| text.parse().unwrap()).into();
-        let outside = crate::outside::Outside::default();
+        let outside = crate::environment::Environment::default();
         let mut drawn = [0, 0];
         for _ in 0..3000 {
-            let found = draw_range(&ranges, &outside).unwrap();
+            let found = pick_range(&ranges, &outside).unwrap();
             drawn[ranges.iter().position(|range| *range == found).unwrap()] += 1;
         }
         assert!((1700..2300).contains(&drawn[0]) && drawn[0] + drawn[1] == 3000, "{drawn:?}");
-        assert_eq!(draw_range(&[], &outside), None);
+        assert_eq!(pick_range(&[], &outside), None);
     }
 }

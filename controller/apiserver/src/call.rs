@@ -1,6 +1,6 @@
-//! One request as the verbs see it, from HTTP or from inside.
+//! The request context passed to verb handlers, for both HTTP and in-process requests.
 
-use crate::audit::Noted;
+use crate::audit::CapturedBody;
 use crate::auth::user::UserInfo;
 use crate::http::request::{Query, RequestInfo};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use skiff_api::warnings;
 use skiff_store::Term;
 use std::sync::Arc;
 
-/// More than the headers of an answer have room for.
+/// More warnings than this would not fit in the response headers.
 const WARNINGS_MAX: usize = 256;
 
 /// A request that has been authenticated and authorized, for a kind that exists.
@@ -20,29 +20,29 @@ pub struct Call {
     pub user: UserInfo,
     pub info: RequestInfo,
     pub kind: Arc<Kind>,
-    /// The kinds that were served when it came.
+    /// The kinds that were served when the request arrived.
     pub kinds: Arc<Registry>,
     pub query: Query,
     pub body: Body,
-    /// Who is recorded as the writer when the request does not say: the first word of the user agent.
+    /// The default field manager: the first word of the user agent.
     pub agent: String,
-    /// Set by work that only the leader may do.
+    /// The leader's term, for writes that only the leader may perform.
     pub fence: Option<Term>,
-    /// What the client is warned of, beside the answer.
+    /// Warnings to return with the response.
     pub warnings: Vec<String>,
-    /// What others said of the request for the audit: key and value.
+    /// Audit annotations, as key and value.
     pub annotations: Vec<(String, String)>,
-    /// What the audit wants of the body.
-    pub noted: Noted,
+    /// The request body as captured for the audit log.
+    pub audit_body: CapturedBody,
 }
 
 #[derive(Clone, Debug, Default)]
 pub enum Body {
     #[default]
     Empty,
-    /// As it came, with its media type (without parameters).
+    /// The bytes as received, with their media type (without parameters).
     Raw { bytes: Bytes, media: String },
-    /// From inside: already a value.
+    /// An already parsed value from an in-process client.
     Value(Value),
 }
 
@@ -51,7 +51,7 @@ impl Call {
         &self.info.namespace
     }
 
-    /// The namespace of the object's key: empty for kinds of the cluster's scope.
+    /// The namespace of the object's key. Empty for cluster-scoped kinds.
     pub fn key_namespace(&self) -> &str {
         if self.kind.namespaced { &self.info.namespace } else { "" }
     }
@@ -67,28 +67,28 @@ impl Call {
         }
     }
 
-    /// Logs what others said of the request for the audit.
-    pub fn tell_audit(&self) {
+    /// Logs the request's audit annotations.
+    pub fn log_audit_annotations(&self) {
         if !self.annotations.is_empty() {
             let (user, verb, path, annotations) =
                 (&self.user.name, &self.info.verb, &self.info.path, &self.annotations);
-            tracing::debug!(%user, %verb, %path, ?annotations, "what was said of a request for the audit");
+            tracing::debug!(%user, %verb, %path, ?annotations, "audit annotations for request");
         }
     }
 
-    /// Warns of what a write says without effect, and of what is hardly meant.
-    pub fn warn_of_write(&mut self, new: &Value, old: Option<&Value>) {
-        let mut found = warnings::without_effect(&self.kind, &self.info.subresource, new);
+    /// Warns about fields that have no effect or are probably mistakes.
+    pub fn add_write_warnings(&mut self, new: &Value, old: Option<&Value>) {
+        let mut found = warnings::no_effect_warnings(&self.kind, &self.info.subresource, new);
         found.extend(warnings::of(&self.kind, new, old));
         found.into_iter().for_each(|text| self.warn(text));
     }
 
-    /// The kind that the path speaks: that of its subresource, which may be another than the object's.
-    pub fn spoken(&self) -> Result<Arc<Kind>, Status> {
+    /// The kind that the endpoint accepts and returns. For a subresource it may differ from the object's kind.
+    pub fn endpoint_kind(&self) -> Result<Arc<Kind>, Status> {
         let Some(sub) = self.kind.subresource(&self.info.subresource) else { return Ok(self.kind.clone()) };
         let group = if sub.group.is_empty() { &self.kind.group } else { &sub.group };
         let version = if sub.version.is_empty() { &self.kind.version } else { &sub.version };
-        self.kinds.spoken(group, version, &sub.kind).ok_or_else(Status::no_such_resource)
+        self.kinds.for_subresource(group, version, &sub.kind).ok_or_else(Status::no_such_resource)
     }
 
     /// The field manager of this write.

@@ -1,23 +1,23 @@
-//! The API from inside the process: for controllers, the scheduler and the agents' side.
+//! In-process API client for controllers, the scheduler and the fleet service.
 //!
-//! Every call takes the same way as one from outside: authorize, decode, default, admit, validate, compare-and-swap. Only HTTP
-//! and TLS are left out.
+//! Every call goes through the same pipeline as an external request: authorize, decode, default, admit, validate,
+//! compare-and-swap. Only HTTP and TLS are skipped.
 
 use crate::aggregate;
-use crate::answer::Answer;
 use crate::auth::authorize;
 use crate::auth::rbac::Attributes;
 use crate::auth::user::UserInfo;
 use crate::call::{Body, Call};
-use crate::dispatch::{self, Asked};
+use crate::dispatch::{self, RequestParts};
+use crate::environment::Environment;
 use crate::http::request::{Query, RequestInfo};
-use crate::notices::Notices;
-use crate::outside::Outside;
+use crate::reply::Reply;
+use crate::request_trace::RequestTrace;
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::peek::peek_text;
-use crate::verbs::deletion::{DeleteOptions, options_body};
-use crate::verbs::watch::{Notice, WatchStream};
+use crate::verbs::delete_options::{DeleteOptions, options_body};
+use crate::verbs::watch::{WatchEvent, WatchStream};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ use skiff_api::status::Status;
 use skiff_store::{Revision, Term};
 use std::sync::Arc;
 
-/// A user's hand on the API. Cheap to clone.
+/// An API client that acts as one user. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) state: Arc<State>,
@@ -38,12 +38,12 @@ pub struct Client {
 
 /// Objects and the revision of the store at which they were read.
 #[derive(Debug, Clone, Default)]
-pub struct Listed {
+pub struct ListResult {
     pub items: Vec<Value>,
     pub revision: Revision,
 }
 
-/// The ways to say what should change.
+/// The patch formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchType {
     Json,
@@ -101,24 +101,24 @@ impl Client {
         Client { state, user, agent, fence: None, terse: false }
     }
 
-    /// The same client, whose writes are refused once `term` is over: for work that only the leader may do.
+    /// A client whose writes are rejected once `term` ends, for work that only the leader may do.
     pub fn fenced(&self, term: Term) -> Self {
         Client { fence: Some(term), ..self.clone() }
     }
 
-    /// The term without which this client's writes are refused.
+    /// The term that fences this client's writes.
     pub(crate) fn fence(&self) -> Option<Term> {
         self.fence
     }
 
-    /// The name under which fields are recorded as this client's.
+    /// A client that uses `manager` as its field manager.
     pub fn with_manager(&self, manager: &str) -> Self {
         Client { agent: manager.into(), ..self.clone() }
     }
 
-    /// The same client, which of what it wrote hears no more than the name and the resourceVersion: to decode objects that nobody reads costs as much as to
-    /// write them.
-    pub fn tersely(&self) -> Self {
+    /// A client whose writes return only the name and the resourceVersion. Decoding an unused result costs as much as
+    /// the write.
+    pub fn without_results(&self) -> Self {
         Client { terse: true, ..self.clone() }
     }
 
@@ -126,8 +126,8 @@ impl Client {
         &self.user
     }
 
-    /// The time and the chance that the server goes by.
-    pub fn outside(&self) -> &Outside {
+    /// The server's clock and random number source.
+    pub fn outside(&self) -> &Environment {
         &self.state.config.outside
     }
 
@@ -146,7 +146,7 @@ impl Client {
         sub: &str,
         query: Query,
         body: Body,
-    ) -> BoxFuture<'_, Result<Answer, Status>> {
+    ) -> BoxFuture<'_, Result<Reply, Status>> {
         let mut info = RequestInfo {
             verb: verb.into(),
             is_resource: true,
@@ -160,36 +160,43 @@ impl Client {
             ..Default::default()
         };
         info.select(&query);
-        // Boxed: callers nest deeply, and each of them would hold all of it on its stack.
+        // Boxed because callers nest deeply, and each would otherwise hold the full future on its stack.
         Box::pin(async move {
-            let mut told = Notices::inside(&self.state, &info, &self.user, &self.agent).await;
-            let answer = self.answer(info, query, body, &mut told).await;
-            told.finish_inside(&answer);
-            answer
+            let mut audit = RequestTrace::in_process(&self.state, &info, &self.user, &self.agent).await;
+            let reply = self.reply(info, query, body, &mut audit).await;
+            audit.finish_in_process(&reply);
+            reply
         })
     }
 
-    async fn answer(&self, info: RequestInfo, query: Query, body: Body, told: &mut Notices) -> Result<Answer, Status> {
-        let wanted = Attributes::from(&info);
-        let decision = authorize::decide(&self.state.authorizer, &self.user, &wanted).await?;
-        told.decided(&decision);
-        authorize::enforce(decision, &self.user, &wanted)?;
+    async fn reply(
+        &self,
+        info: RequestInfo,
+        query: Query,
+        body: Body,
+        audit: &mut RequestTrace,
+    ) -> Result<Reply, Status> {
+        let attributes = Attributes::from(&info);
+        let decision = authorize::decide(&self.state.authorizer, &self.user, &attributes).await?;
+        audit.set_decision(&decision);
+        authorize::enforce(decision, &self.user, &attributes)?;
         let (user, agent, fence) = (self.user.clone(), self.agent.clone(), self.fence);
-        let mut call: Call = dispatch::call(self.state.kinds(), Asked { user, info, query, body, agent, fence })?;
-        told.listen(&mut call);
-        let answer = dispatch::answer(&self.state, &mut call).await;
-        told.done(&mut call);
-        answer
+        let mut call: Call =
+            dispatch::call(self.state.kinds(), RequestParts { user, info, query, body, agent, fence })?;
+        audit.capture_request(&mut call);
+        let reply = dispatch::reply(&self.state, &mut call).await;
+        audit.collect_from(&mut call);
+        reply
     }
 
-    /// What a write is answered with.
-    fn written(&self, answer: Answer) -> Result<Value, Status> {
-        match answer {
-            Answer::Object { object, .. } if self.terse => {
+    /// Decodes the result of a write.
+    fn written(&self, reply: Reply) -> Result<Value, Status> {
+        match reply {
+            Reply::Object { object, .. } if self.terse => {
                 let name = peek_text(&object.bytes, &["metadata", "name"]);
                 Ok(json!({"metadata": {"name": name, "resourceVersion": object.revision.to_string()}}))
             }
-            answer => value(answer),
+            reply => value(reply),
         }
     }
 
@@ -197,12 +204,12 @@ impl Client {
         value(self.run(kind, "get", namespace, name, "", Query::default(), Body::Empty).await?)
     }
 
-    /// What stands below an object: its `scale`, its `status`.
-    pub async fn get_below(&self, kind: &Kind, namespace: &str, name: &str, sub: &str) -> Result<Value, Status> {
+    /// Reads a subresource, such as `scale` or `status`.
+    pub async fn get_subresource(&self, kind: &Kind, namespace: &str, name: &str, sub: &str) -> Result<Value, Status> {
         value(self.run(kind, "get", namespace, name, sub, Query::default(), Body::Empty).await?)
     }
 
-    /// None when the object is not there.
+    /// Returns `None` if the object does not exist.
     pub async fn find(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
         match self.get(kind, namespace, name).await {
             Ok(object) => Ok(Some(object)),
@@ -211,18 +218,18 @@ impl Client {
         }
     }
 
-    pub async fn list(&self, kind: &Kind, select: &Select) -> Result<Listed, Status> {
+    pub async fn list(&self, kind: &Kind, select: &Select) -> Result<ListResult, Status> {
         let query = Query::of(&[("labelSelector", &select.labels), ("fieldSelector", &select.fields)]);
         match self.run(kind, "list", &select.namespace, "", "", query, Body::Empty).await? {
-            Answer::List(list) => {
-                let list = list.open()?;
-                Ok(Listed { items: list.shown().map(|i| typed(kind, &i)).collect(), revision: list.revision })
+            Reply::List(list) => {
+                let list = list.decrypt()?;
+                Ok(ListResult { items: list.converted().map(|i| typed(kind, &i)).collect(), revision: list.revision })
             }
-            _ => Err(Status::internal_error("a list did not answer with a list")),
+            _ => Err(Status::internal_error("list returned an unexpected response type")),
         }
     }
 
-    /// Changes after `from`; with `from` 0, first what is there (as additions), then changes, without a gap.
+    /// Watches for changes after `from`. With `from` 0, existing objects come first as additions, without a gap.
     pub async fn watch(&self, kind: &Kind, select: &Select, from: Revision) -> Result<WatchStream, Status> {
         let version = from.to_string();
         let query = Query::of(&[
@@ -232,8 +239,8 @@ impl Client {
             ("allowWatchBookmarks", "true"),
         ]);
         match self.run(kind, "watch", &select.namespace, "", "", query, Body::Empty).await? {
-            Answer::Watch(stream) => Ok(*stream),
-            _ => Err(Status::internal_error("a watch did not answer with a stream")),
+            Reply::Watch(stream) => Ok(*stream),
+            _ => Err(Status::internal_error("watch returned an unexpected response type")),
         }
     }
 
@@ -241,7 +248,7 @@ impl Client {
         self.written(self.run(kind, "create", namespace, "", "", Query::default(), Body::Value(object)).await?)
     }
 
-    /// Replaces an object; with a resourceVersion in it, only while it is that version.
+    /// Replaces an object. If it has a resourceVersion, that must be the current one.
     pub async fn update(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
         let name = skiff_api::meta::name(&object).to_string();
         self.written(self.run(kind, "update", namespace, &name, "", Query::default(), Body::Value(object)).await?)
@@ -249,11 +256,11 @@ impl Client {
 
     /// Replaces the status of an object.
     pub async fn update_status(&self, kind: &Kind, namespace: &str, object: Value) -> Result<Value, Status> {
-        self.update_below(kind, namespace, "status", object).await
+        self.update_subresource(kind, namespace, "status", object).await
     }
 
-    /// Replaces what stands below an object: its `status`, its `scale`.
-    pub async fn update_below(
+    /// Replaces a subresource, such as `status` or `scale`.
+    pub async fn update_subresource(
         &self,
         kind: &Kind,
         namespace: &str,
@@ -285,7 +292,7 @@ impl Client {
         self.written(self.run(kind, "patch", namespace, name, subresource, query, body).await?)
     }
 
-    /// What is left of the object (when its deletion takes time), or a Status of success.
+    /// Returns the object if its deletion is still pending, otherwise a success Status.
     pub async fn delete(
         &self,
         kind: &Kind,
@@ -315,7 +322,7 @@ impl Client {
         self.run(&kind, "create", namespace, pod, "binding", Query::default(), Body::Value(binding)).await.map(|_| ())
     }
 
-    /// Deletes a pod, if its disruption budgets allow it.
+    /// Deletes a pod if its PodDisruptionBudgets allow it.
     pub async fn evict(&self, namespace: &str, pod: &str, options: &DeleteOptions) -> Result<(), Status> {
         let kind = builtin("", "pods")?;
         let Body::Value(delete) = options_body(options) else { return Ok(()) };
@@ -327,11 +334,11 @@ impl Client {
         self.run(&kind, "create", namespace, pod, "eviction", Query::default(), Body::Value(eviction)).await.map(|_| ())
     }
 
-    /// Has everything deleted that other servers (APIServices) keep in a namespace.
+    /// Deletes everything that aggregated API servers (APIServices) store in a namespace.
     ///
     /// # Errors
-    /// Something is left, or one of them does not answer.
-    pub async fn delete_elsewhere(&self, namespace: &str) -> Result<(), Status> {
+    /// Some objects remain, or a server does not respond.
+    pub async fn delete_aggregated(&self, namespace: &str) -> Result<(), Status> {
         aggregate::delete_content(&self.state.aggregator, &self.user, namespace).await
     }
 
@@ -342,7 +349,7 @@ impl Client {
         self.written(self.run(&kind, "update", "", &name, "finalize", Query::default(), Body::Value(namespace)).await?)
     }
 
-    /// A token for a service account, as its `token` path gives it.
+    /// Requests a service account token through the `token` subresource.
     pub async fn token(&self, namespace: &str, account: &str, request: Value) -> Result<Value, Status> {
         let kind = builtin("", "serviceaccounts")?;
         value(self.run(&kind, "create", namespace, account, "token", Query::default(), Body::Value(request)).await?)
@@ -353,15 +360,15 @@ fn builtin(group: &str, resource: &str) -> Result<Arc<Kind>, Status> {
     skiff_api::kinds::by_resource(group, "v1", resource).ok_or_else(Status::no_such_resource)
 }
 
-fn value(answer: Answer) -> Result<Value, Status> {
-    match answer {
-        Answer::Object { kind, object, .. } => Ok(typed(&kind, &object)),
-        Answer::Value { value, .. } => Ok(value),
-        Answer::List(_) | Answer::Watch(_) => Err(Status::internal_error("one object was expected")),
+fn value(reply: Reply) -> Result<Value, Status> {
+    match reply {
+        Reply::Object { kind, object, .. } => Ok(typed(&kind, &object)),
+        Reply::Value { value, .. } => Ok(value),
+        Reply::List(_) | Reply::Watch(_) => Err(Status::internal_error("one object was expected")),
     }
 }
 
-/// Objects from inside always say their kind.
+/// Decodes an object and sets its `kind` and `apiVersion`.
 fn typed(kind: &Kind, object: &Stored) -> Value {
     let mut value = object.decode();
     value["kind"] = json!(kind.kind);
@@ -369,25 +376,25 @@ fn typed(kind: &Kind, object: &Stored) -> Value {
     value
 }
 
-/// A notice as controllers want it.
+/// A decoded watch event.
 #[derive(Debug, Clone)]
 #[allow(clippy::large_enum_variant, reason = "a failure ends the watch; boxing it would only clutter")]
 pub enum Event {
     Added(Value),
     Modified(Value),
     Deleted(Value),
-    /// Everything up to this revision has been told.
+    /// All events up to this revision have been delivered.
     Bookmark(Revision),
-    /// The watch is over: list again.
+    /// The watch ended; the caller must relist.
     Failed(Status),
 }
 
-/// The next event of a watch, decoded; None when the watch is over.
+/// The next decoded event, or `None` when the watch has ended.
 pub async fn next_event(stream: &mut WatchStream) -> Option<Event> {
     use crate::verbs::watch::Change;
     let notice = stream.next().await?;
     Some(match notice {
-        Notice::Change { change, object } => {
+        WatchEvent::Change { change, object } => {
             let value = typed(&stream.kind, &object);
             match change {
                 Change::Added => Event::Added(value),
@@ -395,7 +402,7 @@ pub async fn next_event(stream: &mut WatchStream) -> Option<Event> {
                 Change::Deleted => Event::Deleted(value),
             }
         }
-        Notice::Bookmark { revision, .. } => Event::Bookmark(revision),
-        Notice::Error(status) => Event::Failed(status),
+        WatchEvent::Bookmark { revision, .. } => Event::Bookmark(revision),
+        WatchEvent::Error(status) => Event::Failed(status),
     })
 }

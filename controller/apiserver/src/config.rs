@@ -1,17 +1,17 @@
-//! What the API server is told when it starts.
+//! Startup configuration of the API server.
 
 use crate::admission::AdmissionOptions;
 use crate::audit::AuditOptions;
 use crate::auth::jwt::TokenSigner;
-use crate::auth::oidc::SignInOptions;
+use crate::auth::oidc::AuthenticationOptions;
 use crate::auth::webhooks::AuthorizerOptions;
-use crate::beside::Service;
-use crate::bounds::Bounds;
-use crate::outside::Outside;
+use crate::environment::Environment;
+use crate::extra_service::Service;
+use crate::limits::ApiLimits;
 use crate::service_cidr::ServiceCidr;
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
-use skiff_api::usage::Usage;
+use skiff_api::usage::ClusterUsage;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,66 +21,67 @@ use std::sync::Arc;
 pub struct Config {
     /// CSV lines `token,user,uid[,"group1,group2"]`, as kube-apiserver's `--token-auth-file`.
     pub token_file: Option<PathBuf>,
-    /// Whose tokens are taken beside those of the cluster.
-    pub sign_in: SignInOptions,
-    /// Who decides what users may do.
+    /// External token authenticators, in addition to the cluster's own tokens.
+    pub authentication: AuthenticationOptions,
+    /// The authorizer chain.
     pub authorizers: AuthorizerOptions,
-    /// Rules for writes that are in force beside the usual ones.
+    /// Admission rules in addition to the default ones.
     pub admission: AdmissionOptions,
-    /// Who hears of requests, and of which; None: nobody.
+    /// Audit policy and backends. `None` disables auditing.
     pub audit: Option<AuditOptions>,
-    /// Where cluster IPs come from; the first address is the `kubernetes` Service's.
+    /// The range of cluster IPs. The first address belongs to the `kubernetes` Service.
     pub service_cidr: ServiceCidr,
-    /// The same of the other family, in a cluster that has both.
+    /// The range of the other IP family, in a dual-stack cluster.
     pub second_service_cidr: Option<ServiceCidr>,
     /// Ports for NodePort Services, both ends included.
     pub node_port_range: (u16, u16),
     /// The addresses of `--load-balancer-pool`, which Services cannot name as `externalIPs`.
     pub balancer_pool: Vec<IpAddr>,
-    /// Whether requests without credentials are let in as `system:anonymous` (who may only see health and version).
+    /// Whether requests without credentials are accepted as `system:anonymous`, which may only read health and version.
     pub anonymous: bool,
     /// Signs and checks service account tokens.
     pub tokens: Arc<TokenSigner>,
-    /// What service account tokens are for when nobody asks otherwise; the issuer when empty.
+    /// Default audiences of service account tokens; the issuer when empty.
     pub audiences: Vec<String>,
-    /// The cluster CA, for those who ask where to find trust.
+    /// The cluster CA certificate that is published to clients.
     pub ca_pem: String,
     /// Where clients reach the API: `host:port`, shown in discovery; the listener's address when empty.
     pub advertise: String,
-    /// Where this server's API is: what the `kubernetes` Service leads to while the store's members tell no address of theirs.
+    /// This server's API addresses. They back the `kubernetes` Service while the store's members advertise none.
     pub endpoints: Vec<std::net::SocketAddr>,
-    /// Where each node answers DNS: an address of the Services' range, shown as the Service `kube-system/kube-dns`. None: nobody does.
+    /// The Service IP at which each node serves DNS, shown as the Service `kube-system/kube-dns`. `None` disables
+    /// cluster DNS.
     pub cluster_dns: Option<IpAddr>,
-    /// Whether controllers run elsewhere in this process: without them, nothing makes the default accounts.
+    /// Whether controllers run in this process. Without them, default service accounts are not created.
     pub controllers: bool,
-    /// Whom the listener trusts, as it stands: it is told of the front proxies' authority, and extension servers are told of it. None: front proxies are not known
-    /// here, and extension servers are told of `ca_pem`.
+    /// The listener's current trust roots. The front proxy CA is added to them, and they are published to extension
+    /// servers. With `None`, front proxies are not accepted and `ca_pem` is published instead.
     pub trust: Option<skiff_identity::Trust>,
-    /// Whether a certificate of the cluster's authority is still good: asked for every request that comes with one.
+    /// Checks on every request that a client certificate from the cluster CA is still valid.
     pub certificates: Option<CertificateCheck>,
-    /// What the rest of the process counts, in the Prometheus text format: joined to `/metrics`.
-    pub further_metrics: Option<FurtherMetrics>,
-    /// What nodes and pods use, as far as nodes tell this server.
+    /// Other metrics of this process in the Prometheus text format, appended to `/metrics`.
+    pub extra_metrics: Option<ExtraMetrics>,
+    /// Resource usage of nodes and pods, as reported to this server.
     pub usage: Option<UsageSource>,
-    /// Answers what is asked below `/skiff/`, by whoever RBAC lets (`nonResourceURLs`).
-    pub own_paths: Option<OwnPaths>,
-    /// What is served beside the API: a registry of images.
-    pub beside: Option<Service>,
-    /// How much of the server clients may hold.
-    pub bounds: Bounds,
-    /// Time and chance.
-    pub outside: Outside,
+    /// Handles paths under `/skiff/`, authorized by RBAC `nonResourceURLs`.
+    pub skiff_paths: Option<SkiffPaths>,
+    /// An additional service on the API port: the image registry.
+    pub extra_service: Option<Service>,
+    /// Resource limits for clients.
+    pub limits: ApiLimits,
+    /// Clock and random number source.
+    pub outside: Environment,
 }
 
-/// Why a client certificate (DER) is good no longer.
-type Standing = dyn Fn(&[u8]) -> Result<(), String> + Send + Sync;
+/// Returns the reason why a client certificate (DER) is no longer valid.
+type CheckCertificate = dyn Fn(&[u8]) -> Result<(), String> + Send + Sync;
 
-/// Says of a client certificate, which TLS has verified, whether it is still good.
+/// Checks whether a client certificate that TLS verified is still valid.
 #[derive(Clone)]
 pub struct CertificateCheck {
-    pub check: Arc<Standing>,
-    /// Changes when certificates that were good may be good no longer: what is open by them is ended then.
-    pub moments: tokio::sync::watch::Receiver<u64>,
+    pub check: Arc<CheckCertificate>,
+    /// Changes when certificates may have become invalid, so that their connections can be closed.
+    pub revocations: tokio::sync::watch::Receiver<u64>,
 }
 
 impl std::fmt::Debug for CertificateCheck {
@@ -89,19 +90,19 @@ impl std::fmt::Debug for CertificateCheck {
     }
 }
 
-/// Writes some metrics.
+/// Renders additional metrics.
 #[derive(Clone)]
-pub struct FurtherMetrics(pub Arc<dyn Fn() -> String + Send + Sync>);
+pub struct ExtraMetrics(pub Arc<dyn Fn() -> String + Send + Sync>);
 
-impl std::fmt::Debug for FurtherMetrics {
+impl std::fmt::Debug for ExtraMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FurtherMetrics(..)")
+        f.write_str("ExtraMetrics(..)")
     }
 }
 
-/// Gives the newest figures.
+/// Returns the latest usage metrics.
 #[derive(Clone)]
-pub struct UsageSource(pub Arc<dyn Fn() -> Usage + Send + Sync>);
+pub struct UsageSource(pub Arc<dyn Fn() -> ClusterUsage + Send + Sync>);
 
 impl std::fmt::Debug for UsageSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -109,29 +110,29 @@ impl std::fmt::Debug for UsageSource {
     }
 }
 
-/// Answers a request for a path that is no part of the Kubernetes API: its method in small letters, and the path.
+/// Handles a path outside the Kubernetes API, given the lowercase method and the path.
 #[derive(Clone)]
-pub struct OwnPaths(pub Arc<AnswerPath>);
+pub struct SkiffPaths(pub Arc<PathHandler>);
 
-type AnswerPath = dyn Fn(String, String) -> BoxFuture<'static, Result<serde_json::Value, Status>> + Send + Sync;
+type PathHandler = dyn Fn(String, String) -> BoxFuture<'static, Result<serde_json::Value, Status>> + Send + Sync;
 
-impl std::fmt::Debug for OwnPaths {
+impl std::fmt::Debug for SkiffPaths {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OwnPaths(..)")
+        f.write_str("SkiffPaths(..)")
     }
 }
 
 impl Config {
-    /// The server's own ranges for Services; one that asks for no family gets that of the first.
+    /// The configured Service CIDRs. The first one's IP family is the default.
     pub fn service_cidrs(&self) -> Vec<ServiceCidr> {
         std::iter::once(self.service_cidr).chain(self.second_service_cidr).collect()
     }
 
-    /// Defaults for `tokens`: ranges of the design, anonymous on, no token file.
+    /// The default configuration: default ranges, anonymous access on, no token file.
     pub fn new(tokens: Arc<TokenSigner>) -> Self {
         Config {
             token_file: None,
-            sign_in: SignInOptions::default(),
+            authentication: AuthenticationOptions::default(),
             authorizers: AuthorizerOptions::default(),
             admission: AdmissionOptions::default(),
             audit: None,
@@ -149,12 +150,12 @@ impl Config {
             controllers: true,
             trust: None,
             certificates: None,
-            further_metrics: None,
+            extra_metrics: None,
             usage: None,
-            own_paths: None,
-            beside: None,
-            bounds: Bounds::default(),
-            outside: Outside::default(),
+            skiff_paths: None,
+            extra_service: None,
+            limits: ApiLimits::default(),
+            outside: Environment::default(),
         }
     }
 }

@@ -1,13 +1,13 @@
-//! One connection, from its handshake to its end: how much may be under way on it, and what ends it. Both depend on who is at the other end, as far as the
-//! certificate says it: whoever reaches the port can open connections by the thousand.
+//! Lifecycle of one API connection: TLS handshake, HTTP/2 flow control, timeouts and shutdown. The limits depend on the
+//! client certificate, because any client that reaches the port can open thousands of connections.
 
 use crate::auth::authenticate::user_of_certificate;
 use crate::auth::user::{SERVERS, UserInfo};
-use crate::budget::Connection;
-use crate::gate::Pass;
-use crate::gate::PeerSource;
+use crate::connection_limiter::ConnectionPermit;
+use crate::connection_limiter::PeerSource;
+use crate::in_flight::InFlight;
+use crate::memory_budget::Connection;
 use crate::server::{ApiServer, PeerCertificate};
-use crate::under_way::UnderWay;
 use axum::body::Body;
 use http::Request;
 use hyper::body::Incoming;
@@ -20,41 +20,42 @@ use std::time::Duration;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// What the head of a request may fill over HTTP/1; HTTP/2 has 16 KiB.
+/// Maximum size of request headers over HTTP/1; HTTP/2 allows 16 KiB.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
-/// How often somebody silent is asked whether they are there (HTTP/2).
-const PING_EVERY: Duration = Duration::from_secs(30);
-/// How long a connection stays open whose certificate is good no longer: whoever holds it is told why.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// Interval of HTTP/2 keep-alive pings.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a connection stays open after its certificate becomes invalid, so that the client receives the error.
+const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 
-/// What may be under way on one connection over HTTP/2, in requests and in bytes that were sent and not read yet. Those bytes are kept outside of the memory that
-/// requests have together ([`crate::budget`]).
+/// HTTP/2 limits of one connection: concurrent streams and buffered unread bytes. These bytes are not counted in
+/// [`crate::memory_budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Windows {
+struct Http2Limits {
     streams: u32,
     stream_bytes: u32,
     connection_bytes: u32,
 }
 
-/// Agents and servers: logs, execs and forwarded ports of a whole node come on a few connections, and one that is not read must not stop the others. So the
-/// connection has room for all of them when they are full.
-const OF_MACHINES: Windows = Windows { streams: 4096, stream_bytes: 256 << 10, connection_bytes: 1 << 30 };
-/// People and programs with a certificate. A body that waits for memory waits for seconds, so a connection that is full of them goes on soon.
-const OF_USERS: Windows = Windows { streams: 250, stream_bytes: 256 << 10, connection_bytes: 16 << 20 };
-/// Tokens come with the requests: until then it is anybody. Upstream's number of streams.
-const OF_STRANGERS: Windows = Windows { streams: 100, stream_bytes: 64 << 10, connection_bytes: 1 << 20 };
+/// For agents and servers. All logs, execs and port forwards of a node share a few connections, and one stalled stream
+/// must not block the others, so the connection window covers all stream windows.
+const MACHINE_LIMITS: Http2Limits = Http2Limits { streams: 4096, stream_bytes: 256 << 10, connection_bytes: 1 << 30 };
+/// For other clients with a certificate. A body waits only seconds for memory, so a full window soon drains.
+const USER_LIMITS: Http2Limits = Http2Limits { streams: 250, stream_bytes: 256 << 10, connection_bytes: 16 << 20 };
+/// For clients without a certificate, which are anonymous until a request carries a token. The stream limit matches
+/// upstream.
+const ANONYMOUS_LIMITS: Http2Limits = Http2Limits { streams: 100, stream_bytes: 64 << 10, connection_bytes: 1 << 20 };
 
-impl Windows {
-    /// `user` is that of the certificate, if one can be read from it.
-    fn of(certificate: Option<&PeerCertificate>, user: Option<&UserInfo>) -> Windows {
+impl Http2Limits {
+    /// `user` is the certificate's user, if it has one.
+    fn of(certificate: Option<&PeerCertificate>, user: Option<&UserInfo>) -> Http2Limits {
         match user {
-            Some(user) if user.node().is_some() || user.is_in(SERVERS) => OF_MACHINES,
-            _ if certificate.is_some() => OF_USERS,
-            _ => OF_STRANGERS,
+            Some(user) if user.node().is_some() || user.is_in(SERVERS) => MACHINE_LIMITS,
+            _ if certificate.is_some() => USER_LIMITS,
+            _ => ANONYMOUS_LIMITS,
         }
     }
 
-    /// Both versions of HTTP, within these bounds. Over the older, the head of a request must come within `head`.
+    /// Configures HTTP/1 and HTTP/2 with these limits. `head` is the HTTP/1 header timeout.
     fn protocols(self, head: Duration) -> auto::Builder<TokioExecutor> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
@@ -62,18 +63,18 @@ impl Windows {
             .max_concurrent_streams(self.streams)
             .initial_stream_window_size(self.stream_bytes)
             .initial_connection_window_size(self.connection_bytes)
-            .keep_alive_interval(Some(PING_EVERY))
+            .keep_alive_interval(Some(PING_INTERVAL))
             .timer(TokioTimer::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(Some(head)).max_buf_size(HEADERS_BYTES_MAX);
         builder
     }
 }
 
-/// What each request carries of the connection that it came over.
+/// Connection details that are attached to each request.
 struct Origin {
     source: PeerSource,
     peer: Option<PeerCertificate>,
-    /// By this, whoever answers a request ends the whole connection.
+    /// Lets a request handler close the connection.
     end: Connection,
 }
 
@@ -89,42 +90,42 @@ impl Origin {
     }
 }
 
-/// Returns when nothing was `asked` for so long. No connection may wait for its first request for ever: neither version's time-outs have begun then.
-async fn silent(wait: Duration, asked: &AtomicBool) {
+/// Returns if no request arrives within `wait`. The HTTP timeouts only start after the first request.
+async fn first_request_timeout(wait: Duration, has_request: &AtomicBool) {
     tokio::time::sleep(wait).await;
-    if asked.load(Ordering::Relaxed) {
+    if has_request.load(Ordering::Relaxed) {
         std::future::pending().await
     }
 }
 
 impl ApiServer {
-    /// The handshake, then the connection, which has its place as long as `pass` lives.
-    pub(crate) async fn welcome(
+    /// Performs the TLS handshake and serves the connection. `pass` holds its slot in the connection limit.
+    pub(crate) async fn accept_connection(
         &self,
         stream: tokio::net::TcpStream,
-        mut pass: Pass,
+        mut pass: ConnectionPermit,
         acceptor: Option<TlsAcceptor>,
         address: String,
         shutdown: CancellationToken,
     ) {
         let source = pass.source();
         let Some(acceptor) = acceptor else {
-            // Nobody can show a certificate, so no place is kept for those who do.
-            if pass.shaken(true) {
+            // Without TLS there are no certificates, so no slots are reserved for them.
+            if pass.finish_handshake(true) {
                 self.connection(Limited::new(stream, pass), source, None, address, shutdown).await;
             }
             return;
         };
-        match tokio::time::timeout(self.bounds().handshake, acceptor.accept(stream)).await {
+        match tokio::time::timeout(self.limits().handshake, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => {
                 let peer = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
                 let peer = peer.map(|c| PeerCertificate { der: c.to_vec() });
-                if pass.shaken(peer.is_some()) {
+                if pass.finish_handshake(peer.is_some()) {
                     self.connection(Limited::new(stream, pass), source, peer, address, shutdown).await;
                 }
             }
-            Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
-            Err(_) => tracing::debug!("a TLS handshake took too long"),
+            Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
+            Err(_) => tracing::debug!("TLS handshake timed out"),
         }
     }
 
@@ -139,21 +140,21 @@ impl ApiServer {
         S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     {
         let user = peer.as_ref().filter(|p| !self.is_proxy(p)).and_then(|p| user_of_certificate(&p.der));
-        let asked = AtomicBool::new(false);
-        let under_way = UnderWay::default();
-        let (first_request, idle) = (self.bounds().first_request, self.bounds().idle);
-        let protocols = Windows::of(peer.as_ref(), user.as_ref()).protocols(first_request);
+        let has_request = AtomicBool::new(false);
+        let in_flight = InFlight::default();
+        let (first_request, idle) = (self.limits().first_request, self.limits().idle);
+        let protocols = Http2Limits::of(peer.as_ref(), user.as_ref()).protocols(first_request);
         let origin = Origin { source, peer, end: Connection::default() };
         let service = hyper::service::service_fn(|request| {
-            asked.store(true, Ordering::Relaxed);
-            let this = under_way.begin();
+            has_request.store(true, Ordering::Relaxed);
+            let this = in_flight.begin();
             let request = origin.mark(request);
             let (server, user, address) = (self.clone(), user.clone(), address.clone());
-            async move { Ok::<_, Infallible>(this.until_told(server.handle(request, user.as_ref(), &address).await)) }
+            async move { Ok::<_, Infallible>(this.attach_to(server.handle(request, user.as_ref(), &address).await)) }
         });
         let connection = protocols.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
-        let silent = silent(first_request, &asked);
+        let silent = first_request_timeout(first_request, &has_request);
         let revoked = self.revoked(origin.peer.as_ref());
         tokio::pin!(silent, revoked);
         let mut leaving = false;
@@ -161,17 +162,17 @@ impl ApiServer {
             tokio::select! {
                 ended = connection.as_mut() => break ended,
                 () = &mut silent => {
-                    tracing::debug!("a connection asked nothing in time");
+                    tracing::debug!("closed connection: timed out waiting for the first request");
                     return;
                 }
                 () = origin.end.0.cancelled() => return,
                 () = &mut revoked => {
-                    tracing::info!("a connection was ended: its certificate is good no longer");
+                    tracing::info!("closed connection: client certificate expired or revoked");
                     return;
                 }
-                // Told first, so that no request is lost that is on its way; who does not go then is not waited for twice.
-                () = under_way.idle(idle), if origin.peer.is_none() => {
-                    tracing::debug!(leaving, "a connection ends: nothing was asked over it for long");
+                // Shut down gracefully first, so that no request in transit is lost. Close on the second timeout.
+                () = in_flight.idle(idle), if origin.peer.is_none() => {
+                    tracing::debug!(leaving, "closing idle connection");
                     if leaving {
                         return;
                     }
@@ -185,18 +186,18 @@ impl ApiServer {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%error, "a connection ended");
+            tracing::debug!(%error, "connection failed");
         }
     }
 
-    /// Returns when the certificate of an open connection is good no longer, and what is under way by it had the time to say so.
+    /// Returns once the connection's certificate is invalid and in-flight requests have had time to report that.
     async fn revoked(&self, peer: Option<&PeerCertificate>) {
         if let (Some(peer), Some(check)) = (peer, &self.state.config.certificates) {
-            let mut moments = check.moments.clone();
-            moments.mark_unchanged();
-            while moments.changed().await.is_ok() {
-                if self.is_good(Some(peer)).is_err() {
-                    return tokio::time::sleep(LAST_WORDS).await;
+            let mut revocations = check.revocations.clone();
+            revocations.mark_unchanged();
+            while revocations.changed().await.is_ok() {
+                if self.check_certificate(Some(peer)).is_err() {
+                    return tokio::time::sleep(REVOCATION_GRACE).await;
                 }
             }
         }
@@ -211,16 +212,16 @@ mod tests {
     #[test]
     fn large_windows_are_for_machines() {
         let certificate = PeerCertificate { der: Vec::new() };
-        let check = |name: &str, group: &str, expect: Windows| {
+        let check = |name: &str, group: &str, expect: Http2Limits| {
             let user = UserInfo::new(name, [group]);
-            assert_eq!(Windows::of(Some(&certificate), Some(&user)), expect, "{name} in {group}");
+            assert_eq!(Http2Limits::of(Some(&certificate), Some(&user)), expect, "{name} in {group}");
         };
-        check("system:node:a", "system:nodes", OF_MACHINES);
-        check("system:skiff-server:a", "system:skiff-servers", OF_MACHINES);
-        check("system:node:a", "devs", OF_USERS);
-        check("ann", "system:nodes", OF_USERS);
-        check("root", "system:masters", OF_USERS);
-        assert_eq!(Windows::of(Some(&certificate), None), OF_USERS);
-        assert_eq!(Windows::of(None, None), OF_STRANGERS);
+        check("system:node:a", "system:nodes", MACHINE_LIMITS);
+        check("system:skiff-server:a", "system:skiff-servers", MACHINE_LIMITS);
+        check("system:node:a", "devs", USER_LIMITS);
+        check("ann", "system:nodes", USER_LIMITS);
+        check("root", "system:masters", USER_LIMITS);
+        assert_eq!(Http2Limits::of(Some(&certificate), None), USER_LIMITS);
+        assert_eq!(Http2Limits::of(None, None), ANONYMOUS_LIMITS);
     }
 }

@@ -3,8 +3,8 @@
 use crate::config::Config;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::objects::Objects;
-use crate::storage::read::Fresh;
+use crate::storage::objects::ObjectStore;
+use crate::storage::read::Consistency;
 use skiff_api::Kind;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub struct Context {
     pub config: Config,
-    pub store: Objects,
+    pub store: ObjectStore,
 }
 
 impl Context {
@@ -22,27 +22,39 @@ impl Context {
         self.config.outside.now()
     }
 
-    /// The kinds that are served at this moment. A request takes them once.
+    /// The kinds currently served. A request takes one snapshot.
     pub fn kinds(&self) -> Arc<Registry> {
         self.store.kinds().now()
     }
 
-    /// The object at a key; None when there is none.
-    pub async fn read_key(&self, key: &str, fresh: Fresh) -> Result<Option<Stored>, Status> {
+    /// The object at a key, if any.
+    pub async fn read_key(&self, key: &str, fresh: Consistency) -> Result<Option<Stored>, Status> {
         self.store.read_key(key, fresh).await
     }
 
-    pub async fn read(&self, kind: &Kind, namespace: &str, name: &str, fresh: Fresh) -> Result<Option<Stored>, Status> {
+    pub async fn read(
+        &self,
+        kind: &Kind,
+        namespace: &str,
+        name: &str,
+        fresh: Consistency,
+    ) -> Result<Option<Stored>, Status> {
         self.read_key(&keys::object(kind, namespace, name), fresh).await
     }
 
     /// As [`Context::read`], where absence is an error.
-    pub async fn must_read(&self, kind: &Kind, namespace: &str, name: &str, fresh: Fresh) -> Result<Stored, Status> {
+    pub async fn must_read(
+        &self,
+        kind: &Kind,
+        namespace: &str,
+        name: &str,
+        fresh: Consistency,
+    ) -> Result<Stored, Status> {
         let found = self.read(kind, namespace, name, fresh).await?;
         found.ok_or_else(|| Status::not_found(&kind.group, &kind.plural, name))
     }
 
-    /// Everything below a prefix, at this member's latest.
+    /// All keys under a prefix, at this member's latest revision.
     pub async fn scan(&self, prefix: &str) -> Result<RangeResponse, Status> {
         self.store.scan(prefix).await
     }

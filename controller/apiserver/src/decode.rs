@@ -1,9 +1,10 @@
-//! From a body to an object: JSON or YAML, with every duplicate key and unknown field noticed.
+//! Request body decoding for JSON, YAML and protobuf, with detection of duplicate and unknown fields.
 //!
-//! How strict to be is the request's `fieldValidation`: `Strict` refuses, `Warn` (the default) tells, `Ignore` is silent.
+//! The request's `fieldValidation` sets the strictness: `Strict` rejects, `Warn` (the default) warns and `Ignore` does
+//! neither.
 
-/// A walk looks at keys and passes over what is no map and no list.
-macro_rules! passes_over_scalars {
+/// Visitor methods that skip scalars, for visitors that only inspect keys.
+macro_rules! skip_scalars {
     () => {
         fn visit_unit<E>(self) -> Result<(), E> {
             Ok(())
@@ -41,9 +42,10 @@ use skiff_api::{Kind, meta, size};
 pub use text::{Document, json, yaml, yaml_problem};
 
 /// The media types that a body of an object may have.
-pub const READABLE: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+pub const SUPPORTED_MEDIA_TYPES: &[&str] =
+    &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
-/// What the client wants to hear of fields that it got wrong.
+/// How unknown and duplicate fields are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldValidation {
     Ignore,
@@ -77,10 +79,10 @@ pub fn document(body: &Body) -> Result<Option<Document>, Status> {
                 .map_err(|problem| Status::bad_request(format!("error converting YAML to JSON: {problem}"))),
             protobuf::MEDIA => match protobuf::decode(bytes) {
                 Ok(value) => Ok(Some(Document { value, duplicates: Vec::new() })),
-                Err(protobuf::Problem::Unknown(_)) => Err(Status::unsupported_media_type(READABLE)),
-                Err(problem) => Err(Status::bad_request(format!("the protobuf body cannot be read: {problem}"))),
+                Err(protobuf::DecodeError::Unknown(_)) => Err(Status::unsupported_media_type(SUPPORTED_MEDIA_TYPES)),
+                Err(problem) => Err(Status::bad_request(format!("failed to decode the protobuf body: {problem}"))),
             },
-            _ => Err(Status::unsupported_media_type(READABLE)),
+            _ => Err(Status::unsupported_media_type(SUPPORTED_MEDIA_TYPES)),
         },
     }
 }
@@ -93,39 +95,39 @@ fn clip(text: &str) -> String {
     out
 }
 
-/// Reads the body as an object of the call's kind. Kind and apiVersion may be absent only for requests from inside.
+/// Decodes the body as an object of the call's kind. Only in-process requests may omit kind and apiVersion.
 pub fn object(call: &mut Call) -> Result<Value, Status> {
     let kind = call.kind.clone();
     object_of(call, &kind)
 }
 
-/// Reads the body as an object of `kind`: unknown fields are told and taken out, types are checked.
+/// Decodes the body as an object of `kind`, checks field types, and reports and prunes unknown fields.
 pub fn object_of(call: &mut Call, kind: &Kind) -> Result<Value, Status> {
-    // Nobody has given numbers to the fields of other kinds.
-    if !kind.is_of_kubernetes() && matches!(&call.body, Body::Raw { media, .. } if media == protobuf::MEDIA) {
+    // Other kinds have no protobuf field numbers.
+    if !kind.is_builtin() && matches!(&call.body, Body::Raw { media, .. } if media == protobuf::MEDIA) {
         return Err(Status::unsupported_media_type(&["application/json", "application/yaml"]));
     }
     let Some(document) = document(&call.body)? else {
         return Err(Status::bad_request(format!("the request has no body, but a {} is needed", kind.kind)));
     };
-    let inside = matches!(call.body, Body::Value(_));
+    let in_process = matches!(call.body, Body::Value(_));
     let mut value = document.value;
     // Before defaulting multiplies it. The other limits are checked in admission, which knows the old object.
     if size::Size::of(&value).list_objects > size::LIST_OBJECTS_MAX {
         return Err(size::TooLarge::ListObjects.into());
     }
-    check_type(&mut value, kind, &call.kinds, &call.body, inside)?;
+    check_type(&mut value, kind, &call.kinds, &call.body, in_process)?;
     let is_yaml = matches!(&call.body, Body::Raw { media, .. } if media == "application/yaml");
     let mut problems = document.duplicates;
     let duplicates = if is_yaml { problems.len() } else { 0 };
     clean(&mut value, kind, &mut problems)
         .map_err(|why| Status::bad_request(format!("{} {why}", cannot_be_handled(kind))))?;
     match &call.body {
-        _ if !kind.is_of_kubernetes() => problems[duplicates..].sort(),
+        _ if !kind.is_builtin() => problems[duplicates..].sort(),
         Body::Raw { bytes, .. } if !is_yaml => problems = order::sort(bytes, problems),
         _ => {}
     }
-    tell(call, &problems, |all| {
+    report_problems(call, &problems, |all| {
         let all = match duplicates {
             0 => all,
             some => {
@@ -135,7 +137,7 @@ pub fn object_of(call: &mut Call, kind: &Kind) -> Result<Value, Status> {
         };
         Status::bad_request(format!("{} strict decoding error: {all}", cannot_be_handled(kind)))
     })?;
-    call.noted.object(kind, &value);
+    call.audit_body.object(kind, &value);
     Ok(value)
 }
 
@@ -143,7 +145,7 @@ fn cannot_be_handled(kind: &Kind) -> String {
     format!("{} in version {:?} cannot be handled as a {}:", kind.kind, kind.version, kind.kind)
 }
 
-/// Takes unknown fields out (they are added to `problems`) and checks the types of the rest.
+/// Prunes unknown fields, adding them to `problems`, and checks the types of the rest.
 pub fn clean(value: &mut Value, kind: &Kind, problems: &mut Vec<String>) -> Result<(), String> {
     let Some(schema) = kind.schema() else { return Ok(()) };
     if let Some(error) = schema.type_error(value) {
@@ -160,14 +162,14 @@ pub fn clean(value: &mut Value, kind: &Kind, problems: &mut Vec<String>) -> Resu
     Ok(())
 }
 
-/// Warns or refuses, as the request wants.
-pub fn tell(call: &mut Call, problems: &[String], refuse: impl Fn(String) -> Status) -> Result<(), Status> {
+/// Warns or rejects, according to `fieldValidation`.
+pub fn report_problems(call: &mut Call, problems: &[String], reject: impl Fn(String) -> Status) -> Result<(), Status> {
     if problems.is_empty() {
         return Ok(());
     }
     match FieldValidation::of(call) {
         FieldValidation::Ignore => Ok(()),
-        FieldValidation::Strict => Err(refuse(problems.join(", "))),
+        FieldValidation::Strict => Err(reject(problems.join(", "))),
         FieldValidation::Warn => {
             problems.iter().for_each(|p| call.warn(p.clone()));
             Ok(())
@@ -175,8 +177,8 @@ pub fn tell(call: &mut Call, problems: &[String], refuse: impl Fn(String) -> Sta
     }
 }
 
-/// The body must say the kind that the path says.
-fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, inside: bool) -> Result<(), Status> {
+/// Checks that the body's kind matches the path.
+fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, in_process: bool) -> Result<(), Status> {
     let text = || match body {
         Body::Raw { bytes, .. } => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),
@@ -188,7 +190,7 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, ins
             skiff_json_type(value)
         )));
     };
-    if inside {
+    if in_process {
         map.entry("kind").or_insert_with(|| kind.kind.clone().into());
         map.entry("apiVersion").or_insert_with(|| kind.api_version().into());
     }
@@ -198,8 +200,8 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, ins
         map.get(key).is_none_or(|found| found.is_null() || found == "" || found == expected)
     };
     let is_implied = is_left_out_or("kind", &kind.kind) && is_left_out_or("apiVersion", &kind.api_version());
-    if kind.is_of_kubernetes() && is_implied {
-        // For a built-in kind either may be left out: the path says what it is.
+    if kind.is_builtin() && is_implied {
+        // A built-in kind may omit either field, because the path implies it.
         map.insert("kind".into(), kind.kind.clone().into());
         map.insert("apiVersion".into(), kind.api_version().into());
         return Ok(());
@@ -221,7 +223,7 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, ins
             )));
         }
     }
-    if found_kind != kind.kind && !kind.is_of_kubernetes() {
+    if found_kind != kind.kind && !kind.is_builtin() {
         let error = FieldError::invalid("kind", found_kind.clone(), format!("must be {}", kind.kind));
         return Err(Status::invalid(&kind.group, &found_kind, meta::name(value), &[error]));
     }

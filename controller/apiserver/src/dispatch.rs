@@ -1,12 +1,12 @@
-//! From a request to the function that answers it.
+//! Routes an API request to the handler for its verb and subresource.
 
-use crate::answer::Answer;
 use crate::auth::user::UserInfo;
 use crate::call::{Body, Call};
 use crate::custom::convert;
 use crate::http::request::{Query, RequestInfo};
+use crate::reply::Reply;
 use crate::state::State;
-use crate::sub;
+use crate::subresources;
 use crate::verbs::{create, delete, patch, read, update, watch};
 use futures_util::future::BoxFuture;
 use skiff_api::kinds::Registry;
@@ -14,8 +14,8 @@ use skiff_api::status::Status;
 use skiff_store::Term;
 use std::sync::Arc;
 
-/// The parts of a request that a [`Call`] is made of.
-pub struct Asked {
+/// The parts of a request from which a [`Call`] is built.
+pub struct RequestParts {
     pub user: UserInfo,
     pub info: RequestInfo,
     pub query: Query,
@@ -29,11 +29,11 @@ pub fn is_connect(info: &RequestInfo) -> bool {
     info.is_resource && matches!(info.subresource.as_str(), "exec" | "attach" | "portforward" | "proxy" | "log")
 }
 
-/// The call that a request makes of the kinds of its moment, if its resource and verb are served.
-pub fn call(kinds: Arc<Registry>, asked: Asked) -> Result<Call, Status> {
-    let info = asked.info;
+/// Builds the call for a request, if its resource and verb are served.
+pub fn call(kinds: Arc<Registry>, parts: RequestParts) -> Result<Call, Status> {
+    let info = parts.info;
     let kind = kinds.by_resource(&info.group, &info.version, &info.resource).ok_or_else(Status::no_such_resource)?;
-    // A namespaced path to a kind of the cluster's scope leads nowhere, except to a namespace itself.
+    // A cluster-scoped kind has no namespaced path, except for Namespace itself.
     if !kind.namespaced && !info.namespace.is_empty() && !kind.is("", "Namespace") {
         return Err(Status::no_such_resource());
     }
@@ -46,100 +46,101 @@ pub fn call(kinds: Arc<Registry>, asked: Asked) -> Result<Call, Status> {
     }
     let verbs = match info.subresource.as_str() {
         "" => &kind.verbs,
-        // The others do what Kubernetes says of its own kinds.
-        sub if !kind.is_of_kubernetes() && (!matches!(sub, "status" | "scale") || kind.subresource(sub).is_none()) => {
+        // The other subresources are only defined for built-in kinds.
+        sub if !kind.is_builtin() && (!matches!(sub, "status" | "scale") || kind.subresource(sub).is_none()) => {
             return Err(Status::not_found(&kind.group, &kind.plural, info.path_name()));
         }
         sub => &kind.subresource(sub).ok_or_else(Status::no_such_resource)?.verbs,
     };
-    // Below an object, reading goes by `get` however it is asked for.
-    // What a proxy passes on has whichever method it has.
+    // All reads of a subresource use `get`. A proxy accepts any method.
     let served = verbs.contains(&info.verb) || info.subresource == "proxy";
     let on_collection = matches!(info.verb.as_str(), "create" | "list" | "deletecollection");
     let misplaced = info.subresource.is_empty() && info.verb != "watch" && named == on_collection;
     if !served || misplaced {
         return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
     }
-    let Asked { user, query, body, agent, fence, .. } = asked;
+    let RequestParts { user, query, body, agent, fence, .. } = parts;
     let (warnings, annotations, noted) = Default::default();
-    Ok(Call { user, info, kind, kinds, query, body, agent, fence, warnings, annotations, noted })
+    Ok(Call { user, info, kind, kinds, query, body, agent, fence, warnings, annotations, audit_body: noted })
 }
 
-/// The groups of what is asked and answered, and never stored.
+/// The API groups of review kinds, which are never stored.
 const REVIEWS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
 
-/// Answers a call (streams and proxies are answered elsewhere).
+/// Handles a call. Streams and proxies are handled elsewhere.
 ///
-/// Boxed: it has room for the largest of all verbs, which every caller up the chain would otherwise hold and copy, each time that it is named.
-pub fn answer<'a>(state: &'a Arc<State>, call: &'a mut Call) -> BoxFuture<'a, Result<Answer, Status>> {
-    Box::pin(answer_any(state, call))
+/// The future is boxed because it is as large as the largest verb's, and every caller would otherwise embed and copy
+/// it.
+pub fn reply<'a>(state: &'a Arc<State>, call: &'a mut Call) -> BoxFuture<'a, Result<Reply, Status>> {
+    Box::pin(handle_any(state, call))
 }
 
-async fn answer_any(state: &Arc<State>, call: &mut Call) -> Result<Answer, Status> {
+async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status> {
     if let Some(warning) = skiff_api::warnings::of_kind(&call.kind).map(String::from) {
         call.warn(warning);
     }
     if !call.kind.is_stored() {
         return match &call.kind {
-            kind if kind.is("", "Binding") => sub::binding::handle(state, call).await,
-            kind if kind.is("", "ComponentStatus") => sub::components::handle(state, call),
-            kind if kind.group == "metrics.k8s.io" => sub::usage::handle(state, call).await,
-            kind if REVIEWS.contains(&kind.group.as_str()) => sub::reviews::handle(state, call).await,
+            kind if kind.is("", "Binding") => subresources::binding::handle(state, call).await,
+            kind if kind.is("", "ComponentStatus") => subresources::components::handle(state, call),
+            kind if kind.group == "metrics.k8s.io" => subresources::usage::handle(state, call).await,
+            kind if REVIEWS.contains(&kind.group.as_str()) => subresources::reviews::handle(state, call).await,
             kind => Err(Status::method_not_supported(&kind.group, &kind.plural, &call.info.verb)),
         };
     }
-    let answer = answer_stored(state, call).await;
-    call.tell_audit();
-    let answer = answer?;
+    let reply = handle_stored(state, call).await;
+    call.log_audit_annotations();
+    let reply = reply?;
     if call.kind.group == "admissionregistration.k8s.io" && !matches!(call.info.verb.as_str(), "get" | "list" | "watch")
     {
-        // Who hears that a webhook is configured can count on it. Where that takes too long, it is configured all the same.
+        // Wait so that the webhook is active when the client gets the response. The write still succeeds if the wait
+        // times out.
         let _ = state.admission.webhooks.reach_local(&state.store).await;
     }
-    state.admission.policies.take_effect(&state.store, call).await?;
+    state.admission.policies.wait_until_applied(&state.store, call).await?;
     let is_deletion = matches!(call.info.verb.as_str(), "delete" | "deletecollection");
-    match as_asked(state, answer).await {
-        // What was deleted is deleted, whether or not somebody can say how it looked in this version.
+    match to_requested_version(state, reply).await {
+        // The deletion succeeded even if the object cannot be converted to this version.
         Err(status) if is_deletion => {
-            tracing::warn!(%status, "a deletion is answered without its object");
-            Ok(Answer::success(Status::success(200)))
+            tracing::warn!(%status, "failed to convert the deleted object; responding without it");
+            Ok(Reply::success(Status::success(200)))
         }
-        answer => answer,
+        reply => reply,
     }
 }
 
-/// The answer with its objects in the version that was asked for, in which they need not be stored.
-async fn as_asked(state: &State, answer: Answer) -> Result<Answer, Status> {
-    Ok(match answer {
-        Answer::Object { code, kind, object } => {
+/// Converts the reply's objects from the storage version to the requested version.
+async fn to_requested_version(state: &State, reply: Reply) -> Result<Reply, Status> {
+    Ok(match reply {
+        Reply::Object { code, kind, object } => {
             let object = convert::one(&state.converter, &kind, object).await?;
-            Answer::Object { code, kind, object }
+            Reply::Object { code, kind, object }
         }
-        // Of the others each object is brought into another form when it is written.
-        Answer::List(list) if list.kind.rules.conversion().is_some() => {
-            let mut list = list.open()?;
+        // Lists of other kinds are converted object by object during encoding.
+        Reply::List(list) if list.kind.rules.conversion().is_some() => {
+            let mut list = list.decrypt()?;
             list.items = convert::to_kind(&state.converter, &list.kind, list.items).await?;
-            Answer::List(list.into())
+            Reply::List(list.into())
         }
         other => other,
     })
 }
 
-async fn answer_stored(state: &Arc<State>, call: &mut Call) -> Result<Answer, Status> {
+async fn handle_stored(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status> {
     match (call.info.subresource.as_str(), call.info.verb.as_str()) {
         ("", "create") => create::create(state, call).await,
         ("", "list") => read::list(state, call).await,
         ("", "watch") => {
-            state.metrics.watch_began();
-            Ok(Answer::Watch(Box::new(watch::watch(state, call).await?)))
+            state.metrics.watch_started();
+            Ok(Reply::Watch(Box::new(watch::watch(state, call).await?)))
         }
         ("", "delete") => delete::delete(state, call).await,
         ("", "deletecollection") => delete::delete_collection(state, call).await,
-        ("scale", _) => sub::scale::handle(state, call).await,
-        ("binding", _) => sub::binding::handle(state, call).await,
-        ("eviction", _) => sub::eviction::handle(state, call).await,
-        ("token", _) => sub::token::handle(state, call).await,
-        ("finalize", _) => sub::finalize::handle(state, call).await,
+        ("scale", _) => subresources::scale::handle(state, call).await,
+        ("binding", _) => subresources::binding::handle(state, call).await,
+        ("eviction", _) => subresources::eviction::handle(state, call).await,
+        ("token", _) => subresources::token::handle(state, call).await,
+        ("finalize", _) => subresources::finalize::handle(state, call).await,
         (_, "get") => read::get(state, call).await,
         (_, "update") => update::update(state, call).await,
         (_, "patch") => patch::patch(state, call).await,
@@ -154,18 +155,18 @@ mod tests {
     use crate::config::Config;
     use crate::node::NoNodes;
     use crate::server::ApiServer;
-    use crate::storage::objects::{Objects, Sealing};
+    use crate::storage::objects::{ObjectStore, Sealing};
     use serde_json::json;
     use skiff_identity::sealing::{Keyring, SealingKeys};
 
-    /// Whoever answers with a list finds room for it first: until then nothing of it is opened, nor in another form.
+    /// A list response reserves memory first, so nothing may be decrypted or converted before that.
     #[tokio::test]
-    async fn a_list_holds_nothing_of_its_own() {
+    async fn list_is_not_decrypted_or_converted_eagerly() {
         let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
         let sealing = Sealing::new(keys, &["secrets".into()]).unwrap();
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         config.controllers = false;
-        let store = Objects::new(skiff_store::Store::in_memory().await, sealing);
+        let store = ObjectStore::new(skiff_store::Store::in_memory().await, sealing);
         let server = ApiServer::new(config, store, Arc::new(NoNodes)).unwrap();
         server.ready().await;
         let (client, text) = (server.client(UserInfo::apiserver()), "x".repeat(5000));
@@ -174,7 +175,7 @@ mod tests {
         for (plural, object) in [("secrets", secret), ("events", event)] {
             let kind = skiff_api::kinds::by_resource("", "v1", plural).unwrap();
             let write = client.create(&kind, "default", object);
-            assert!(size_of_val(&write) < 1024, "what waits for a write is small, or stacks overflow");
+            assert!(size_of_val(&write) < 1024, "the write future must be small to avoid stack overflows");
             write.await.unwrap();
         }
         let list = async |path: &str| {
@@ -182,9 +183,10 @@ mod tests {
             let query = Query::parse(query);
             let info = RequestInfo::parse("GET", path, &query).unwrap();
             let (user, body, agent) = (UserInfo::apiserver(), Body::Empty, String::new());
-            let mut call = call(server.kinds().now(), Asked { user, info, query, body, agent, fence: None }).unwrap();
-            match answer(&server.state, &mut call).await.unwrap() {
-                Answer::List(list) => list,
+            let mut call =
+                call(server.kinds().now(), RequestParts { user, info, query, body, agent, fence: None }).unwrap();
+            match reply(&server.state, &mut call).await.unwrap() {
+                Reply::List(list) => list,
                 _ => panic!("{path} is no list"),
             }
         };
@@ -195,11 +197,15 @@ mod tests {
         ] {
             let found = list(path).await;
             assert!(found.items.is_sealed(), "{path}");
-            assert!(found.items.own_bytes() > 5000, "{path}: what it will hold is known");
-            assert_eq!(found.open().unwrap().shown().next().unwrap().decode()["metadata"]["name"], "s", "{path}");
+            assert!(found.items.own_bytes() > 5000, "{path}: the memory usage is known in advance");
+            assert_eq!(
+                found.decrypt().unwrap().converted().next().unwrap().decode()["metadata"]["name"],
+                "s",
+                "{path}"
+            );
         }
-        let found = list("/apis/events.k8s.io/v1/events").await.open().unwrap();
-        assert_eq!(found.items[0].api_version(), Some("v1"), "as it lies");
-        assert_eq!(found.shown().next().unwrap().decode()["note"], text);
+        let found = list("/apis/events.k8s.io/v1/events").await.decrypt().unwrap();
+        assert_eq!(found.items[0].api_version(), Some("v1"), "returned as stored");
+        assert_eq!(found.converted().next().unwrap().decode()["note"], text);
     }
 }

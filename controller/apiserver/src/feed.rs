@@ -1,163 +1,165 @@
-//! Every change of every object, in the store's order: what the control plane's view is made of.
+//! Ordered stream of all object changes, from which the control plane's in-memory cache of the cluster (the view) is
+//! built.
 //!
-//! One watch over all objects, so that a view is always a prefix of what happened, across kinds. A reader that falls behind what the store keeps
-//! is told to begin anew and gets everything again.
+//! It is a single watch over all kinds, so a view is always a consistent prefix of history. A reader that falls behind
+//! compaction gets a reset and a full relist.
 
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::objects::{Error, Objects, WatchError, Watcher};
+use crate::storage::objects::{Error, ObjectStore, WatchError, Watcher};
 use skiff_api::kinds::Registry;
-use skiff_api::object::{Key, News, Resource};
+use skiff_api::object::{FeedEvent, Key, Resource};
 use skiff_store::{EventKind, RangeRequest, Revision, WatchBatch, WatchRequest};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause before everything is read again, where a sealed object did not open.
-const READ_AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// Delay before relisting after an object failed to decrypt.
+const RELIST_DELAY: Duration = Duration::from_secs(5);
 
-/// The stream of news. It never ends while the store runs.
+/// The stream of changes. It does not end while the store runs.
 pub struct Feed {
-    store: Objects,
+    store: ObjectStore,
     kinds: watch::Receiver<Arc<Registry>>,
-    /// The kinds of which everything was told.
+    /// The kinds whose objects have all been delivered.
     known: Arc<Registry>,
-    /// Everything up to here was told.
+    /// The revision up to which all changes have been delivered.
     reached: Revision,
     watcher: Option<Watcher>,
-    queue: VecDeque<News>,
+    queue: VecDeque<FeedEvent>,
 }
 
 impl Feed {
-    /// Tells of the objects of all kinds that are served; of a kind that comes later, when it comes.
-    pub fn new(store: Objects) -> Feed {
-        let kinds = store.kinds().follow();
+    /// Streams the objects of all served kinds, including kinds that are added later.
+    pub fn new(store: ObjectStore) -> Feed {
+        let kinds = store.kinds().subscribe();
         let known = kinds.borrow().clone();
         Feed { store, kinds, known, reached: 0, watcher: None, queue: VecDeque::new() }
     }
 
-    /// The next news, or None once the store has stopped. Cancel safe.
-    pub async fn next(&mut self) -> Option<News> {
+    /// The next event, or `None` once the store has stopped. Cancel safe.
+    pub async fn next(&mut self) -> Option<FeedEvent> {
         loop {
-            if let Some(news) = self.queue.pop_front() {
-                return Some(news);
+            if let Some(event) = self.queue.pop_front() {
+                return Some(event);
             }
             let Some(watcher) = &mut self.watcher else {
-                self.begin().await?;
+                self.relist().await?;
                 continue;
             };
             let next = tokio::select! {
                 next = watcher.next() => next,
                 Ok(()) = self.kinds.changed() => {
-                    if self.tell_of_new_kinds().await.is_none() {
+                    if self.list_new_kinds().await.is_none() {
                         self.watcher = None;
                     }
                     continue;
                 }
             };
             match next {
-                Ok(batch) => self.take(batch),
+                Ok(batch) => self.enqueue(batch),
                 Err(WatchError::Store(skiff_store::WatchError::Stopped)) => return None,
                 Err(WatchError::Store(_)) => self.watcher = None,
                 Err(WatchError::Sealed(error)) => {
                     self.watcher = None;
-                    unreadable(&error).await;
+                    pause_on_unreadable(&error).await;
                 }
             }
         }
     }
 
-    async fn begin(&mut self) -> Option<()> {
+    async fn relist(&mut self) -> Option<()> {
         let kinds = self.kinds.borrow_and_update().clone();
         self.known = kinds.clone();
-        // From this member's own state: whatever is newer comes by the watch.
+        // Read from this member's local state; the watch delivers anything newer.
         let request = RangeRequest { range: keys::range(keys::ROOT), serializable: true, ..Default::default() };
-        let there = match self.store.range(request).await {
-            Ok(there) => there,
+        let existing = match self.store.range(request).await {
+            Ok(existing) => existing,
             Err(Error::Store(_)) => return None,
             Err(error) => {
-                unreadable(&error).await;
+                pause_on_unreadable(&error).await;
                 return Some(());
             }
         };
-        let from = WatchRequest { range: keys::range(keys::ROOT), start_revision: there.revision + 1 };
+        let from = WatchRequest { range: keys::range(keys::ROOT), start_revision: existing.revision + 1 };
         match self.store.watch(from).await {
             Ok(watcher) => self.watcher = Some(watcher),
             Err(WatchError::Store(skiff_store::WatchError::Stopped)) => return None,
             Err(_) => return Some(()),
         }
-        self.queue.push_back(News::Reset);
-        for kv in &there.kvs {
+        self.queue.push_back(FeedEvent::Reset);
+        for kv in &existing.kvs {
             if let Some((resource, key)) = locate(&kinds, &kv.key) {
-                self.queue.push_back(News::Object { resource, key, json: Some(Stored::of(kv).to_json()) });
+                self.queue.push_back(FeedEvent::Object { resource, key, json: Some(Stored::of(kv).to_json()) });
             }
         }
-        self.queue.extend([News::Kinds(kinds), News::Reached(there.revision)]);
-        self.reached = there.revision;
+        self.queue.extend([FeedEvent::Kinds(kinds), FeedEvent::Reached(existing.revision)]);
+        self.reached = existing.revision;
         Some(())
     }
 
-    /// What was passed over before may be an object now: the objects of kinds that came, as they were when everything else was told. None where that
-    /// cannot be read any more.
-    async fn tell_of_new_kinds(&mut self) -> Option<()> {
+    /// Lists the objects of newly added kinds, which were skipped so far, at the revision already delivered. Returns
+    /// `None` if that revision can no longer be read.
+    async fn list_new_kinds(&mut self) -> Option<()> {
         let kinds = self.kinds.borrow_and_update().clone();
-        let mut come: Vec<String> = Vec::new();
+        let mut added: Vec<String> = Vec::new();
         for kind in kinds.served().iter().filter(|kind| kind.is_stored() && kind.stored_as.is_none()) {
             let prefix = keys::prefix(kind);
-            if self.known.stored(&kind.group, &kind.plural).is_none() && !come.contains(&prefix) {
-                come.push(prefix);
+            if self.known.stored(&kind.group, &kind.plural).is_none() && !added.contains(&prefix) {
+                added.push(prefix);
             }
         }
-        for prefix in come {
+        for prefix in added {
             let request = RangeRequest {
                 range: keys::range(&prefix),
                 revision: self.reached,
                 serializable: true,
                 ..Default::default()
             };
-            let there = self.store.range(request).await.ok()?;
-            for kv in &there.kvs {
+            let existing = self.store.range(request).await.ok()?;
+            for kv in &existing.kvs {
                 if let Some((resource, key)) = locate(&kinds, &kv.key) {
-                    self.queue.push_back(News::Object { resource, key, json: Some(Stored::of(kv).to_json()) });
+                    self.queue.push_back(FeedEvent::Object { resource, key, json: Some(Stored::of(kv).to_json()) });
                 }
             }
         }
         self.known = kinds.clone();
-        self.queue.extend([News::Kinds(kinds), News::Reached(self.reached)]);
+        self.queue.extend([FeedEvent::Kinds(kinds), FeedEvent::Reached(self.reached)]);
         Some(())
     }
 
-    fn take(&mut self, batch: WatchBatch) {
+    fn enqueue(&mut self, batch: WatchBatch) {
         let kinds = self.kinds.borrow().clone();
         for event in batch.events {
             let Some((resource, key)) = locate(&kinds, &event.kv.key) else { continue };
             let json = (event.kind == EventKind::Put).then(|| Stored::of(&event.kv).to_json());
-            self.queue.push_back(News::Object { resource, key, json });
+            self.queue.push_back(FeedEvent::Object { resource, key, json });
         }
-        self.queue.push_back(News::Reached(batch.revision));
+        self.queue.push_back(FeedEvent::Reached(batch.revision));
         self.reached = batch.revision;
     }
 }
 
-/// An object as it is at a version of which a [`Feed`] told, as JSON; None where there is a newer one by now, or none, of which it will tell.
-pub fn whole(store: &Objects, resource: &Resource, key: &Key, version: Revision) -> Option<Vec<u8>> {
+/// The full JSON of an object at a version that a [`Feed`] delivered. Returns `None` if it has since changed or been
+/// deleted, which the feed will deliver.
+pub fn full_object(store: &ObjectStore, resource: &Resource, key: &Key, version: Revision) -> Option<Vec<u8>> {
     let at = keys::object_of(&resource.group, &resource.plural, &key.namespace, &key.name);
     let read = |revision| {
         let found = store.pairs([at.as_bytes()], revision).ok()?.pop()?;
         (found.mod_revision == version).then(|| Stored::of(&found).to_json())
     };
-    // What has not changed for long can only be read as of now, what has changed just now only as of then.
+    // An old version is only readable at the current revision, and a just-replaced one only at its own.
     read(0).or_else(|| read(version))
 }
 
-/// Nothing is decided while something cannot be read: what is not known would count as absent, and be collected or made anew.
-async fn unreadable(error: &Error) {
-    tracing::error!("controllers and scheduler stand still on this server: {error}");
-    tokio::time::sleep(READ_AGAIN_AFTER).await;
+/// Pauses while an object is unreadable. Controllers would treat it as absent, and garbage collect or recreate objects.
+async fn pause_on_unreadable(error: &Error) {
+    tracing::error!("controllers and scheduler are paused on this server: {error}");
+    tokio::time::sleep(RELIST_DELAY).await;
 }
 
-/// Which object a key of the store holds; None for what is not an object (ranges of addresses and the like).
+/// The object that a store key refers to. Returns `None` for other keys, such as allocation records.
 fn locate(kinds: &Registry, key: &[u8]) -> Option<(Resource, Key)> {
     let rest = std::str::from_utf8(key).ok()?.strip_prefix(keys::ROOT)?;
     let (group, rest) = rest.split_once('/')?;

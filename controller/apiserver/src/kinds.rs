@@ -1,18 +1,18 @@
-//! The kinds that this server serves, as they stand: a value that is changed by putting another in its place.
+//! The registry of the resource kinds that the API server currently serves, replaced atomically when it changes.
 //!
-//! A request takes the registry once, when it comes, and goes on with that one; whoever follows objects hears of a change.
+//! A request takes one snapshot when it arrives and uses it throughout. Watchers are notified of changes.
 
 use skiff_api::kinds::{self, Registry};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Which kinds are served. Clones are the same one.
+/// The served kinds. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Kinds {
     current: watch::Sender<Arc<Registry>>,
 }
 
-/// The built-in ones.
+/// Starts with the built-in kinds.
 impl Default for Kinds {
     fn default() -> Kinds {
         Kinds { current: watch::Sender::new(kinds::builtin().clone()) }
@@ -20,17 +20,17 @@ impl Default for Kinds {
 }
 
 impl Kinds {
-    /// The registry of this moment.
+    /// The current registry.
     pub fn now(&self) -> Arc<Registry> {
         self.current.borrow().clone()
     }
 
-    /// The registry, and the news that it is another.
-    pub fn follow(&self) -> watch::Receiver<Arc<Registry>> {
+    /// Subscribes to registry changes.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Registry>> {
         self.current.subscribe()
     }
 
-    /// Puts what `change` makes of the registry in its place. Changes happen one after another.
+    /// Replaces the registry with the result of `change`. Changes are serialized.
     pub fn change(&self, change: impl FnOnce(&Registry) -> Registry) {
         self.current.send_modify(|current| *current = Arc::new(change(current)));
     }

@@ -1,7 +1,7 @@
-//! Rules of object metadata that hold for every kind: who is the system's own, names that are generated, owners once.
+//! Object metadata handling for all kinds: system fields, generated names, managed fields and owner deduplication.
 
 use crate::call::Call;
-use crate::outside::Outside;
+use crate::environment::Environment;
 use jiff::Timestamp;
 use serde_json::Value;
 use skiff_api::Kind;
@@ -9,19 +9,19 @@ use skiff_api::apply;
 use skiff_api::meta;
 use std::collections::HashSet;
 
-/// The characters of generated suffixes: no vowels, so that no words come out.
+/// The characters of generated suffixes. Vowels are left out to avoid forming words.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LEN: usize = 5;
 /// A generated name is cut so that the suffix fits in a DNS label.
 const GENERATED_BASE_MAX: usize = 63 - SUFFIX_LEN;
 
-pub fn random_suffix(outside: &Outside) -> String {
+pub fn random_suffix(outside: &Environment) -> String {
     let last = SUFFIX_ALPHABET.len() as u32 - 1;
     (0..SUFFIX_LEN).map(|_| SUFFIX_ALPHABET[outside.between(0, last) as usize] as char).collect()
 }
 
 /// A version 4 UUID (RFC 9562).
-pub fn new_uid(outside: &Outside) -> String {
+pub fn new_uid(outside: &Environment) -> String {
     let mut b = (u128::from(outside.random()) << 64 | u128::from(outside.random())).to_be_bytes();
     b[6] = b[6] & 0x0f | 0x40;
     b[8] = b[8] & 0x3f | 0x80;
@@ -30,7 +30,7 @@ pub fn new_uid(outside: &Outside) -> String {
 }
 
 /// Fills `metadata.name` from `metadata.generateName`.
-pub fn generate_name(object: &mut Value, outside: &Outside) {
+pub fn generate_name(object: &mut Value, outside: &Environment) {
     let mut base = meta::generate_name(object).to_string();
     while base.len() > GENERATED_BASE_MAX {
         base.pop();
@@ -38,8 +38,8 @@ pub fn generate_name(object: &mut Value, outside: &Outside) {
     meta::set(object, "name", format!("{base}{}", random_suffix(outside)));
 }
 
-/// What the server says of a new object, whatever the client said.
-pub fn stamp_new(object: &mut Value, outside: &Outside, now: Timestamp) {
+/// Sets the system fields of a new object, overriding the client's values.
+pub fn stamp_new(object: &mut Value, outside: &Environment, now: Timestamp) {
     for key in ["resourceVersion", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta::unset(object, key);
     }
@@ -48,15 +48,15 @@ pub fn stamp_new(object: &mut Value, outside: &Outside, now: Timestamp) {
     order_metadata(object);
 }
 
-/// What the server keeps of an old object, whatever the client sends.
-pub fn keep_system_fields(new: &mut Value, old: &Value) {
+/// Copies the system fields from the old object, overriding the client's values.
+pub fn preserve_system_fields(new: &mut Value, old: &Value) {
     for key in ["creationTimestamp", "generation"] {
         match meta::at(old, &["metadata", key]) {
             Some(value) => meta::set(new, key, value.clone()),
             None => meta::unset(new, key),
         }
     }
-    // What a client sends in these counts only where the old object has nothing to keep: then it is told that it may not.
+    // A conflicting uid or grace period from the client is left in place, so that validation rejects it.
     for (key, always) in [("deletionTimestamp", true), ("uid", false), ("deletionGracePeriodSeconds", false)] {
         let sent = meta::at(new, &["metadata", key]).is_some_and(|v| !v.is_null() && v != "");
         if let Some(value) = meta::at(old, &["metadata", key]).filter(|_| always || !sent) {
@@ -72,7 +72,7 @@ pub fn keep_system_fields(new: &mut Value, old: &Value) {
     order_metadata(new);
 }
 
-/// Metadata in the order in which people are used to read it.
+/// Sorts metadata keys into the conventional order.
 fn order_metadata(object: &mut Value) {
     const ORDER: [&str; 13] = [
         "name",
@@ -98,8 +98,8 @@ fn order_metadata(object: &mut Value) {
     }
 }
 
-/// Records who wrote which field. The status of an ordinary write is not the writer's: it is dropped later.
-pub fn track(
+/// Updates managedFields. The status in a create request is excluded, because it is dropped later.
+pub fn track_managed_fields(
     kind: &Kind,
     old: Option<&Value>,
     new: &mut Value,
@@ -114,16 +114,15 @@ pub fn track(
     };
     apply::track_update(kind, old, new, manager, operation, subresource, now);
     if subresource == "scale" {
-        untime_scale(kind, new, manager);
+        normalize_scale_entry(kind, new, manager);
     }
     if let (Some(status), Some(map)) = (dropped, new.as_object_mut()) {
         map.insert("status".into(), status);
     }
 }
 
-/// The reference server keeps no time with what was written through a scale, and a scale to zero owns nothing: there the
-/// field is absent.
-fn untime_scale(kind: &Kind, object: &mut Value, manager: &str) {
+/// Matches upstream: entries for the scale subresource have no timestamp, and scaling to zero owns no field.
+fn normalize_scale_entry(kind: &Kind, object: &mut Value, manager: &str) {
     let scale = kind.rules.scale();
     let path: Vec<&str> = scale.replicas.split('.').filter(|part| !part.is_empty()).collect();
     let is_zero = meta::i64_at(object, &path) == Some(0);
@@ -140,12 +139,12 @@ fn untime_scale(kind: &Kind, object: &mut Value, manager: &str) {
             entry.shift_remove("time");
         }
     }
-    // Appliers first, then by time: the order in which they are kept.
+    // Stored order: Apply entries first, then by time.
     let place = |e: &Value| (meta::str_at(e, &["operation"]) != "Apply", meta::str_at(e, &["time"]).to_string());
     fields.sort_by_key(place);
 }
 
-/// The same owner twice is one owner; the client is told.
+/// Removes duplicate owner references and warns the client.
 pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
     let owners = meta::owner_references(object);
     if owners.len() < 2 {
@@ -170,9 +169,9 @@ mod tests {
     #[test]
     fn generated_names_fit() {
         let mut object = json!({"metadata": {"generateName": "a".repeat(70)}});
-        generate_name(&mut object, &Outside::default());
+        generate_name(&mut object, &Environment::default());
         assert_eq!(meta::name(&object).len(), 63);
-        let uid = new_uid(&Outside::default());
+        let uid = new_uid(&Environment::default());
         assert_eq!((uid.len(), &uid[14..15]), (36, "4"));
     }
 }

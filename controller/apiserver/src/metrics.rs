@@ -1,8 +1,8 @@
-//! What the server counts, in the Prometheus text format.
+//! API server metrics in the Prometheus text format.
 
 mod webhooks;
 
-pub use webhooks::{Admission, Webhooks};
+pub use webhooks::{AdmissionSample, WebhookMetrics};
 
 use crate::http::request::RequestInfo;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
@@ -19,7 +19,7 @@ pub struct Metrics {
     durations: Family<Labels, Histogram>,
     inflight: Gauge,
     watches: Counter,
-    pub webhooks: Webhooks,
+    pub webhooks: WebhookMetrics,
 }
 
 impl Default for Metrics {
@@ -31,7 +31,7 @@ impl Default for Metrics {
         registry.register("request_duration_seconds", "Time until the response headers", durations.clone());
         registry.register("current_inflight_requests", "Requests in flight", inflight.clone());
         registry.register("watches", "Watches started", watches.clone());
-        Metrics { webhooks: Webhooks::register(&mut registry), registry, requests, durations, inflight, watches }
+        Metrics { webhooks: WebhookMetrics::register(&mut registry), registry, requests, durations, inflight, watches }
     }
 }
 
@@ -54,8 +54,8 @@ const VERBS: [&str; 15] = [
     "",
 ];
 
-/// What a request is counted under: only what there is has a name here, whatever is asked for. So the counts are bounded, and nobody
-/// writes lines into them.
+/// The metric labels for a request. Only known verbs and resources are used, which bounds cardinality and prevents
+/// label injection.
 pub fn labels(kinds: &Registry, info: &RequestInfo) -> (&'static str, String) {
     let verb = VERBS.into_iter().find(|verb| *verb == info.verb).unwrap_or("other");
     let known = info.is_resource && kinds.by_resource(&info.group, &info.version, &info.resource).is_some();
@@ -82,7 +82,7 @@ impl Metrics {
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    pub fn watch_began(&self) {
+    pub fn watch_started(&self) {
         self.watches.inc();
     }
 
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_there_is_is_counted_by_name() {
+    fn unknown_resources_are_labelled_other() {
         let check = |method: &str, path: &str, expect: (&str, &str)| {
             let info = RequestInfo::parse(method, path, &Query::default()).unwrap_or_default();
             let (verb, resource) = labels(skiff_api::kinds::builtin(), &info);

@@ -1,7 +1,7 @@
-//! The way to a container: what the API server asks of whoever knows the agents.
+//! The interface through which the API server opens streams to node agents.
 //!
-//! Logs, exec, attach and port-forward are streams between a client and a node. The API server speaks the client's protocol
-//! on one side; on the other it hands a [`NodeRequest`] to a [`NodeConnector`] and gets a [`NodeStream`].
+//! Logs, exec, attach and port-forward are streams between a client and a node. The API server speaks the client's
+//! protocol on one side. On the other, it passes a [`NodeRequest`] to a [`NodeConnector`] and gets a [`NodeStream`].
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use skiff_api::status::Status;
 use tokio::sync::mpsc;
 
-/// Which container of which pod.
+/// Identifies a container of a pod.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Target {
     pub namespace: String,
@@ -19,7 +19,7 @@ pub struct Target {
     pub container: String,
 }
 
-/// What is wanted of a log.
+/// Options of a log request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogOptions {
     pub follow: bool,
@@ -59,7 +59,7 @@ pub enum NodeRequest {
         target: Target,
         port: u16,
     },
-    /// One connection of HTTP/1.1 to the node itself, which answers as a kubelet does. Data in both directions is on [`channel::DATA`].
+    /// An HTTP/1.1 connection to the node's kubelet API. Data in both directions is on [`channel::DATA`].
     Http,
 }
 
@@ -68,7 +68,7 @@ pub mod channel {
     pub const STDIN: u8 = 0;
     pub const STDOUT: u8 = 1;
     pub const STDERR: u8 = 2;
-    /// A `metav1.Status` as JSON: how the command ended.
+    /// A `metav1.Status` as JSON, with the command's exit status.
     pub const ERROR: u8 = 3;
     /// `{"Width":80,"Height":24}`.
     pub const RESIZE: u8 = 4;
@@ -85,10 +85,10 @@ pub struct Frame {
     pub data: Bytes,
 }
 
-/// How many frames wait in each direction before the sender does.
+/// Frames buffered in each direction before the sender blocks.
 pub const QUEUE: usize = 32;
 
-/// A stream to a node. It ends when `receive` ends; dropping it tells the node to stop.
+/// A stream to a node. It ends when `receive` closes; dropping it cancels the request on the node.
 #[derive(Debug)]
 pub struct NodeStream {
     pub send: mpsc::Sender<Frame>,
@@ -106,7 +106,7 @@ impl NodeStream {
 
 /// Reaches agents by the name of their node.
 pub trait NodeConnector: Send + Sync + 'static {
-    /// Opens a stream to a node; the Status says why not.
+    /// Opens a stream to a node.
     fn open(&self, node: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>>;
 }
 
@@ -116,8 +116,9 @@ pub struct NoNodes;
 
 impl NodeConnector for NoNodes {
     fn open(&self, node: &str, _: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
-        let message =
-            format!("node {node:?} is not connected to this cluster; see that its agent runs and can reach a server");
+        let message = format!(
+            "node {node:?} is not connected to this cluster; check that its agent is running and can reach a server"
+        );
         Box::pin(async move { Err(Status::service_unavailable(message)) })
     }
 }

@@ -1,11 +1,10 @@
-//! The API server as a whole: made from a store, served on a listener, used from inside.
+//! The API server: construction, the accept loop and the HTTP request pipeline.
 
 use crate::admission::AdmissionChain;
 use crate::admission::policy::{self};
 use crate::admission::{self};
 use crate::aggregate::Aggregator;
 use crate::aggregate::{self, FRONT_PROXY};
-use crate::answer::Answer;
 use crate::audit::Audit;
 use crate::auth::authenticate::Authenticator;
 use crate::auth::authenticate::authenticate;
@@ -15,36 +14,37 @@ use crate::auth::rbac::Attributes;
 use crate::auth::remote;
 use crate::auth::user::UserInfo;
 use crate::auth::{authorize, bootstrap};
-use crate::bounds::Bounds;
-use crate::budget::{self, Budget, Connection};
 use crate::call::{Body as CallBody, Call};
 use crate::client::Client;
 use crate::config::Config;
+use crate::connection_limiter::ConnectionLimiter;
 use crate::context::Context;
 use crate::custom::convert::Converter;
-use crate::custom::{self, Definitions};
-use crate::dispatch::{self, Asked};
+use crate::custom::{self, CrdCache};
+use crate::default_services;
+use crate::dialer::Dialer;
+use crate::dispatch::{self, RequestParts};
 use crate::endpoints;
+use crate::environment::Environment;
 use crate::fairness::{self, Fairness};
-use crate::gate::Gate;
-use crate::http::media::{self, Offers, Shapes, Wanted};
+use crate::http::media::{self, Offers, ResponseFormat, Shapes};
 use crate::http::protobuf;
 use crate::http::request::{Query, RequestInfo};
 use crate::http::respond;
 use crate::kinds::Kinds;
-use crate::kubernetes;
+use crate::limits::ApiLimits;
+use crate::memory_budget::{self, Connection, MemoryBudget};
 use crate::metrics::{self};
 use crate::node::NodeConnector;
-use crate::notices::Notices;
-use crate::outside::Outside;
-use crate::reach::Reach;
-use crate::received;
+use crate::reply::Reply;
+use crate::request_body;
+use crate::request_trace::RequestTrace;
 use crate::service_ranges::{self, ServiceRanges};
 use crate::state::State;
-use crate::storage::objects::Objects;
-use crate::storage::selected::SelectorCache;
+use crate::storage::objects::ObjectStore;
+use crate::storage::selector::SelectorCache;
 use crate::stream::body;
-use crate::sub;
+use crate::subresources;
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
@@ -52,7 +52,7 @@ use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request};
 use http_body_util::BodyExt;
-use skiff_api::asked::Question;
+use skiff_api::hpa_queries::HpaQuery;
 use skiff_api::status::Status;
 use skiff_store::Store;
 use std::collections::BTreeSet;
@@ -64,12 +64,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long running requests may go on when the server stops.
-const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// How long a server that starts waits for objects that it can do without. After an upgrade they are new, and a webhook may refuse them until its own pods run, for which
-/// a server must be ready.
-const FURTHER_MAX: Duration = Duration::from_secs(10);
-/// Answers gRPC requests that come to the same listener.
+/// Grace period for in-flight requests at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long startup waits for non-essential bootstrap objects. After an upgrade they are new, and a webhook may reject
+/// them until its pods run, which requires a ready server.
+const OPTIONAL_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Handles gRPC requests that arrive on the same listener.
 pub type GrpcService = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// The API server. Cheap to clone.
@@ -80,13 +80,13 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Makes the server and starts what keeps it current. The default namespaces and roles are made in the background;
-    /// `/readyz` says when they are there.
-    pub fn new(config: Config, store: impl Into<Objects>, nodes: Arc<dyn NodeConnector>) -> anyhow::Result<Self> {
+    /// Creates the server and starts its background tasks. The default namespaces and roles are created in the
+    /// background; `/readyz` reports when they exist.
+    pub fn new(config: Config, store: impl Into<ObjectStore>, nodes: Arc<dyn NodeConnector>) -> anyhow::Result<Self> {
         let context = Arc::new(Context { config, store: store.into() });
         let Context { config, store } = &*context;
         let selected = SelectorCache::default();
-        let reach = Reach::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
+        let reach = Dialer::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
         let converter = Converter { context: context.clone(), reach: reach.clone(), metrics: Arc::default() };
         let authorizer = Arc::new(AuthorizerChain::start(context.clone(), reach.clone())?);
         let (audit, delivery) = config.audit.as_ref().map(Audit::start).transpose()?.unzip();
@@ -94,45 +94,45 @@ impl ApiServer {
             authenticator: Authenticator::start(context.clone(), reach.clone())?,
             admission: AdmissionChain::start(converter.clone(), authorizer.clone())?,
             aggregator: Arc::new(Aggregator::start(context.clone(), reach.clone())),
-            fairness: Fairness::new(config.bounds.requests),
-            budget: Budget::new(&config.bounds),
-            definitions: Definitions::default(),
+            fairness: Fairness::new(config.limits.requests),
+            budget: MemoryBudget::new(&config.limits),
+            definitions: CrdCache::default(),
             service_ranges: ServiceRanges::default(),
-            openapi: endpoints::Hashes::default(),
-            reach: reach.clone(),
+            openapi: endpoints::OpenApiHashes::default(),
+            dialer: reach.clone(),
             metrics: converter.metrics.clone(),
             ready: false.into(),
             context: context.clone(),
             authorizer,
             converter,
-            selected,
+            selector_cache: selected,
             audit,
         });
-        tokio::spawn(state.selected.clone().follow(store.clone()));
+        tokio::spawn(state.selector_cache.clone().follow(store.clone()));
         tokio::spawn(state.definitions.clone().follow(store.clone()));
         tokio::spawn(state.fairness.clone().follow(store.clone()));
         tokio::spawn(state.service_ranges.clone().follow(store.clone()));
         delivery.flatten().into_iter().for_each(|delivery| drop(tokio::spawn(delivery.run(reach.clone()))));
         let server = ApiServer { state, grpc: None };
-        server.keep_objects();
+        server.spawn_reconcilers();
         Ok(server)
     }
 
-    /// Starts what writes objects of the server's own: what exists from the start, and what others say of theirs.
-    fn keep_objects(&self) {
+    /// Starts the tasks that create the bootstrap objects and reconcile the status of server-managed kinds.
+    fn spawn_reconcilers(&self) {
         let state = &self.state;
         tokio::spawn(prepare(self.clone()));
         let client = self.client(bootstrap::user()).with_manager("kube-apiserver");
-        tokio::spawn(custom::keep(client.clone(), state.definitions.clone()));
-        tokio::spawn(aggregate::keep_documents(state.aggregator.clone()));
+        tokio::spawn(custom::run(client.clone(), state.definitions.clone()));
+        tokio::spawn(aggregate::refresh_documents(state.aggregator.clone()));
         if let Some(trust) = &state.config.trust {
-            tokio::spawn(state.aggregator.front_proxy.clone().introduce(state.store.clone(), trust.clone()));
+            tokio::spawn(state.aggregator.front_proxy.clone().add_to_trust(state.store.clone(), trust.clone()));
         }
-        tokio::spawn(fairness::keep(client.clone(), state.fairness.clone()));
-        tokio::spawn(service_ranges::keep(client.clone(), state.service_ranges.clone()));
-        tokio::spawn(aggregate::keep(client));
+        tokio::spawn(fairness::run(client.clone(), state.fairness.clone()));
+        tokio::spawn(service_ranges::run(client.clone(), state.service_ranges.clone()));
+        tokio::spawn(aggregate::run(client));
         let client = self.client(bootstrap::user()).with_manager("kube-controller-manager");
-        tokio::spawn(policy::keep(client, state.admission.policies.clone()));
+        tokio::spawn(policy::reconcile_status(client, state.admission.policies.clone()));
     }
 
     /// Requests with a gRPC content type go to `grpc`; the certificate's user is in the extensions as
@@ -141,43 +141,43 @@ impl ApiServer {
         ApiServer { grpc: Some(grpc), ..self }
     }
 
-    /// A user's hand on the API, from inside.
+    /// An in-process client that acts as `user`.
     pub fn client(&self, user: UserInfo) -> Client {
         Client::new(self.state.clone(), user)
     }
 
-    /// A token of a service account that is kept in `secret`, and ends with it or with the account.
+    /// Issues a service account token to store in `secret`. It is valid while both the Secret and the account exist.
     pub fn account_token(&self, secret: &serde_json::Value, account: &str, account_uid: &str) -> String {
-        sub::token::kept(&self.state, secret, account, account_uid)
+        subresources::token::issue_for_secret(&self.state, secret, account, account_uid)
     }
 
-    /// What nodes and pods use now, as far as nodes tell this server.
-    pub fn usage(&self) -> skiff_api::usage::Usage {
+    /// Current resource usage of nodes and pods, as reported to this server.
+    pub fn usage(&self) -> skiff_api::usage::ClusterUsage {
         self.state.usage()
     }
 
-    /// Asks others what autoscalers need to know; from then on [`ApiServer::usage`] has the answers.
-    pub async fn ask(&self, questions: BTreeSet<Question>) {
+    /// Fetches custom and external metrics for HPAs. The values then appear in [`ApiServer::usage`].
+    pub async fn fetch_custom_metrics(&self, queries: BTreeSet<HpaQuery>) {
         let client = self.client(UserInfo::service_account("kube-system", "horizontal-pod-autoscaler", ""));
-        aggregate::ask_all(&self.state.aggregator, &client, questions).await;
+        aggregate::fetch_all(&self.state.aggregator, &client, queries).await;
     }
 
-    /// Forgets all answers: who begins to lead asks anew.
-    pub fn forget_answers(&self) {
+    /// Clears the cached HPA metrics, so that a new leader fetches them again.
+    pub fn clear_custom_metrics(&self) {
         self.state.aggregator.answers.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// The time and the chance that this server goes by; who acts for it goes by them, too.
-    pub fn outside(&self) -> &Outside {
+    /// The server's clock and random number source, which controllers share.
+    pub fn outside(&self) -> &Environment {
         &self.state.config.outside
     }
 
-    /// For what concerns no object: members, leadership, how far it is.
+    /// The underlying store, for membership, leadership and revisions.
     pub fn store(&self) -> &Store {
         self.state.store.store()
     }
 
-    pub fn objects(&self) -> &Objects {
+    pub fn objects(&self) -> &ObjectStore {
         &self.state.store
     }
 
@@ -186,12 +186,12 @@ impl ApiServer {
         self.state.store.kinds()
     }
 
-    /// Whether the default namespaces and roles are there.
+    /// Whether the default namespaces and roles exist.
     pub fn is_ready(&self) -> bool {
         self.state.ready.load(Ordering::Acquire)
     }
 
-    /// Waits until the default namespaces and roles are there.
+    /// Waits until the default namespaces and roles exist.
     pub async fn ready(&self) {
         while !self.is_ready() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -205,7 +205,8 @@ impl ApiServer {
         tls: Option<Arc<rustls::ServerConfig>>,
         shutdown: CancellationToken,
     ) -> BoxFuture<'_, anyhow::Result<()>> {
-        // Boxed, as `handle` is: an `async fn` is compiled anew, with all that it awaits, in each crate that awaits it.
+        // Boxed, like `handle`, because an `async fn` and everything it awaits is recompiled in each crate that awaits
+        // it.
         Box::pin(self.accept(listener, tls, shutdown))
     }
 
@@ -218,7 +219,7 @@ impl ApiServer {
         let address = listener.local_addr()?.to_string();
         let acceptor = tls.map(TlsAcceptor::from);
         let connections = TaskTracker::new();
-        let gate = Gate::new(&self.state.config.bounds);
+        let gate = ConnectionLimiter::new(&self.state.config.limits);
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -227,27 +228,27 @@ impl ApiServer {
             let (stream, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "accepting a connection failed");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 }
             };
-            let Some(pass) = gate.enter(from.ip()) else { continue };
+            let Some(pass) = gate.admit(from.ip()) else { continue };
             let _ = stream.set_nodelay(true);
             let (server, acceptor, address, shutdown) =
                 (self.clone(), acceptor.clone(), address.clone(), shutdown.clone());
-            connections.spawn(async move { server.welcome(stream, pass, acceptor, address, shutdown).await });
+            connections.spawn(async move { server.accept_connection(stream, pass, acceptor, address, shutdown).await });
         }
         connections.close();
-        let _ = tokio::time::timeout(DRAIN_MAX, connections.wait()).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await;
         Ok(())
     }
 
-    pub(crate) fn bounds(&self) -> &Bounds {
-        &self.state.config.bounds
+    pub(crate) fn limits(&self) -> &ApiLimits {
+        &self.state.config.limits
     }
 
-    /// Answers one request. `certificate` is the user of a verified client certificate.
+    /// Handles one request. `certificate` is the user of a verified client certificate.
     pub fn handle<'a>(
         &'a self,
         request: Request<Body>,
@@ -263,10 +264,12 @@ impl ApiServer {
         {
             return grpc(request).await;
         }
-        if let Some(service) = self.state.config.beside.as_ref().filter(|service| service.0.has(request.uri().path())) {
-            return self.beside(&*service.0, request, certificate).await;
+        if let Some(service) =
+            self.state.config.extra_service.as_ref().filter(|service| service.0.handles(request.uri().path()))
+        {
+            return self.handle_extra_service(&*service.0, request, certificate).await;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         self.state.metrics.begin();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method().as_str(), request.uri().path(), &query);
@@ -276,11 +279,11 @@ impl ApiServer {
             Ok(info) => (info, None),
             Err(status) => (RequestInfo::default(), Some(status)),
         };
-        let mut told = Notices::of(&self.state, &request, &info);
-        let outcome = match (unreadable, self.is_good(request.extensions().get::<PeerCertificate>())) {
-            (None, Ok(())) => self.route(request, &info, query, certificate, address, &mut told).await,
-            (None, Err(refused)) => Err(refused),
-            // Who it is comes first: strangers do not learn which paths there are.
+        let mut trace = RequestTrace::of(&self.state, &request, &info);
+        let outcome = match (unreadable, self.check_certificate(request.extensions().get::<PeerCertificate>())) {
+            (None, Ok(())) => self.route(request, &info, query, certificate, address, &mut trace).await,
+            (None, Err(rejected)) => Err(rejected),
+            // Authenticate first, so that unauthenticated clients cannot probe for paths.
             (Some(status), _) => {
                 let known = authenticate(&self.state.authenticator, request.headers(), certificate, "").await;
                 Err(known.err().unwrap_or(status))
@@ -289,7 +292,7 @@ impl ApiServer {
         let mut response = outcome.unwrap_or_else(|status| {
             let offers = Offers { shapes: Shapes::PlainOnly, protobuf: true };
             let wanted = media::negotiate(&accept, offers).unwrap_or_default();
-            respond::status(&told.refused(status), wanted)
+            respond::status(&trace.record_error(status), wanted)
         });
         response
             .headers_mut()
@@ -299,76 +302,77 @@ impl ApiServer {
             *response.body_mut() = Body::empty();
         }
         let (verb, resource) = metrics::labels(&self.state.kinds(), &info);
-        self.state.metrics.end(verb, &resource, response.status().as_u16(), began.elapsed());
-        told.finish(response)
+        self.state.metrics.end(verb, &resource, response.status().as_u16(), started.elapsed());
+        trace.finish(response)
     }
 
-    /// An answer in the form that is wanted; a long one waits for its part of the memory, and holds it until it was read.
-    async fn put(
+    /// Encodes a reply in the negotiated format. A large one waits for a memory reservation and holds it until the
+    /// client has read it.
+    async fn encode_reply(
         &self,
-        answer: Answer,
-        wanted: Wanted,
+        reply: Reply,
+        wanted: ResponseFormat,
         include: &str,
         parts: &mut http::request::Parts,
-        told: &mut Notices,
+        trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
-        let stored = match &answer {
-            Answer::List(list) => list.items.bytes(),
+        let stored = match &reply {
+            Reply::List(list) => list.items.bytes(),
             _ => 0,
         };
-        if stored <= budget::SMALL_BYTES {
-            return Ok(told.see(respond::answer(answer, wanted, include)?).await);
+        if stored <= memory_budget::SMALL_BYTES {
+            return Ok(trace.capture_response(respond::reply(reply, wanted, include)?).await);
         }
         let connection = parts.extensions.remove::<Connection>().unwrap_or_default();
-        let answer = match answer {
-            Answer::List(list) if respond::is_spliced(wanted) && !told.want_answer() => {
-                let held = self.state.budget.take(respond::own_bytes(&list)).await?;
+        let reply = match reply {
+            Reply::List(list) if respond::is_spliced(wanted) && !trace.wants_response_body() => {
+                let held = self.state.budget.take(respond::streaming_cost(&list)).await?;
                 let list = match list.items.is_sealed() {
-                    true => self.state.budget.make(|| list.open()).await??,
-                    false => list.open()?,
+                    true => self.state.budget.run_blocking(|| list.decrypt()).await??,
+                    false => list.decrypt()?,
                 };
-                let within = self.bounds().read_within(stored);
-                let body = budget::body(respond::pieces(list), held, within, connection);
+                let within = self.limits().read_timeout(stored);
+                let body = memory_budget::body(respond::chunks(list), held, within, connection);
                 return Ok(respond::response(200, "application/json", body));
             }
             other => other,
         };
-        let mut held = self.state.budget.take(respond::weight(&answer, wanted)).await?;
+        let mut held = self.state.budget.take(respond::encoding_cost(&reply, wanted)).await?;
         let include = include.to_owned();
-        let made = self.state.budget.make(move || respond::answer(answer, wanted, &include)).await??;
+        let made = self.state.budget.run_blocking(move || respond::reply(reply, wanted, &include)).await??;
         let (head, body) = made.into_parts();
         let bytes = body.collect().await.map_err(Status::internal_error)?.to_bytes();
-        told.see_bytes(&bytes);
-        // What was parsed is gone; the client may take long to read the rest.
-        held.keep(bytes.len());
-        let within = self.bounds().read_within(bytes.len());
-        Ok(Response::from_parts(head, budget::body(budget::pieces(bytes), held, within, connection)))
+        trace.capture_response_bytes(&bytes);
+        // The parsed objects are freed. Reserve only the encoded bytes, which the client may read slowly.
+        held.shrink_to(bytes.len());
+        let within = self.limits().read_timeout(bytes.len());
+        Ok(Response::from_parts(head, memory_budget::body(memory_budget::chunks(bytes), held, within, connection)))
     }
 
-    /// Refuses a certificate that was good once: of a node that was removed, say.
-    pub(crate) fn is_good(&self, certificate: Option<&PeerCertificate>) -> Result<(), Status> {
+    /// Rejects a certificate that is no longer valid, such as that of a removed node.
+    pub(crate) fn check_certificate(&self, certificate: Option<&PeerCertificate>) -> Result<(), Status> {
         let (Some(certificate), Some(check)) = (certificate, &self.state.config.certificates) else { return Ok(()) };
         (check.check)(&certificate.der).map_err(|why| Status { message: why, ..Status::unauthorized() })
     }
 
-    /// `user`: whose the connection's certificate is, where it is a user's.
-    pub(crate) async fn who_asks(
+    /// Authenticates a request. `user` is the user of the connection's certificate, if any.
+    pub(crate) async fn authenticate_request(
         &self,
         headers: &HeaderMap,
-        shown: Option<&PeerCertificate>,
+        peer_certificate: Option<&PeerCertificate>,
         user: Option<&UserInfo>,
         path: &str,
     ) -> Result<UserInfo, Status> {
         let is_proxy = |peer: &PeerCertificate| {
             self.is_proxy(peer) && skiff_identity::common_name(&peer.der).as_deref() == Some(FRONT_PROXY)
         };
-        match remote::read(headers).filter(|_| shown.is_some_and(is_proxy)) {
-            Some(told) => Ok(told),
+        match remote::read(headers).filter(|_| peer_certificate.is_some_and(is_proxy)) {
+            Some(trace) => Ok(trace),
             None => authenticate(&self.state.authenticator, headers, user, path).await,
         }
     }
 
-    /// Whether the certificate is of the front proxies' authority: its name is no user's.
+    /// Whether the front proxy CA issued the certificate, in which case its name is not a user.
     pub(crate) fn is_proxy(&self, peer: &PeerCertificate) -> bool {
         self.state.config.trust.as_ref().is_some_and(|trust| trust.is_proxy(&peer.der))
     }
@@ -380,50 +384,52 @@ impl ApiServer {
         query: Query,
         certificate: Option<&UserInfo>,
         address: &str,
-        told: &mut Notices,
+        trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
         let state = &self.state;
-        let user = self.who_asks(request.headers(), request.extensions().get(), certificate, &info.path).await?;
-        told.known(&user).await;
+        let user =
+            self.authenticate_request(request.headers(), request.extensions().get(), certificate, &info.path).await?;
+        trace.set_user(&user).await;
         let wanted = Attributes::from(info);
         let other = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
-        other.iter().for_each(|other| told.acts_as(other));
+        other.iter().for_each(|other| trace.set_impersonated(other));
         let user = other.map_or(user, |other| other.user);
-        told.classified(state.fairness.classify(&user, info));
+        trace.set_flow_class(state.fairness.classify(&user, info));
         let decision = authorize::decide(&state.authorizer, &user, &wanted).await?;
-        told.decided(&decision);
+        trace.set_decision(&decision);
         authorize::enforce(decision, &user, &wanted)?;
         if info.verb != "watch" && !dispatch::is_connect(info) {
             query.check_timeout()?;
         }
-        if let Some(service) = aggregate::who(&state.aggregator, info).await? {
-            // It is let in like every other, and has no seat while the other server works, or is silent.
-            drop(state.fairness.enter(&user, info).await?);
-            return Ok(aggregate::pass(&state.aggregator, &service, &user, request).await);
+        if let Some(service) = aggregate::backend_for(&state.aggregator, info).await? {
+            // The request is queued like any other, but holds no seat while it waits for the aggregated server.
+            drop(state.fairness.acquire_seat(&user, info).await?);
+            return Ok(aggregate::forward(&state.aggregator, &service, &user, request).await);
         }
         let (parts, body) = request.into_parts();
         if !info.is_resource {
-            let _seat = state.fairness.enter(&user, info).await?;
-            // Whoever asks which kinds there are hears of what was defined before.
+            let _seat = state.fairness.acquire_seat(&user, info).await?;
+            // Discovery must reflect all CRDs and APIServices written so far.
             if info.path.starts_with("/apis") || info.path.starts_with("/openapi") {
                 state.definitions.reach_local(&state.store).await?;
                 state.aggregator.services.reach_local(&state.store).await?;
             }
             let (path, method) = (&info.path, &info.verb);
-            let asked = endpoints::Asked { path, method, query: &query, headers: &parts.headers, address };
-            return endpoints::answer(state, &asked).await;
+            let request_parts =
+                endpoints::PathRequest { path, method, query: &query, headers: &parts.headers, address };
+            return endpoints::handle(state, &request_parts).await;
         }
-        self.resource((parts, body), info, query, user, told).await
+        self.resource((parts, body), info, query, user, trace).await
     }
 
-    /// Answers a request for a resource, from a user who may ask for it.
+    /// Handles an authorized resource request.
     async fn resource(
         &self,
         (mut parts, body): (Parts, Body),
         info: &RequestInfo,
         query: Query,
         user: UserInfo,
-        told: &mut Notices,
+        trace: &mut RequestTrace,
     ) -> Result<Response, Status> {
         let state = &self.state;
         let text = |name: http::HeaderName| {
@@ -434,7 +440,7 @@ impl ApiServer {
         let content_type = text(CONTENT_TYPE);
         let kinds = match state.kinds() {
             kinds if kinds.by_resource(&info.group, &info.version, &info.resource).is_some() => kinds,
-            // It may have been defined a moment ago, through another server.
+            // The CRD may have just been created through another server.
             _ => {
                 state.definitions.reach(&state.store).await?;
                 state.kinds()
@@ -444,48 +450,49 @@ impl ApiServer {
             return Ok(endpoints::not_found_page());
         }
         if dispatch::is_connect(info) {
-            let asked = Asked { user, info: info.clone(), query, body: CallBody::Empty, agent, fence: None };
-            let mut call = dispatch::call(kinds, asked)?;
-            let answer = connect(state, &mut call, parts, body).await;
-            told.done(&mut call);
-            return answer;
+            let request_parts =
+                RequestParts { user, info: info.clone(), query, body: CallBody::Empty, agent, fence: None };
+            let mut call = dispatch::call(kinds, request_parts)?;
+            let reply = connect(state, &mut call, parts, body).await;
+            trace.collect_from(&mut call);
+            return reply;
         }
-        // The form of the answer is settled before anything is done.
+        // Negotiate the response format before any side effect.
         let kind = kinds.by_resource(&info.group, &info.version, &info.resource);
-        let answered_only = info.verb == "create" && kind.as_ref().is_some_and(|kind| !kind.is_stored());
+        let is_review = info.verb == "create" && kind.as_ref().is_some_and(|kind| !kind.is_stored());
         let offers = Offers {
-            shapes: if answered_only { Shapes::PlainOnly } else { Shapes::Objects },
+            shapes: if is_review { Shapes::PlainOnly } else { Shapes::Objects },
             protobuf: kind.is_some_and(|kind| protobuf::has_kind(&kind)),
         };
         let mut wanted = media::negotiate(&accept, offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
         wanted.pretty |= query.flag("pretty");
         let include = query.text("includeObject").to_string();
-        let (body, _held) = received::body(body, media::essence(&content_type), &user.name, state).await?;
-        let _seat = state.fairness.enter(&user, info).await?;
-        let asked = Asked { user, info: info.clone(), query, body, agent, fence: None };
-        let mut call = dispatch::call(kinds, asked)?;
-        told.listen(&mut call);
-        let answer = dispatch::answer(state, &mut call).await;
-        told.done(&mut call);
-        told.outcome(&answer);
-        let answer = self.put(answer?, wanted, &include, &mut parts, told).await?;
-        if info.verb == "watch" && body::is_asked(&parts) {
-            return body::in_messages(&mut parts, answer, true).await;
+        let (body, _held) = request_body::body(body, media::essence(&content_type), &user.name, state).await?;
+        let _seat = state.fairness.acquire_seat(&user, info).await?;
+        let request_parts = RequestParts { user, info: info.clone(), query, body, agent, fence: None };
+        let mut call = dispatch::call(kinds, request_parts)?;
+        trace.capture_request(&mut call);
+        let reply = dispatch::reply(state, &mut call).await;
+        trace.collect_from(&mut call);
+        trace.outcome(&reply);
+        let reply = self.encode_reply(reply?, wanted, &include, &mut parts, trace).await?;
+        if info.verb == "watch" && body::is_websocket(&parts) {
+            return body::send_as_messages(&mut parts, reply, true).await;
         }
-        Ok(answer)
+        Ok(reply)
     }
 }
 
-/// Opens a stream to a container, or a way through a proxy.
+/// Opens a stream to a container, or a proxy connection.
 async fn connect(state: &State, call: &mut Call, mut parts: Parts, body: Body) -> Result<Response, Status> {
     if call.info.subresource != "proxy" {
-        return sub::connect::handle(state, call, &mut parts).await;
+        return subresources::connect::handle(state, call, &mut parts).await;
     }
     admission::connect(&state.admission, call).await?;
-    sub::proxy::handle(state, call, Request::from_parts(parts, body)).await
+    subresources::proxy::handle(state, call, Request::from_parts(parts, body)).await
 }
 
-/// The certificate that a client showed, verified by TLS; DER.
+/// A client certificate (DER) that TLS has verified.
 #[derive(Clone, Debug)]
 pub struct PeerCertificate {
     pub der: Vec<u8>,
@@ -498,7 +505,7 @@ fn manager_of(agent: &str) -> String {
     if clean.is_empty() { "unknown".into() } else { clean }
 }
 
-/// Makes what every cluster begins with, and keeps the `kubernetes` Service.
+/// Creates the bootstrap objects, then reconciles the `default_services` Service.
 async fn prepare(server: ApiServer) {
     let client = server.client(bootstrap::user()).with_manager("kube-apiserver");
     let first = || async {
@@ -506,16 +513,16 @@ async fn prepare(server: ApiServer) {
         if server.state.config.controllers {
             bootstrap::classes(&client).await?;
         }
-        kubernetes::ensure_services(&server.state, &client).await
+        default_services::ensure_services(&server.state, &client).await
     };
-    until_made(first).await;
+    retry_until_ok(first).await;
     let further = || async {
         fairness::ensure(&client).await?;
         aggregate::register(&client).await?;
         service_ranges::ensure(&client).await
     };
-    let mut further = std::pin::pin!(until_made(further));
-    let is_made = tokio::time::timeout(FURTHER_MAX, &mut further).await.is_ok();
+    let mut further = std::pin::pin!(retry_until_ok(further));
+    let is_made = tokio::time::timeout(OPTIONAL_BOOTSTRAP_TIMEOUT, &mut further).await.is_ok();
     let _ = server.state.authorizer.policy.refresh(&server.state.store).await;
     server.state.ready.store(true, Ordering::Release);
     let rest = async {
@@ -523,14 +530,14 @@ async fn prepare(server: ApiServer) {
             further.await;
         }
     };
-    tokio::join!(rest, kubernetes::follow(server.state.clone()));
+    tokio::join!(rest, default_services::reconcile_endpoints(server.state.clone()));
 }
 
-/// Tries until it succeeds.
-async fn until_made<F: Future<Output = Result<(), Status>>>(make: impl Fn() -> F) {
+/// Retries with backoff until `make` succeeds.
+async fn retry_until_ok<F: Future<Output = Result<(), Status>>>(make: impl Fn() -> F) {
     let mut wait = Duration::from_millis(50);
     while let Err(status) = make().await {
-        tracing::debug!(%status, "the cluster's first objects could not be made yet");
+        tracing::debug!(%status, "failed to create the bootstrap objects; retrying");
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(Duration::from_secs(2));
     }

@@ -1,4 +1,4 @@
-//! A range of cluster IPs for Services, of a size that the allocator can use.
+//! The `ServiceCidr` type: a CIDR for Service cluster IPs, validated to a size that the allocator supports.
 
 use skiff_types::cidr::Cidr as Range;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! The components of one API server, as its request handlers see them.
+//! Shared state of the API server's request handlers: authentication, admission, caches and the other components.
 //!
 //! Each component owns its state and depends only on [`Context`] and on the components that it names.
 
@@ -7,17 +7,17 @@ use crate::aggregate::Aggregator;
 use crate::audit::Audit;
 use crate::auth::authenticate::Authenticator;
 use crate::auth::authorize::AuthorizerChain;
-use crate::budget::Budget;
 use crate::context::Context;
-use crate::custom::Definitions;
+use crate::custom::CrdCache;
 use crate::custom::convert::Converter;
-use crate::endpoints::Hashes;
+use crate::dialer::Dialer;
+use crate::endpoints::OpenApiHashes;
 use crate::fairness::Fairness;
+use crate::memory_budget::MemoryBudget;
 use crate::metrics::Metrics;
-use crate::reach::Reach;
 use crate::service_ranges::ServiceRanges;
-use crate::storage::selected::SelectorCache;
-use skiff_api::usage::Usage;
+use crate::storage::selector::SelectorCache;
+use skiff_api::usage::ClusterUsage;
 use std::sync::{Arc, PoisonError};
 
 pub struct State {
@@ -30,16 +30,16 @@ pub struct State {
     /// API Priority and Fairness.
     pub fairness: Fairness,
     /// Memory budget for request bodies.
-    pub budget: Budget,
+    pub budget: MemoryBudget,
     /// The established CRDs.
-    pub definitions: Definitions,
+    pub definitions: CrdCache,
     /// Index for label and field selectors.
-    pub selected: SelectorCache,
+    pub selector_cache: SelectorCache,
     pub service_ranges: ServiceRanges,
     /// Hashes of the OpenAPI documents.
-    pub openapi: Hashes,
+    pub openapi: OpenApiHashes,
     /// Outbound connections to webhooks, extension servers, pods and nodes.
-    pub reach: Reach,
+    pub dialer: Dialer,
     /// `None` if auditing is off.
     pub audit: Option<Audit>,
     pub metrics: Arc<Metrics>,
@@ -58,8 +58,8 @@ impl std::ops::Deref for State {
 
 impl State {
     /// The latest resource usage of nodes and pods, with the custom and external metrics for HPAs.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> ClusterUsage {
         let usage = self.config.usage.as_ref().map(|source| source.0()).unwrap_or_default();
-        usage.with_answers(self.aggregator.answers.read().unwrap_or_else(PoisonError::into_inner).clone())
+        usage.with_query_results(self.aggregator.answers.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }

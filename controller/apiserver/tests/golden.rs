@@ -1,12 +1,12 @@
-//! Replays recorded requests of a real Kubernetes API server against ours, and compares the answers.
+//! Replays requests recorded from a real Kubernetes API server, and compares the responses.
 //!
-//! The corpus is not part of the repository: `SKIFF_GOLDEN` names its folder. Without it the test is ignored, with the
-//! reason. The score is printed by topic and scenario; a scenario listed in `golden-passing.txt` must pass whole, and every other must be listed in
-//! `golden-differing.txt` with why it does not.
+//! The corpus is not in the repository; `SKIFF_GOLDEN` names its directory, and the test is ignored without it. The
+//! score is printed by topic and scenario. A scenario in `golden-passing.txt` must pass completely, and every other one
+//! must be in `golden-differing.txt` with a reason.
 //!
-//! `SKIFF_GOLDEN_ONLY=topic[/scenario]` replays a part, `SKIFF_GOLDEN_VERBOSE=1` prints what differs,
-//! `SKIFF_GOLDEN_STRICT=1` counts managed fields everywhere, `SKIFF_GOLDEN_PROSE=1` compares the prose of table columns,
-//! `SKIFF_GOLDEN_ACCEPT=1` writes the list of passing scenarios.
+//! `SKIFF_GOLDEN_ONLY=topic[/scenario]` replays a subset, `SKIFF_GOLDEN_VERBOSE=1` prints differences,
+//! `SKIFF_GOLDEN_STRICT=1` compares managed fields everywhere, `SKIFF_GOLDEN_PROSE=1` compares table column
+//! descriptions, and `SKIFF_GOLDEN_ACCEPT=1` writes the list of passing scenarios.
 
 #[path = "golden/corpus.rs"]
 mod corpus;
@@ -41,7 +41,7 @@ fn main() {
     if let Some(reason) = reason {
         eprintln!("golden replay: ignored: {reason}");
     }
-    // Where everything is to be tested, what is absent fails.
+    // In a full test run, a missing corpus is a failure.
     let is_known = std::env::var_os("SKIFF_WITHOUT_RECORDINGS").is_some();
     let ignored = reason.is_some() && (is_known || std::env::var("CI").as_deref() != Ok("true"));
     let documents = folder.as_ref().and_then(|f| f.parent()).map(|f| f.join("openapi-v3")).filter(|f| f.is_dir());
@@ -50,7 +50,7 @@ fn main() {
         published::compare(&documents.ok_or("no documents")?)
     });
     let replay =
-        Trial::test("recorded requests are answered as recorded", move || replay_all(&folder.ok_or("no corpus")?));
+        Trial::test("recorded requests get the recorded responses", move || replay_all(&folder.ok_or("no corpus")?));
     let unify = Trial::test("placeholders bind once", || {
         unify::check_binding();
         Ok(())
@@ -62,7 +62,7 @@ fn main() {
     .exit();
 }
 
-/// Starts a server alone: no controllers, no scheduler, an empty store.
+/// Starts an API server with an empty store, and no controllers or scheduler.
 async fn start() -> anyhow::Result<SocketAddr> {
     let tokens = std::env::temp_dir().join(format!("skiff-golden-{}.csv", std::process::id()));
     std::fs::write(&tokens, TOKENS)?;

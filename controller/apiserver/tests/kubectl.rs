@@ -1,8 +1,8 @@
-//! What people type: real kubectls against a server with made-up containers. Ignored, with the reason, where there is no kubectl.
+//! Runs real kubectl binaries against a server with fake containers. Ignored if no kubectl is found.
 //!
-//! Every version that can be found is run, each with a cache of its own: those that `SKIFF_KUBECTL` names (paths with `:`
-//! between), else `kubectl` in the `PATH` and each `kubectl.1.NN` or `kubectl-1.NN` in the `PATH` or beside it.
-//! `SKIFF_HOLD=1` only starts the server, prints the line to use it with, and waits for Ctrl-C.
+//! Every available version runs with its own cache: those in `SKIFF_KUBECTL` (colon-separated paths), or else `kubectl`
+//! in `PATH` and each `kubectl.1.NN` or `kubectl-1.NN` in `PATH` or next to it. `SKIFF_HOLD=1` only starts the server,
+//! prints how to use it, and waits for Ctrl-C.
 
 #[path = "support/backend.rs"]
 mod backend;
@@ -11,17 +11,17 @@ mod boat;
 mod support;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use skiff_apiserver::Bounds;
+use skiff_apiserver::ApiLimits;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 use support::Cluster;
-use support::nodes::Neighbours;
+use support::nodes::LoopbackNodes;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-/// No command here takes longer.
+/// Timeout of one command.
 const COMMAND_MAX: Duration = Duration::from_secs(30);
 
 /// One kubectl of this machine.
@@ -47,7 +47,7 @@ impl Binary {
     }
 }
 
-/// Every kubectl there is, the oldest first.
+/// All available kubectl binaries, oldest first.
 fn binaries() -> Vec<Binary> {
     let mut paths: Vec<PathBuf> = Vec::new();
     if let Some(named) = std::env::var_os("SKIFF_KUBECTL") {
@@ -55,7 +55,7 @@ fn binaries() -> Vec<Binary> {
     } else {
         let mut folders: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
         let found = folders.iter().map(|f| f.join("kubectl")).find(|p| p.is_file());
-        // The one in the PATH may be a link into the folder where the others are.
+        // The one in `PATH` may be a symlink into the directory with the others.
         folders.extend(found.as_ref().and_then(|p| p.canonicalize().ok()?.parent().map(Path::to_path_buf)));
         paths.extend(found);
         for folder in folders {
@@ -123,7 +123,7 @@ impl Kubectl {
         Ok(tokio::time::timeout(COMMAND_MAX, both).await??)
     }
 
-    /// Runs a command line with an input; output, error output and code must be as expected (texts: contained).
+    /// Runs a command with stdin, and checks its exit code and that stdout and stderr contain the expected text.
     async fn check(&self, line: &str, input: &str, expect: &str, errors: &str, code: i32) -> anyhow::Result<()> {
         let output = self.run(line, input).await?;
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -184,19 +184,19 @@ async fn forwards(binary: &Binary, spdy: bool) -> anyhow::Result<()> {
     refused.write_all(b"x").await?;
     let mut answer = Vec::new();
     let _ = tokio::time::timeout(COMMAND_MAX, refused.read_to_end(&mut answer)).await?;
-    anyhow::ensure!(answer.is_empty(), "a refused port answered");
+    anyhow::ensure!(answer.is_empty(), "a closed port returned data");
     let mut errors = BufReader::new(child.stderr.take().ok_or_else(|| anyhow::anyhow!("no errors"))?).lines();
     let told = tokio::time::timeout(COMMAND_MAX, errors.next_line()).await??.unwrap_or_default();
-    anyhow::ensure!(told.contains("connection refused"), "the refusal is told: {told}");
+    anyhow::ensure!(told.contains("connection refused"), "the connection error is reported: {told}");
     child.kill().await?;
     Ok(())
 }
 
-/// A pod's page in a browser on this machine, and where the cluster's own parts are.
+/// Proxies to a pod's web page, and locates the cluster's own components.
 async fn proxies(binary: &Binary) -> anyhow::Result<()> {
-    let cluster = Cluster::with(Bounds::default(), Arc::new(Neighbours)).await?;
+    let cluster = Cluster::with(ApiLimits::default(), Arc::new(LoopbackNodes)).await?;
     let k = Kubectl::over(binary, false, cluster).await?;
-    k.cluster.has_address("web").await?;
+    k.cluster.assign_pod_ip("web").await?;
     k.check("cluster-info", "", "is running at", "", 0).await?;
     k.check("get apiservice v1.apps --no-headers", "", "Local", "", 0).await?;
     let backend = backend::Backend::start().await?;
@@ -232,7 +232,7 @@ async fn logs(binary: &Binary) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Commands of every day; most of the `create`s send protobuf.
+/// Common commands. Most `create` subcommands send protobuf.
 async fn everyday(binary: &Binary) -> anyhow::Result<()> {
     let k = Kubectl::start(binary, false).await?;
     let manifest = k.cluster.folder.join("app.json");
@@ -319,7 +319,7 @@ async fn everyday(binary: &Binary) -> anyhow::Result<()> {
     )
     .await?;
     if binary.minor() >= 28 {
-        // Before, it asks for a beta version that is gone.
+        // Older versions request a beta API that was removed.
         k.check("auth whoami -o jsonpath={.status.userInfo.username}", "", "root", "", 0).await?;
     } else {
         k.check("explain pods.spec --output plaintext-openapiv2", "", "containers", "", 0).await?;
@@ -327,9 +327,9 @@ async fn everyday(binary: &Binary) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What newer versions ask for in protobuf, they are answered in it: an object, lists, and a watch.
+/// Newer versions get protobuf for objects, lists and watches.
 async fn in_protobuf(k: &Kubectl) -> anyhow::Result<()> {
-    // Of the headers that are shown, only those of the answer have a date.
+    // Only the response headers include a date.
     let media = "Content-Type: application/vnd.kubernetes.protobuf\n\tDate:";
     k.check("create configmap spoken --from-literal=a=b -v=8", "", "configmap/spoken created", media, 0).await?;
     k.check("events -v=8", "", "", media, 0).await?;
@@ -351,7 +351,7 @@ async fn in_protobuf(k: &Kubectl) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A kind that came at run time, as people use it: kubectl knows of it only what discovery and OpenAPI say.
+/// A kind added at run time, which kubectl only knows from discovery and OpenAPI.
 async fn a_new_kind(binary: &Binary) -> anyhow::Result<()> {
     let k = Kubectl::start(binary, false).await?;
     let kind = boat::kind()?;
@@ -444,6 +444,6 @@ fn main() -> anyhow::Result<()> {
         trial!("proxies", newest, |b| proxies(b)),
     ];
     trials.extend(binaries.iter().map(|binary| trial!("everyday commands", binary, |b| everyday(b))));
-    trials.extend(binaries.iter().map(|binary| trial!("a kind that came at run time", binary, |b| a_new_kind(b))));
+    trials.extend(binaries.iter().map(|binary| trial!("a kind registered at run time", binary, |b| a_new_kind(b))));
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -1,10 +1,10 @@
-//! Real files, thousands of them, as people apply them to clusters: each object is answered as a reference server answered it.
+//! Applies thousands of real-world manifests, and compares each response with a recorded upstream one.
 //!
-//! The files are not part of the repository: `SKIFF_MANIFESTS` names their folder, and `manifests-answers.tsv` beside it holds the answers (file, number of the
-//! object in it, version and kind, status, words of a refusal). Without them the test is ignored, with the reason. First every custom resource definition is
-//! made, then every object is created in a dry run with strict field validation.
+//! The files are not in the repository. `SKIFF_MANIFESTS` names their directory, and `manifests-answers.tsv` next to it
+//! holds the responses (file, object index, version and kind, status, error message). The test is ignored without them.
+//! All CRDs are created first, then every object is created as a dry run with strict field validation.
 //!
-//! `SKIFF_MANIFESTS_VERBOSE=1` prints each object that is answered otherwise.
+//! `SKIFF_MANIFESTS_VERBOSE=1` prints each object whose response differs.
 
 #[path = "manifests/files.rs"]
 mod files;
@@ -23,9 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// So many are answered as upstream does; it may only grow.
+/// The minimum number of responses that match upstream. It may only increase.
 ///
-/// What differs: three files whose times were written otherwise by the reader of the recording, and one refusal of several fields that names another of them first.
+/// Known differences: three files whose timestamps the recorder parsed differently, and one multi-field error that
+/// lists another field first.
 const SAME_MIN: usize = 3293;
 
 fn main() {
@@ -39,10 +40,10 @@ fn main() {
     if let Some(reason) = reason {
         eprintln!("real files: ignored: {reason}");
     }
-    // Where everything is to be tested, what is absent fails.
+    // In a full test run, missing files are a failure.
     let is_known = std::env::var_os("SKIFF_WITHOUT_RECORDINGS").is_some();
     let ignored = reason.is_some() && (is_known || std::env::var("CI").as_deref() != Ok("true"));
-    let replay = Trial::test("real files are answered as recorded", move || replay(&folder.ok_or("no folder")?));
+    let replay = Trial::test("real files get the recorded responses", move || replay(&folder.ok_or("no folder")?));
     libtest_mimic::run(&arguments, vec![replay.with_ignored_flag(ignored)]).exit();
 }
 
@@ -52,9 +53,9 @@ fn replay(folder: &Path) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let outcomes = runtime.block_on(async {
         let server = start().await?;
-        answer_all(&server, &documents).await
+        create_all(&server, &documents).await
     })?;
-    check_kept(&outcomes)?;
+    check_round_trip(&outcomes)?;
     let mut causes: BTreeMap<String, usize> = BTreeMap::new();
     let (mut same, mut all) = (0, 0);
     for line in answers.lines() {
@@ -79,14 +80,14 @@ fn replay(folder: &Path) -> Result<(), Failed> {
     let mut causes: Vec<_> = causes.into_iter().collect();
     causes.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     causes.iter().take(60).for_each(|(cause, count)| println!("{count:5} {cause}"));
-    println!("{same} of {all} objects are answered as recorded");
+    println!("{same} of {all} objects got the recorded response");
     match same >= SAME_MIN {
         true => Ok(()),
-        false => Err(format!("{same} objects are answered as recorded, {SAME_MIN} were before").into()),
+        false => Err(format!("{same} objects got the recorded response, expected at least {SAME_MIN}").into()),
     }
 }
 
-/// How an answer differs from the recorded one: in its status, or in the fields that it complains about.
+/// How a response differs from the recorded one, in its status or in the fields that it rejects.
 fn differs(status: u16, told: &str, found: u16, message: &str) -> Option<String> {
     let short = |text: &str| text.chars().take(110).collect::<String>();
     if status != found {
@@ -95,7 +96,7 @@ fn differs(status: u16, told: &str, found: u16, message: &str) -> Option<String>
     }
     let fields = |text: &str| -> BTreeSet<String> {
         let Some((_, list)) = text.split_once(" is invalid: ") else { return BTreeSet::new() };
-        // What follows a value that Go printed as a structure was cut off.
+        // The recording is truncated after a value that Go printed as a struct.
         let list = list.split(": Invalid value: [{").next().unwrap_or_default();
         let places =
             list.trim_start_matches('[').split(", ").filter_map(|part| part.split_once(": ").map(|(field, _)| field));
@@ -116,20 +117,20 @@ async fn start() -> anyhow::Result<ApiServer> {
     Ok(server)
 }
 
-/// What became of an object.
+/// The result of creating an object.
 #[derive(Default)]
 struct Outcome {
     status: u16,
-    /// Of a refusal.
+    /// The error message, if it was rejected.
     message: String,
-    /// Where it is not read back as it was written.
+    /// The paths that did not read back as written.
     lost: Vec<String>,
 }
 
 type Outcomes = BTreeMap<(String, usize), Outcome>;
 
-/// What was taken is read back equal.
-fn check_kept(outcomes: &Outcomes) -> Result<(), Failed> {
+/// Checks that accepted objects read back unchanged.
+fn check_round_trip(outcomes: &Outcomes) -> Result<(), Failed> {
     let lost = outcomes.iter().flat_map(|((file, number), outcome)| {
         outcome.lost.iter().map(move |at| format!("{file} {number}: {at} is not as it was written"))
     });
@@ -137,7 +138,7 @@ fn check_kept(outcomes: &Outcomes) -> Result<(), Failed> {
     if lost.is_empty() { Ok(()) } else { Err(format!("{} fields:\n{}", lost.len(), lost.join("\n")).into()) }
 }
 
-async fn answer_all(server: &ApiServer, documents: &[Document]) -> anyhow::Result<Outcomes> {
+async fn create_all(server: &ApiServer, documents: &[Document]) -> anyhow::Result<Outcomes> {
     let mut outcomes = Outcomes::new();
     let is_definition = |d: &&Document| {
         d.object["kind"] == "CustomResourceDefinition" && d.object["apiVersion"] == "apiextensions.k8s.io/v1"
@@ -170,11 +171,11 @@ async fn answer_all(server: &ApiServer, documents: &[Document]) -> anyhow::Resul
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// Where objects like this one are created, by discovery, as clients find it.
+/// The collection path for an object, found through discovery.
 async fn collection(server: &ApiServer, object: &Value, namespace: &str) -> anyhow::Result<Option<String>> {
     let (version, kind) = (object["apiVersion"].as_str().unwrap_or_default(), &object["kind"]);
     let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
-    let (status, text) = ask(server, "GET", &root, None).await?;
+    let (status, text) = send_request(server, "GET", &root, None).await?;
     let list: Value = serde_json::from_str(&text).unwrap_or_default();
     let resources = list["resources"].as_array().into_iter().flatten();
     let found =
@@ -188,13 +189,14 @@ async fn collection(server: &ApiServer, object: &Value, namespace: &str) -> anyh
     }))
 }
 
-/// Namespaces were made before, definitions stand in several files, and some roles are there from the beginning.
+/// Treats a conflict as success: namespaces are created beforehand, CRDs appear in several files, and some roles are
+/// built in.
 fn taken(outcome: Outcome) -> Outcome {
     if outcome.status == 409 { Outcome { status: 201, ..Default::default() } } else { outcome }
 }
 
 async fn post(server: &ApiServer, path: &str, object: &Value) -> anyhow::Result<Outcome> {
-    let (status, text) = ask(server, "POST", path, Some(object)).await?;
+    let (status, text) = send_request(server, "POST", path, Some(object)).await?;
     let answer: Value = serde_json::from_str(&text).unwrap_or_default();
     Ok(match status < 400 {
         true => Outcome { status, message: String::new(), lost: kept::lost(object, &answer) },
@@ -202,7 +204,12 @@ async fn post(server: &ApiServer, path: &str, object: &Value) -> anyhow::Result<
     })
 }
 
-async fn ask(server: &ApiServer, method: &str, path: &str, body: Option<&Value>) -> anyhow::Result<(u16, String)> {
+async fn send_request(
+    server: &ApiServer,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> anyhow::Result<(u16, String)> {
     let body = body.map(|body| Body::from(body.to_string())).unwrap_or_default();
     let request = Request::builder().method(method).uri(path).header("content-type", "application/json").body(body)?;
     let response = server.handle(request, Some(&UserInfo::apiserver()), "localhost").await;

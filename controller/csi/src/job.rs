@@ -1,40 +1,41 @@
-//! The next thing to do about one object, as a value.
+//! The `Job` type of the CSI controllers: the next driver call or API write for one storage object, unrelated to batch
+//! Jobs.
 
 use serde_json::{Value, json};
 use skiff_api::quantity::{Format, Quantity};
-use skiff_csi::calls::Failure;
+use skiff_csi::calls::DriverError;
+use skiff_csi::convert::StringMap;
 use skiff_csi::csi;
-use skiff_csi::terms::Texts;
 use skiff_view::{Identity, Key};
 use std::sync::Arc;
 
-/// Of those about one object, one runs at a time.
+/// One action. At most one job runs per object.
 pub struct Job {
     pub about: Arc<Identity>,
-    /// Of the event that tells its failure.
+    /// The reason of the failure event.
     pub reason: &'static str,
     pub work: Work,
 }
 
 pub enum Work {
     Write(Write),
-    /// It cannot be done, and why.
+    /// It is blocked, for this reason.
     Stuck(String),
-    /// What is written follows from the answer.
-    Call(Box<Call>, Sequel),
+    /// A driver call, and a function from its response to writes.
+    Call(Box<Call>, Continuation),
 }
 
-pub type Sequel = Box<dyn FnOnce(Result<&Answer, &Failure>) -> Vec<Write> + Send>;
+pub type Continuation = Box<dyn FnOnce(Result<&DriverResponse, &DriverError>) -> Vec<Write> + Send>;
 
 pub struct Call {
     pub driver: String,
-    /// The first of them at which the driver answers is asked.
+    /// Candidate nodes. The first one where the driver responds is used.
     pub nodes: Vec<String>,
     pub secret: Option<Key>,
     pub request: Request,
 }
 
-/// Without their secrets.
+/// A driver request, without its secrets.
 #[derive(Debug)]
 pub enum Request {
     Create(csi::CreateVolumeRequest),
@@ -46,23 +47,23 @@ pub enum Request {
     DeleteSnapshot(csi::DeleteSnapshotRequest),
 }
 
-/// Each request fills its part.
+/// A driver response. Each request type fills one field.
 #[derive(Default)]
-pub struct Answer {
+pub struct DriverResponse {
     pub volume: csi::Volume,
-    pub publish_context: Texts,
-    pub grown: csi::ControllerExpandVolumeResponse,
+    pub publish_context: StringMap,
+    pub expanded: csi::ControllerExpandVolumeResponse,
     pub snapshot: csi::Snapshot,
 }
 
 pub enum Write {
     Create(Value),
-    /// A merge patch, of the object as it was seen.
+    /// A merge patch, conditional on the observed resourceVersion.
     Change(Arc<Identity>, Value),
-    /// A merge patch of its status, whatever was written meanwhile.
+    /// An unconditional merge patch of the status.
     Status(Arc<Identity>, Value),
     Delete(Arc<Identity>),
-    /// Good news about the job's object: reason and message.
+    /// A Normal event for the job's object: reason and message.
     Event(&'static str, String),
 }
 
@@ -73,22 +74,25 @@ impl Work {
 }
 
 impl Call {
-    pub fn then(self, sequel: impl FnOnce(Result<&Answer, &Failure>) -> Vec<Write> + Send + 'static) -> Work {
-        Work::Call(Box::new(self), Box::new(sequel))
+    pub fn then(
+        self,
+        continuation: impl FnOnce(Result<&DriverResponse, &DriverError>) -> Vec<Write> + Send + 'static,
+    ) -> Work {
+        Work::Call(Box::new(self), Box::new(continuation))
     }
 }
 
-pub fn is_held(object: &Identity, finalizer: &str) -> bool {
+pub fn has_finalizer(object: &Identity, finalizer: &str) -> bool {
     object.finalizers.iter().any(|one| one == finalizer)
 }
 
-/// Adds a finalizer, with the annotations by which it will be let go.
-pub fn hold(object: &Arc<Identity>, finalizer: &str, annotations: Value) -> Write {
+/// Adds a finalizer, with the annotations needed to remove it later.
+pub fn add_finalizer(object: &Arc<Identity>, finalizer: &str, annotations: Value) -> Write {
     let all = [&object.finalizers[..], &[finalizer.to_owned()]].concat();
     Write::Change(object.clone(), json!({"metadata": {"finalizers": all, "annotations": annotations}}))
 }
 
-pub fn release(object: &Arc<Identity>, finalizer: &str) -> Write {
+pub fn remove_finalizer(object: &Arc<Identity>, finalizer: &str) -> Write {
     let others: Vec<_> = object.finalizers.iter().filter(|one| *one != finalizer).collect();
     Write::Change(object.clone(), json!({"metadata": {"finalizers": others}}))
 }

@@ -1,12 +1,13 @@
-//! What the control plane does for the volumes of CSI drivers: the work of Kubernetes' controller of attachments, and that of the sidecars which drivers bring elsewhere.
+//! CSI control plane: the work of Kubernetes' attach/detach controller and of the external CSI sidecars.
 //!
 //! ```text
-//!   view ─► jobs: provision, attach, grow, snapshots, reclaim ─► run ─► call ─► a node's agent ─► the driver's socket
-//!    ▲                                                             │
-//!    └──────────────────── writes through the API ◄────────────────┘
+//!   view ─► jobs: provision, attach, expand, snapshots, reclaim ─► run ─► call ─► agent ─► CSI driver
+//!    ▲                                                               │
+//!    └───────────────────── writes through the API ◄─────────────────┘
 //! ```
 //!
-//! These are no controllers of `skiff-reconcile`, because what is written depends on a driver's answer, which may take minutes. They decide in functions all the same.
+//! These are not `skiff-reconcile` controllers, because their writes depend on driver calls that may take minutes.
+//! Their decisions are still pure functions.
 //!
 //! Source of names and rules: the CSI specification; the Kubernetes CSI developer documentation.
 
@@ -14,7 +15,7 @@
 
 mod attach;
 mod call;
-mod grow;
+mod expand;
 mod job;
 mod parameters;
 mod provision;

@@ -1,28 +1,28 @@
-//! A volume for a claim that the binder has handed to a driver: empty, or a copy of another or of a snapshot.
+//! Dynamic provisioning of a CSI volume for a PVC: empty, cloned or restored from a snapshot.
 //!
-//! The claim is held from before the first call until the volume has an object or is surely not there. So a claim that is deleted while a driver is slow, or the
-//! leader changes, leaves no disk that nobody knows of.
+//! A finalizer holds the PVC from before the first call until the PV exists or the volume certainly does not. Deleting
+//! the PVC during a slow call or a leader change therefore leaks no disk.
 
-use crate::job::{Job, Request, Work, Write, hold, is_held, release, size};
-use crate::parameters::{Parameters, note};
+use crate::job::{Job, Request, Work, Write, add_finalizer, has_finalizer, remove_finalizer, size};
+use crate::parameters::{Parameters, secret_annotations};
 use crate::topology;
-use crate::world::{Near, World};
+use crate::world::{CsiState, Near};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 use skiff_api::meta;
+use skiff_csi::convert::{StringMap, capability, is_block, size_bytes};
 use skiff_csi::csi::{self, CapacityRange, CreateVolumeRequest, Handle, VolumeContentSource};
-use skiff_csi::terms::{Texts, capability, is_block, size_bytes};
 use skiff_view::claims::{class_of, storage, volume_name};
 use skiff_view::{Identity, Key};
 use std::sync::Arc;
 
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const DELETION_SECRET: &str = "volume.kubernetes.io/provisioner-deletion-secret";
-/// Holds a volume until its data are gone.
-pub const HAS_DATA: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+/// The finalizer that holds a PV until its data is deleted.
+pub const PV_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 pub const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
-const UNDER_WAY: &str = "skiff.dev/provisioning";
+const PROVISIONING_FINALIZER: &str = "skiff.dev/provisioning";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const SECRETS: [(&str, &str); 5] = [
@@ -33,31 +33,36 @@ const SECRETS: [(&str, &str); 5] = [
     ("node-expand", "nodeExpandSecretRef"),
 ];
 
-pub fn job(world: &World<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
-    let is_under_way = is_under_way(claim);
+pub fn job(world: &CsiState<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
+    let is_under_way = is_provisioning(claim);
     let is_open = volume_name(claim).is_none();
     let about = (is_open || is_under_way).then(|| world.claim_identity(key))??;
     let driver = claim.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONER));
-    let is_made = world.volume(&format!("pvc-{}", about.uid)).is_some();
+    let is_provisioned = world.volume(&format!("pvc-{}", about.uid)).is_some();
     let is_wanted = is_open && !about.deleting;
-    let making = driver.filter(|driver| !is_made && world.serves(driver)).map(|by| make(world, about, claim, by));
-    let work = match making {
+    let planned = driver
+        .filter(|driver| !is_provisioned && world.serves(driver))
+        .map(|by| provision_work(world, about, claim, by));
+    let work = match planned {
         Some(Ok(work)) if is_under_way => work,
-        Some(Ok(_)) if is_wanted => Work::Write(hold(about, UNDER_WAY, json!({}))),
+        Some(Ok(_)) if is_wanted => Work::Write(add_finalizer(about, PROVISIONING_FINALIZER, json!({}))),
         Some(Err(why)) if is_wanted => Work::Stuck(why),
-        _ if is_held(about, UNDER_WAY) && (is_made || !is_wanted) => Work::Write(release(about, UNDER_WAY)),
+        _ if has_finalizer(about, PROVISIONING_FINALIZER) && (is_provisioned || !is_wanted) => {
+            Work::Write(remove_finalizer(about, PROVISIONING_FINALIZER))
+        }
         _ => return None,
     };
     Some(work.about(about, "ProvisioningFailed"))
 }
 
-fn is_under_way(claim: &PersistentVolumeClaim) -> bool {
-    claim.metadata.finalizers.iter().flatten().any(|one| one == UNDER_WAY)
+fn is_provisioning(claim: &PersistentVolumeClaim) -> bool {
+    claim.metadata.finalizers.iter().flatten().any(|one| one == PROVISIONING_FINALIZER)
 }
 
-/// Whether a driver may be copying from the claim or snapshot of this name.
-pub fn is_source(world: &World<'_>, kind: &str, key: &Key) -> bool {
-    let claims = world.view.persistent_volume_claims.namespace(&key.namespace).filter(|(_, claim)| is_under_way(claim));
+/// Whether a driver may be copying from this PVC or snapshot.
+pub fn is_source(world: &CsiState<'_>, kind: &str, key: &Key) -> bool {
+    let claims =
+        world.view.persistent_volume_claims.namespace(&key.namespace).filter(|(_, claim)| is_provisioning(claim));
     let mut sources = claims.filter_map(|(_, claim)| claim.spec.as_ref().map(data_source));
     sources.any(|source| source["kind"] == kind && source["name"] == key.name)
 }
@@ -66,18 +71,23 @@ fn data_source(spec: &PersistentVolumeClaimSpec) -> Value {
     if spec.data_source_ref.is_some() { json!(spec.data_source_ref) } else { json!(spec.data_source) }
 }
 
-fn make(world: &World<'_>, about: &Arc<Identity>, claim: &PersistentVolumeClaim, driver: &str) -> Result<Work, String> {
+fn provision_work(
+    world: &CsiState<'_>,
+    about: &Arc<Identity>,
+    claim: &PersistentVolumeClaim,
+    driver: &str,
+) -> Result<Work, String> {
     let spec = claim.spec.clone().unwrap_or_default();
     let class_name = class_of(claim).unwrap_or_default();
     let class = world.view.storage_classes.get(&Key::new("", class_name)).filter(|class| class.provisioner == driver);
-    let class = class.ok_or_else(|| format!("there is no StorageClass {class_name:?} of the driver {driver}"))?;
+    let class = class.ok_or_else(|| format!("StorageClass {class_name:?} of driver {driver} not found"))?;
     if spec.selector.is_some() {
-        return Err("a volume is made for its claim, which cannot select among them: take the selector away".into());
+        return Err("dynamic provisioning does not support a selector; remove it from the claim".into());
     }
     let parameters = Parameters {
         all: class.parameters.clone().unwrap_or_default(),
-        made: ("pv", format!("pvc-{}", about.uid)),
-        asker: ("pvc", Key::clone(&about.key)),
+        created: ("pv", format!("pvc-{}", about.uid)),
+        requester: ("pvc", Key::clone(&about.key)),
         annotations: claim.metadata.annotations.clone().unwrap_or_default(),
     };
     let used = |mode: &String| {
@@ -89,11 +99,11 @@ fn make(world: &World<'_>, about: &Arc<Identity>, claim: &PersistentVolumeClaim,
     let node = parameters.annotations.get(SELECTED_NODE).map(String::as_str);
     let required_bytes = storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
     let request = CreateVolumeRequest {
-        name: parameters.made.1.clone(),
+        name: parameters.created.1.clone(),
         capacity_range: Some(CapacityRange { required_bytes }),
         volume_capabilities: spec.access_modes.iter().flatten().map(used).collect(),
         parameters: parameters.of_driver(),
-        secrets: Texts::new(),
+        secrets: StringMap::new(),
         volume_content_source: source(world, &about.key.namespace, &spec, driver, required_bytes)?,
         accessibility_requirements: topology::required(world, class, node, &about.uid)?,
     };
@@ -101,21 +111,21 @@ fn make(world: &World<'_>, about: &Arc<Identity>, claim: &PersistentVolumeClaim,
     let is_unwanted = about.deleting || volume_name(claim).is_some();
     let near = node.map_or(Near::Anywhere, Near::Node);
     let call = world.call(driver, near, parameters.secret("provisioner")?, Request::Create(request));
-    Ok(call.then(move |answer| match answer {
-        Ok(answer) => made(object, &answer.volume, required_bytes),
-        Err(failure) if failure.is_final && is_unwanted => vec![release(&about, UNDER_WAY)],
+    Ok(call.then(move |response| match response {
+        Ok(response) => made(object, &response.volume, required_bytes),
+        Err(failure) if failure.is_final && is_unwanted => vec![remove_finalizer(&about, PROVISIONING_FINALIZER)],
         Err(_) => Vec::new(),
     }))
 }
 
-/// The volume's object, but for what the driver says.
+/// The PersistentVolume, without the fields that come from the driver's response.
 fn volume(
     claim: &Identity,
     spec: &PersistentVolumeClaimSpec,
     class: &StorageClass,
     parameters: &Parameters,
 ) -> Result<Value, String> {
-    let mut annotations = note(DELETION_SECRET, parameters.secret("provisioner")?.as_ref());
+    let mut annotations = secret_annotations(DELETION_SECRET, parameters.secret("provisioner")?.as_ref());
     annotations.insert(PROVISIONED_BY.into(), class.provisioner.clone());
     let mut source = json!({"driver": class.provisioner, "fsType": parameters.reserved("fstype")});
     for (purpose, field) in SECRETS {
@@ -125,7 +135,7 @@ fn volume(
     }
     Ok(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
-        "metadata": {"name": parameters.made.1, "annotations": annotations, "finalizers": [HAS_DATA]},
+        "metadata": {"name": parameters.created.1, "annotations": annotations, "finalizers": [PV_FINALIZER]},
         "spec": {
             "csi": source, "accessModes": spec.access_modes, "volumeMode": spec.volume_mode, "mountOptions": class.mount_options,
             "storageClassName": class.metadata.name, "persistentVolumeReclaimPolicy": class.reclaim_policy,
@@ -144,17 +154,17 @@ fn made(mut object: Value, volume: &csi::Volume, required_bytes: i64) -> Vec<Wri
     vec![Write::Create(object), Write::Event("ProvisioningSucceeded", message)]
 }
 
-/// What a volume begins with.
-struct Original<'a> {
+/// The data source of a new volume.
+struct DataSource<'a> {
     source: VolumeContentSource,
     driver: &'a str,
     size_bytes: i64,
-    /// None: it is not known, or may change.
+    /// `None` if the mode is unknown or may change.
     is_block: Option<bool>,
 }
 
 fn source(
-    world: &World<'_>,
+    world: &CsiState<'_>,
     namespace: &str,
     spec: &PersistentVolumeClaimSpec,
     driver: &str,
@@ -167,20 +177,26 @@ fn source(
     }
     let original = match (meta::str_at(&named, &["apiGroup"]), kind) {
         (_, "") => return Ok(None),
-        ("", "PersistentVolumeClaim") => world.volume_of(&key).map(|volume| Original {
+        ("", "PersistentVolumeClaim") => world.volume_of(&key).map(|volume| DataSource {
             source: VolumeContentSource { snapshot: None, volume: Some(Handle { id: volume.handle() }) },
             driver: volume.driver(),
             size_bytes: size_bytes(volume.driven.spec),
             is_block: Some(is_block(volume.driven.spec)),
         }),
         (SNAPSHOTS, "VolumeSnapshot") => snapshot(world, &key),
-        _ => return Err(format!("no driver copies a {kind}: the claim waits for a populator of that kind")),
+        _ => {
+            return Err(format!(
+                "CSI drivers cannot copy a {kind}; the claim is waiting for a volume populator of that kind"
+            ));
+        }
     };
     let why = match original {
-        None => "is not there, not ready, or of no driver".into(),
-        Some(it) if it.driver != driver => format!("is of another driver, {}", it.driver),
-        Some(it) if it.size_bytes > required_bytes => format!("has {}: ask for that at least", size(it.size_bytes)),
-        // Who wrote a device's bytes would have the kernel read them as a file system.
+        None => "is missing, not ready, or not a CSI volume".into(),
+        Some(it) if it.driver != driver => format!("belongs to another driver, {}", it.driver),
+        Some(it) if it.size_bytes > required_bytes => {
+            format!("has size {}; request at least that", size(it.size_bytes))
+        }
+        // Otherwise the kernel would parse user-written block data as a file system.
         Some(it) if it.is_block == Some(spec.volume_mode.as_deref() != Some("Block")) => {
             "has another volumeMode".into()
         }
@@ -189,8 +205,8 @@ fn source(
     Err(format!("its dataSource, the {kind} {key}, {why}"))
 }
 
-/// The content must name the snapshot: anybody can write one that names another's content.
-fn snapshot<'a>(world: &World<'a>, key: &Key) -> Option<Original<'a>> {
+/// The content must reference the snapshot too, because any user can create a snapshot that names another's content.
+fn snapshot<'a>(world: &CsiState<'a>, key: &Key) -> Option<DataSource<'a>> {
     let snapshot = &world.view.snapshots.get(key)?.json;
     let name = meta::str_at(snapshot, &["status", "boundVolumeSnapshotContentName"]);
     let content = &world.view.snapshot_contents.get(&Key::new("", name))?.json;
@@ -198,7 +214,7 @@ fn snapshot<'a>(world: &World<'a>, key: &Key) -> Option<Original<'a>> {
     let id = content["status"]["snapshotHandle"].as_str()?.to_owned();
     let may_change =
         meta::annotation(content, "snapshot.storage.kubernetes.io/allow-volume-mode-change") == Some("true");
-    (is_its && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| Original {
+    (is_its && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| DataSource {
         source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
         driver: meta::str_at(content, &["spec", "driver"]),
         size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),

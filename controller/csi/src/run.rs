@@ -1,16 +1,17 @@
-//! The task that carries jobs out while this server leads. Nothing is decided about an object before the view shows what its last job wrote.
+//! The leader's task that executes pending CSI operations (`Job`): driver calls and the resulting API writes. An object
+//! is not reconsidered until the view reflects its last job's writes.
 
 use crate::call::{Dial, call};
-use crate::job::{Answer, Call, Job, Work, Write};
-use crate::world::World;
-use crate::{attach, grow, provision, reclaim, snapshots};
+use crate::job::{Call, DriverResponse, Job, Work, Write};
+use crate::world::CsiState;
+use crate::{attach, expand, provision, reclaim, snapshots};
 use serde_json::json;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
-use skiff_csi::calls::Failure;
-use skiff_csi::terms::{self, Driven, Texts};
+use skiff_csi::calls::DriverError;
+use skiff_csi::convert::{self, CsiVolume, StringMap};
 use skiff_daemon::supervise;
-use skiff_manager::Leading;
+use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_view::{Change, Changes, Identity, Key, Resource, View};
 use std::collections::{HashMap, HashSet};
@@ -21,68 +22,69 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 const ACCOUNT: &str = "csi-controller";
-/// Of one driver at once: one that hangs holds up no other.
+/// Maximum concurrent calls per driver, so that a hanging driver does not block others.
 const CALLS_MAX: usize = 32;
-/// Before a job that changed nothing is done again: doubled from the first to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Each look is at all volumes, so a rest follows it: twenty times as long as it took, and this at least.
+/// Backoff before retrying a job that changed nothing. It doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Minimum pause between passes. Each pass scans all volumes, so the pause is twenty times its duration.
 const REST_MIN: Duration = Duration::from_millis(10);
 
-/// All that is to be done now.
-pub fn jobs(world: &World<'_>) -> Vec<Job> {
+/// All jobs that are currently due.
+pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
     let claims =
         world.view.persistent_volume_claims.iter().filter_map(|(key, claim)| provision::job(world, key, claim));
-    let volumes = world.volumes().filter_map(|volume| reclaim::job(world, volume).or_else(|| grow::job(world, volume)));
+    let volumes =
+        world.volumes().filter_map(|volume| reclaim::job(world, volume).or_else(|| expand::job(world, volume)));
     claims.chain(volumes).chain(attach::jobs(world)).chain(snapshots::jobs(world)).collect()
 }
 
-/// The last job about an object.
-struct Last {
-    /// Another sort of job does not wait for this one's pause.
+/// The last job for an object.
+struct LastJob {
+    /// The job's type. A job of another type does not wait for this one's backoff.
     sort: (&'static str, Discriminant<Work>, bool),
     driver: Option<String>,
-    /// What the view must show; None while it runs.
+    /// The revision that the view must reach. `None` while the job runs.
     revision: Option<u64>,
-    pause: Duration,
-    again: Instant,
+    backoff: Duration,
+    retry_at: Instant,
 }
 
 #[derive(Clone)]
-struct Hands {
-    leading: Leading,
+struct Executor {
+    leading: LeaderContext,
     client: Client,
     dial: Dial,
 }
 
 struct Task {
-    hands: Hands,
+    executor: Executor,
     /// By uid.
-    last: HashMap<String, Last>,
-    /// Each gives the uid, and whether it changed something.
+    last: HashMap<String, LastJob>,
+    /// Each returns the UID and whether it changed anything.
     running: JoinSet<(String, bool)>,
 }
 
 /// Runs while this server leads.
-pub async fn run(leading: Leading, dial: Dial) {
-    let mut news = leading.changes.subscribe();
+pub async fn run(leading: LeaderContext, dial: Dial) {
+    let mut updates = leading.changes.subscribe();
     if leading.view.revision.clone().wait_for(|at| *at >= leading.from_revision).await.is_err() {
         return;
     }
     let client = leading.api.client(UserInfo::service_account("kube-system", ACCOUNT, "")).fenced(leading.term);
-    let mut task = Task { hands: Hands { leading, client, dial }, last: HashMap::new(), running: JoinSet::new() };
+    let mut task = Task { executor: Executor { leading, client, dial }, last: HashMap::new(), running: JoinSet::new() };
     loop {
-        let (begun, view) = (Instant::now(), task.hands.leading.view.read());
-        let mut due = task.look(&view);
+        let (begun, view) = (Instant::now(), task.executor.leading.view.read());
+        let mut due = task.start_due_jobs(&view);
         let has_drivers =
-            !view.csi_nodes.is_empty() || view.persistent_volumes.values().any(|one| Driven::of(one).is_some());
+            !view.csi_nodes.is_empty() || view.persistent_volumes.values().any(|one| CsiVolume::of(one).is_some());
         drop(view);
         let rested = Instant::now() + REST_MIN.max(begun.elapsed() * 20).min(Duration::from_secs(1));
         loop {
             tokio::select! {
                 () = sleep_until(due.max(rested)) => break,
                 Some(Ok((uid, changed))) = task.running.join_next() => task.ended(&uid, changed),
-                heard = news.recv() => match heard {
+                received = updates.recv() => match received {
                     Ok(Changes::These(changes)) if !changes.iter().any(|one| concerns(one, has_drivers)) => continue,
                     Err(RecvError::Closed) => return,
                     _ => {}
@@ -101,21 +103,21 @@ fn concerns(change: &Change, has_drivers: bool) -> bool {
 }
 
 impl Task {
-    /// Begins what can be begun; when to look again if nothing happens.
-    fn look(&mut self, view: &View) -> Instant {
-        let (now, liveness) = (Instant::now(), self.hands.leading.liveness.borrow().clone());
-        let jobs = jobs(&World { view, liveness: &liveness });
-        let is_seen = |last: &Last| last.revision.is_some_and(|revision| revision <= view.revision);
+    /// Starts the jobs that are ready, and returns when to run the next pass.
+    fn start_due_jobs(&mut self, view: &View) -> Instant {
+        let (now, liveness) = (Instant::now(), self.executor.leading.liveness.borrow().clone());
+        let jobs = jobs(&CsiState { view, liveness: &liveness });
+        let is_seen = |last: &LastJob| last.revision.is_some_and(|revision| revision <= view.revision);
         let open: HashSet<_> = jobs.iter().map(|job| job.about.uid.clone()).collect();
         self.last.retain(|uid, last| !is_seen(last) || open.contains(uid));
-        let mut due = now + PAUSE_MAX;
+        let mut due = now + BACKOFF_MAX;
         for job in jobs {
             let (uid, sort) = (job.about.uid.clone(), (job.reason, discriminant(&job.work), job.about.deleting));
             let driver = if let Work::Call(call, _) = &job.work { Some(call.driver.clone()) } else { None };
-            let (pause, not_before) = match self.last.get(&uid) {
+            let (backoff, not_before) = match self.last.get(&uid) {
                 Some(last) if last.revision.is_none() => continue,
-                Some(last) if !is_seen(last) => (last.pause, now + REST_MIN),
-                Some(last) if last.sort == sort => (last.pause, last.again),
+                Some(last) if !is_seen(last) => (last.backoff, now + REST_MIN),
+                Some(last) if last.sort == sort => (last.backoff, last.retry_at),
                 _ => (Duration::ZERO, now),
             };
             if not_before > now {
@@ -123,10 +125,10 @@ impl Task {
             } else if self.last.values().filter(|last| last.revision.is_none() && last.driver == driver).count()
                 < CALLS_MAX
             {
-                self.last.insert(uid.clone(), Last { sort, driver, revision: None, pause, again: now });
-                let work = self.hands.clone().carry_out(job);
+                self.last.insert(uid.clone(), LastJob { sort, driver, revision: None, backoff, retry_at: now });
+                let work = self.executor.clone().execute(job);
                 self.running.spawn(async move {
-                    let changed = supervise::caught_async("drivers", &uid, work).await.unwrap_or(false);
+                    let changed = supervise::catch_panic_async("drivers", &uid, work).await.unwrap_or(false);
                     (uid, changed)
                 });
             }
@@ -136,61 +138,62 @@ impl Task {
 
     fn ended(&mut self, uid: &str, changed: bool) {
         let Some(last) = self.last.get_mut(uid) else { return };
-        last.pause = if changed { Duration::ZERO } else { (last.pause * 2).clamp(PAUSE_FIRST, PAUSE_MAX) };
-        (last.revision, last.again) = (Some(self.hands.client.revision()), Instant::now() + last.pause);
+        last.backoff = if changed { Duration::ZERO } else { (last.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
+        (last.revision, last.retry_at) = (Some(self.executor.client.revision()), Instant::now() + last.backoff);
     }
 }
 
-impl Hands {
-    /// True when it went well and changed something.
-    async fn carry_out(self, Job { about, reason, work }: Job) -> bool {
+impl Executor {
+    /// Returns true if the job succeeded and changed something.
+    async fn execute(self, Job { about, reason, work }: Job) -> bool {
         let (writes, mut failure) = match work {
             Work::Write(write) => (vec![write], None),
             Work::Stuck(why) => (Vec::new(), Some(why)),
-            Work::Call(call, sequel) => {
-                let answer = self.call(*call).await;
-                (sequel(answer.as_ref()), answer.err().map(String::from))
+            Work::Call(call, continuation) => {
+                let response = self.call(*call).await;
+                (continuation(response.as_ref()), response.err().map(String::from))
             }
         };
         let before = self.client.revision();
         for write in writes {
             match self.write(&about, write).await {
                 Ok(()) => {}
-                // Somebody came before: it is decided anew.
+                // A concurrent write won; the next pass decides again.
                 Err(status) if matches!(status.code(), 404 | 409) => return false,
                 Err(status) => {
-                    failure = Some(skiff_csi::calls::short(&status.message));
+                    failure = Some(skiff_csi::calls::sanitize(&status.message));
                     break;
                 }
             }
         }
         let Some(why) = failure else { return self.client.revision() > before };
-        self.tell(&about, true, reason, why).await;
+        self.record_event(&about, true, reason, why).await;
         false
     }
 
-    async fn call(&self, asked: Call) -> Result<Answer, Failure> {
-        // A driver knows nothing of terms: a server that was cut off or paused finds out here, before it detaches by an old view.
+    async fn call(&self, driver_call: Call) -> Result<DriverResponse, DriverError> {
+        // Drivers are not fenced by term, so confirm leadership first. Otherwise a partitioned or paused server could
+        // detach a volume based on a stale view.
         let store = self.leading.api.store();
-        let is_heard = store.barrier().await.is_ok();
-        if !is_heard || store.leadership().borrow().term != self.leading.term {
-            return Err(Failure::open("this server does not lead any more".into()));
+        let has_quorum = store.barrier().await.is_ok();
+        if !has_quorum || store.leadership().borrow().term != self.leading.term {
+            return Err(DriverError::uncertain("this server is no longer the leader".into()));
         }
-        let mut secrets = Texts::new();
-        if let (Some(key), Some(kind)) = (&asked.secret, skiff_api::kinds::by_resource("", "v1", "secrets")) {
-            let secret = self.client.get(&kind, &key.namespace, &key.name).await.map_err(|status| Failure {
+        let mut secrets = StringMap::new();
+        if let (Some(key), Some(kind)) = (&driver_call.secret, skiff_api::kinds::by_resource("", "v1", "secrets")) {
+            let secret = self.client.get(&kind, &key.namespace, &key.name).await.map_err(|status| DriverError {
                 message: format!("reading the Secret {key} for the driver: {}", status.message),
                 is_final: status.code() == 404,
             })?;
-            secrets = terms::secrets(&secret).map_err(Failure::refused)?;
+            secrets = convert::secrets(&secret).map_err(DriverError::definite)?;
         }
-        call(&self.dial, &self.leading.view, asked, secrets).await
+        call(&self.dial, &self.leading.view, driver_call, secrets).await
     }
 
     async fn write(&self, about: &Identity, write: Write) -> Result<(), Box<Status>> {
         let kinds = self.leading.view.read().kinds().clone();
         let kind = |of: &Identity| kinds.by_resource(&of.resource.group, "v1", &of.resource.plural);
-        let (of, below, patch) = match write {
+        let (of, subresource, patch) = match write {
             Write::Change(of, mut patch) => {
                 patch["metadata"]["resourceVersion"] = json!(of.resource_version);
                 (of, "", patch)
@@ -206,16 +209,16 @@ impl Hands {
                 return self.client.delete(&kind, "", &of.key.name, &options).await.map(drop).map_err(Box::new);
             }
             Write::Event(reason, message) => {
-                self.tell(about, false, reason, message).await;
+                self.record_event(about, false, reason, message).await;
                 return Ok(());
             }
         };
         let kind = kind(&of).ok_or_else(Status::no_such_resource)?;
-        self.client.patch(&kind, &of.key.namespace, &of.key.name, below, PatchType::Merge, &patch).await?;
+        self.client.patch(&kind, &of.key.namespace, &of.key.name, subresource, PatchType::Merge, &patch).await?;
         Ok(())
     }
 
-    async fn tell(&self, about: &Identity, warning: bool, reason: &'static str, message: String) {
+    async fn record_event(&self, about: &Identity, warning: bool, reason: &'static str, message: String) {
         let (resource, key) = (Resource::clone(&about.resource), Key::clone(&about.key));
         let Some(kind) = self.leading.view.read().kinds().stored(&resource.group, &resource.plural) else { return };
         let note = EventNote {

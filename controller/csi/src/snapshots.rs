@@ -1,34 +1,35 @@
-//! Snapshots, where their kinds are defined: a VolumeSnapshot is to a VolumeSnapshotContent what a claim is to a volume.
+//! The CSI snapshot controller, active if the snapshot CRDs are installed. A VolumeSnapshot relates to a
+//! VolumeSnapshotContent as a PVC does to a PV.
 //!
 //! Source: Kubernetes documentation, "Volume Snapshots" and "Volume Snapshot Classes".
 
-use crate::job::{Job, Request, Work, Write, hold, is_held, release, size};
-use crate::parameters::{Parameters, note, noted};
+use crate::job::{Job, Request, Work, Write, add_finalizer, has_finalizer, remove_finalizer, size};
+use crate::parameters::{Parameters, secret_annotations, secret_from_annotations};
 use crate::provision::{SNAPSHOTS, is_source};
-use crate::world::{Near, Volume, World};
+use crate::world::{CsiState, Near, Volume};
 use serde_json::{Value, json};
 use skiff_api::meta;
+use skiff_csi::convert::{StringMap, string_map};
 use skiff_csi::csi::{CreateSnapshotRequest, DeleteSnapshotRequest, Snapshot};
-use skiff_csi::terms::{Texts, texts};
 use skiff_view::{Document, Key};
 
-const HAS_CONTENT: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
-const HAS_DATA: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
+const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 const SECRET: &str = "snapshot.storage.kubernetes.io/deletion-secret";
 const DEFAULT_MARK: &str = "snapshot.storage.kubernetes.io/is-default-class";
-/// On a snapshot that is held here, and not by a controller that a driver has brought.
+/// Marks a snapshot whose finalizer belongs to this controller rather than to a driver's own.
 const OURS: &str = "skiff.dev/snapshot-of-driver";
-/// On the content of a volume that is not reached from everywhere: where it was asked for, and will be asked to go.
+/// For a node-local volume, the node where the snapshot is created and later deleted.
 const NODE: &str = "skiff.dev/snapshot-node";
 
-pub fn jobs(world: &World<'_>) -> Vec<Job> {
+pub fn jobs(world: &CsiState<'_>) -> Vec<Job> {
     let (snapshots, contents) = (world.view.snapshots.values(), world.view.snapshot_contents.values());
     let snapshots = snapshots.filter_map(|one| Some(snapshot(world, one)?.about(&one.identity, "SnapshotFailed")));
     let contents = contents.filter_map(|one| Some(content(world, one)?.about(&one.identity, "SnapshotFailed")));
     snapshots.chain(contents).collect()
 }
 
-fn snapshot(world: &World<'_>, Document { identity: about, json }: &Document) -> Option<Work> {
+fn snapshot(world: &CsiState<'_>, Document { identity: about, json }: &Document) -> Option<Work> {
     let source = &json["spec"]["source"];
     let name = source["volumeSnapshotContentName"].as_str().map_or(format!("snapcontent-{}", about.uid), String::from);
     let content = world.view.snapshot_contents.get(&Key::new("", &name)).filter(|content| {
@@ -37,31 +38,33 @@ fn snapshot(world: &World<'_>, Document { identity: about, json }: &Document) ->
         is_open && named["namespace"] == about.key.namespace && named["name"] == about.key.name
     });
     if about.deleting {
-        let is_ours = is_held(about, HAS_CONTENT) && meta::annotation(json, OURS).is_some();
+        let is_ours = has_finalizer(about, SNAPSHOT_FINALIZER) && meta::annotation(json, OURS).is_some();
         return match content.filter(|content| content.json["spec"]["deletionPolicy"] == "Delete") {
             _ if !is_ours || is_source(world, "VolumeSnapshot", &about.key) => None,
             Some(content) if content.identity.deleting => None,
             Some(content) => Some(Work::Write(Write::Delete(content.identity.clone()))),
-            None => Some(Work::Write(release(about, HAS_CONTENT))),
+            None => Some(Work::Write(remove_finalizer(about, SNAPSHOT_FINALIZER))),
         };
     }
     let claim = source["persistentVolumeClaimName"].as_str().map(|name| Key::new(&about.key.namespace, name));
     let volume = claim.and_then(|claim| world.volume_of(&claim));
     let driver = content.map(|content| meta::str_at(&content.json, &["spec", "driver"])).or(volume.map(Volume::driver));
     let Some(driver) = driver else {
-        return Some(Work::Stuck("its source is not there, not bound, or of no CSI driver".into()));
+        return Some(Work::Stuck("its source is missing, not bound, or not a CSI volume".into()));
     };
     Some(Work::Write(match content {
         _ if !world.serves(driver) => return None,
-        _ if !is_held(about, HAS_CONTENT) => hold(about, HAS_CONTENT, json!({OURS: driver})),
+        _ if !has_finalizer(about, SNAPSHOT_FINALIZER) => {
+            add_finalizer(about, SNAPSHOT_FINALIZER, json!({OURS: driver}))
+        }
         Some(content) if content.json["spec"]["volumeSnapshotRef"]["uid"] != about.uid => {
             Write::Change(content.identity.clone(), json!({"spec": {"volumeSnapshotRef": {"uid": about.uid}}}))
         }
-        Some(content) => Write::Status(about.clone(), news(json, shown(&content.json))?),
-        // Another would be of a later time, under the same name.
+        Some(content) => Write::Status(about.clone(), changed_status(json, snapshot_status(&content.json))?),
+        // Do not retake it: a new snapshot would have later data under the same name.
         None if json["status"]["boundVolumeSnapshotContentName"].is_string() => {
             let lost = json!({"readyToUse": false, "error": {"message": "its VolumeSnapshotContent is gone"}});
-            Write::Status(about.clone(), news(json, lost)?)
+            Write::Status(about.clone(), changed_status(json, lost)?)
         }
         None => match new_content(world, json, name, volume?) {
             Ok(object) => Write::Create(object),
@@ -70,14 +73,14 @@ fn snapshot(world: &World<'_>, Document { identity: about, json }: &Document) ->
     }))
 }
 
-/// The fields of a status, unless the object has them.
-fn news(object: &Value, status: Value) -> Option<Value> {
+/// Returns `status` if it differs from the object's.
+fn changed_status(object: &Value, status: Value) -> Option<Value> {
     let differs = status.as_object()?.iter().any(|(field, value)| object["status"][field] != *value);
     differs.then_some(status)
 }
 
-/// What a snapshot says of its content.
-fn shown(content: &Value) -> Value {
+/// The snapshot status that corresponds to a content.
+fn snapshot_status(content: &Value) -> Value {
     let status = &content["status"];
     let taken = status["creationTime"].as_i64().and_then(|ns| jiff::Timestamp::from_nanosecond(ns.into()).ok());
     json!({
@@ -88,11 +91,11 @@ fn shown(content: &Value) -> Value {
 
 fn parameters(class: &Value, content: &str, snapshot: &Value) -> Parameters {
     let key = Key::new(meta::str_at(snapshot, &["namespace"]), meta::str_at(snapshot, &["name"]));
-    let (made, asker) = (("volumesnapshotcontent", content.into()), ("volumesnapshot", key));
-    Parameters { all: texts(&class["parameters"]), made, asker, annotations: Texts::new() }
+    let (created, requester) = (("volumesnapshotcontent", content.into()), ("volumesnapshot", key));
+    Parameters { all: string_map(&class["parameters"]), created, requester, annotations: StringMap::new() }
 }
 
-fn new_content(world: &World<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
+fn new_content(world: &CsiState<'_>, snapshot: &Value, name: String, volume: Volume<'_>) -> Result<Value, String> {
     let (driver, named) = (volume.driver(), snapshot["spec"]["volumeSnapshotClassName"].as_str());
     let is_meant = |class: &&Value| {
         let is_default = meta::annotation(class, DEFAULT_MARK) == Some("true");
@@ -100,17 +103,20 @@ fn new_content(world: &World<'_>, snapshot: &Value, name: String, volume: Volume
     };
     let classes: Vec<_> = world.view.snapshot_classes.values().map(|class| &class.json).filter(is_meant).collect();
     let [class] = classes[..] else {
-        return Err(format!("it names no VolumeSnapshotClass of the driver {driver}, nor is exactly one its default"));
+        return Err(format!(
+            "it names no VolumeSnapshotClass of driver {driver}, and the driver has no single default class"
+        ));
     };
     let reference = json!({"apiVersion": format!("{SNAPSHOTS}/v1"), "kind": "VolumeSnapshot",
         "namespace": meta::namespace(snapshot), "name": meta::name(snapshot), "uid": meta::uid(snapshot)});
-    let mut annotations = note(SECRET, parameters(class, &name, &reference).secret("snapshotter")?.as_ref());
+    let mut annotations =
+        secret_annotations(SECRET, parameters(class, &name, &reference).secret("snapshotter")?.as_ref());
     if let [node] = &world.nodes(driver, Near::Volume(volume.object))[..] {
         annotations.insert(NODE.into(), node.clone());
     }
     Ok(json!({
         "apiVersion": format!("{SNAPSHOTS}/v1"), "kind": "VolumeSnapshotContent",
-        "metadata": {"name": name, "annotations": annotations, "finalizers": [HAS_DATA]},
+        "metadata": {"name": name, "annotations": annotations, "finalizers": [CONTENT_FINALIZER]},
         "spec": {
             "driver": driver, "deletionPolicy": class["deletionPolicy"], "volumeSnapshotClassName": meta::name(class),
             "source": {"volumeHandle": volume.handle()}, "sourceVolumeMode": volume.driven.spec.volume_mode, "volumeSnapshotRef": reference,
@@ -118,49 +124,61 @@ fn new_content(world: &World<'_>, snapshot: &Value, name: String, volume: Volume
     }))
 }
 
-fn content(world: &World<'_>, Document { identity, json }: &Document) -> Option<Work> {
+fn content(world: &CsiState<'_>, Document { identity, json }: &Document) -> Option<Work> {
     let (about, spec) = (identity.clone(), &json["spec"]);
     let (driver, snapshot) = (meta::str_at(spec, &["driver"]), &spec["volumeSnapshotRef"]);
-    let is_going =
+    let is_deleting =
         about.deleting && world.view.identity(meta::str_at(snapshot, &["uid"])).is_none_or(|one| one.deleting);
-    if !is_going && json["status"]["readyToUse"] == true || !world.serves(driver) {
+    if !is_deleting && json["status"]["readyToUse"] == true || !world.serves(driver) {
         return None;
     }
-    if !is_held(&about, HAS_DATA) {
-        return (!about.deleting).then(|| Work::Write(hold(&about, HAS_DATA, json!({}))));
+    if !has_finalizer(&about, CONTENT_FINALIZER) {
+        return (!about.deleting).then(|| Work::Write(add_finalizer(&about, CONTENT_FINALIZER, json!({}))));
     }
     let near = meta::annotation(json, NODE).map_or(Near::Anywhere, Near::Node);
-    let call = |request| world.call(driver, near, noted(SECRET, &texts(&json["metadata"]["annotations"])), request);
+    let call = |request| {
+        world.call(
+            driver,
+            near,
+            secret_from_annotations(SECRET, &string_map(&json["metadata"]["annotations"])),
+            request,
+        )
+    };
     let class = world.view.snapshot_classes.get(&Key::new("", meta::str_at(spec, &["volumeSnapshotClassName"])));
-    let by_hand = spec["source"]["snapshotHandle"].as_str();
-    Some(match (json["status"]["snapshotHandle"].as_str().or(by_hand), class) {
-        _ if is_going && spec["deletionPolicy"] != "Delete" => Work::Write(release(&about, HAS_DATA)),
-        (Some(id), _) if is_going => {
-            let request = DeleteSnapshotRequest { snapshot_id: id.into(), secrets: Texts::new() };
+    let preprovisioned = spec["source"]["snapshotHandle"].as_str();
+    Some(match (json["status"]["snapshotHandle"].as_str().or(preprovisioned), class) {
+        _ if is_deleting && spec["deletionPolicy"] != "Delete" => {
+            Work::Write(remove_finalizer(&about, CONTENT_FINALIZER))
+        }
+        (Some(id), _) if is_deleting => {
+            let request = DeleteSnapshotRequest { snapshot_id: id.into(), secrets: StringMap::new() };
             call(Request::DeleteSnapshot(request))
-                .then(move |answer| answer.iter().map(|_| release(&about, HAS_DATA)).collect())
+                .then(move |response| response.iter().map(|_| remove_finalizer(&about, CONTENT_FINALIZER)).collect())
         }
-        _ if by_hand.is_some() => {
-            Work::Write(Write::Status(about, json!({"snapshotHandle": by_hand, "readyToUse": true})))
+        _ if preprovisioned.is_some() => {
+            Work::Write(Write::Status(about, json!({"snapshotHandle": preprovisioned, "readyToUse": true})))
         }
-        (_, None) if is_going => Work::Write(release(&about, HAS_DATA)),
+        (_, None) if is_deleting => Work::Write(remove_finalizer(&about, CONTENT_FINALIZER)),
         (_, None) => Work::Stuck("its VolumeSnapshotClass is gone".into()),
-        // Also for one that is going: the driver may have taken it, and only its answer says what is to be deleted.
+        // Also call it during deletion: the driver may have taken the snapshot, and only its response gives the ID to
+        // delete.
         (_, Some(class)) => {
             let request = CreateSnapshotRequest {
                 source_volume_id: meta::str_at(spec, &["source", "volumeHandle"]).into(),
                 name: format!("snapshot-{}", snapshot["uid"].as_str().unwrap_or(&about.uid)),
-                secrets: Texts::new(),
+                secrets: StringMap::new(),
                 parameters: parameters(&class.json, &about.key.name, snapshot).of_driver(),
             };
             let before = json.clone();
-            call(Request::Snapshot(request)).then(move |answer| {
-                let status = match answer {
-                    Ok(answer) => taken(&answer.snapshot),
-                    Err(failure) if failure.is_final && is_going => return vec![release(&about, HAS_DATA)],
+            call(Request::Snapshot(request)).then(move |response| {
+                let status = match response {
+                    Ok(response) => taken(&response.snapshot),
+                    Err(failure) if failure.is_final && is_deleting => {
+                        return vec![remove_finalizer(&about, CONTENT_FINALIZER)];
+                    }
                     Err(failure) => json!({"readyToUse": false, "error": {"message": failure.message}}),
                 };
-                Vec::from_iter(news(&before, status).map(|status| Write::Status(about, status)))
+                Vec::from_iter(changed_status(&before, status).map(|status| Write::Status(about, status)))
             })
         }
     })

@@ -1,8 +1,8 @@
-//! What is decided where a wrong step would lose data or hand them to another.
+//! Tests of the CSI decisions where a mistake would lose or leak data.
 
 use crate::job::{Work, Write};
 use crate::run::jobs;
-use crate::world::{LABEL, World};
+use crate::world::{CsiState, LABEL};
 use serde_json::{Value, json};
 use skiff_api::fencing::{FENCES, UNREACHABLE};
 use skiff_reconcile::{Liveness, NodeLiveness};
@@ -13,7 +13,8 @@ const GOING: &str = "2026-01-01T00:00:00Z";
 /// `group/plural/namespace/name`, and the object; its uid is its name.
 type Object = (&'static str, Value);
 
-/// The driver `d` on node `b`, and its volume `v`, bound to the claim `c`; later objects replace earlier ones, null removes. Node `a` is silent if `lapsed` says anything.
+/// The fixture is driver `d` on node `b`, and its volume `v` bound to PVC `c`. Later objects replace earlier ones, and
+/// null removes them. Node `a` is unreachable if `lapsed` is set.
 #[track_caller]
 fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
     let usual = [
@@ -42,7 +43,7 @@ fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
         Work::Write(Write::Create(value) | Write::Change(_, value) | Write::Status(_, value)) => value.to_string(),
         Work::Write(Write::Event(_, message)) => message,
     };
-    let world = World { view: &view, liveness: &Liveness(lost.into_iter().collect()) };
+    let world = CsiState { view: &view, liveness: &Liveness(lost.into_iter().collect()) };
     let found: Vec<_> = jobs(&world).into_iter().map(|job| said(job.work)).collect();
     let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(line, part)| line.contains(part));
     assert!(fits, "{found:?} instead of {expect:?}");
@@ -61,7 +62,7 @@ fn attachment(going: Option<&str>) -> Object {
     ("storage.k8s.io/volumeattachments//x", json!({"metadata": metadata, "spec": spec, "status": {"attached": true}}))
 }
 
-/// It says that it uses the volume.
+/// A node that reports the volume as in use.
 fn node(taint: &str) -> Object {
     let status = json!({"volumesInUse": ["kubernetes.io/csi/d^h"]});
     (
@@ -71,7 +72,7 @@ fn node(taint: &str) -> Object {
 }
 
 #[test]
-fn a_volume_leaves_a_node_that_has_let_go_or_is_fenced() {
+fn detaches_only_when_released_or_fenced() {
     let pod = |path, node: &str| {
         (
             path,
@@ -91,7 +92,7 @@ fn a_volume_leaves_a_node_that_has_let_go_or_is_fenced() {
 }
 
 #[test]
-fn data_go_when_nobody_has_them_and_by_a_node_that_is_trusted() {
+fn deletes_unused_data_through_trusted_node() {
     let (gone, released) = (|| ("/persistentvolumeclaims/n/c", Value::Null), || volume("Delete", "Released"));
     check(&[gone(), released()], None, &["b Delete"]);
     check(&[released()], None, &[]);
@@ -107,7 +108,7 @@ fn data_go_when_nobody_has_them_and_by_a_node_that_is_trusted() {
 }
 
 #[test]
-fn a_copy_is_of_ones_own_and_fits() {
+fn clone_source_must_be_owned_and_compatible() {
     let claim = |source: &Value, size: &str, mode: &str| {
         let metadata = json!({"finalizers": ["skiff.dev/provisioning"], "annotations": {"volume.kubernetes.io/storage-provisioner": "d"}});
         let spec = json!({"storageClassName": "k", "dataSourceRef": source, "volumeMode": mode, "resources": {"requests": {"storage": size}}});
@@ -115,7 +116,7 @@ fn a_copy_is_of_ones_own_and_fits() {
     };
     let mut source = json!({"kind": "PersistentVolumeClaim", "name": "c"});
     check(&[claim(&source, "2", "Filesystem")], None, &[r#"volume: Some(Handle { id: "h" })"#]);
-    check(&[claim(&source, "1", "Filesystem")], None, &["ask for that at least"]);
+    check(&[claim(&source, "1", "Filesystem")], None, &["request at least that"]);
     check(&[claim(&source, "2", "Block")], None, &["another volumeMode"]);
     source["namespace"] = "other".into();
     check(&[claim(&source, "2", "Filesystem")], None, &["own namespace"]);
@@ -129,5 +130,5 @@ fn a_copy_is_of_ones_own_and_fits() {
         ("snapshot.storage.k8s.io/volumesnapshots/n/s", snapshot),
         ("snapshot.storage.k8s.io/volumesnapshotcontents//t", content),
     ];
-    check(&stolen, None, &["is not there", "is not there"]);
+    check(&stolen, None, &["is missing", "is missing"]);
 }

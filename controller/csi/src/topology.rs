@@ -1,23 +1,24 @@
-//! Where a new volume is to be reached from, in the driver's own keys; and its answer as a volume's affinity.
+//! CSI topology: the accessibility requirements of a new volume, and the node affinity of the result.
 
-use crate::world::World;
+use crate::world::CsiState;
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 use skiff_api::meta;
+use skiff_csi::convert::StringMap;
 use skiff_csi::csi::{Topology, TopologyRequirement};
-use skiff_csi::terms::Texts;
 use std::collections::BTreeSet;
 
-/// `node`: where the claim's first pod is, which stays there. Without one, claims begin at different places, by their `uid`.
+/// `node` is the selected node of the PVC's first pod. Without one, the preferred order is rotated by `uid` to spread
+/// volumes.
 pub fn required(
-    world: &World<'_>,
+    world: &CsiState<'_>,
     class: &StorageClass,
     node: Option<&str>,
     uid: &str,
 ) -> Result<Option<TopologyRequirement>, String> {
     let nodes = world.view.csi_nodes.iter().map(|(key, _)| key.name.as_str());
     let nodes = nodes.filter(|name| node.is_none_or(|node| node == *name) && is_allowed(class, &world.labels(name)));
-    let places: BTreeSet<Texts> = nodes.filter_map(|name| place(world, name, &class.provisioner)).collect();
+    let places: BTreeSet<StringMap> = nodes.filter_map(|name| place(world, name, &class.provisioner)).collect();
     if places.is_empty() {
         let at = node.map_or("any node".into(), |node| format!("node {node}, where the pod is"));
         return Err(format!(
@@ -32,19 +33,19 @@ pub fn required(
     Ok(Some(TopologyRequirement { requisite, preferred }))
 }
 
-fn place(world: &World<'_>, node: &str, driver: &str) -> Option<Texts> {
+fn place(world: &CsiState<'_>, node: &str, driver: &str) -> Option<StringMap> {
     let (keys, mut labels) = (meta::list_at(world.entry(node, driver)?, &["topologyKeys"]), world.labels(node));
     keys.iter().map(|key| labels.remove_entry(key.as_str()?)).collect()
 }
 
-fn is_allowed(class: &StorageClass, labels: &Texts) -> bool {
+fn is_allowed(class: &StorageClass, labels: &StringMap) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let mut each = terms.iter().map(|term| term.match_label_expressions.as_deref().unwrap_or_default());
     terms.is_empty()
         || each.any(|all| all.iter().all(|one| labels.get(&one.key).is_some_and(|is| one.values.contains(is))))
 }
 
-/// Null: it is reached from everywhere.
+/// The PV's node affinity. Null if the volume is accessible everywhere.
 pub fn affinity(places: &[Topology]) -> Value {
     let term = |place: &Topology| {
         let each = place.segments.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));

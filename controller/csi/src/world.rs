@@ -1,15 +1,15 @@
-//! What jobs are decided by, and where a driver's controller service may be asked.
+//! The cluster state that the CSI controllers read, and the nodes trusted to run a driver's controller service.
 //!
-//! That a node says it has a driver is not enough: a stolen one would be handed the secrets of the storage, and say which volume a claim gets. Who may write to
-//! `kube-system` decides, by a label on the driver's pods.
+//! A node's own claim to have a driver is not trusted, because a compromised node would receive storage secrets and
+//! choose volumes. Trust comes from a label on the driver's pods in `kube-system`.
 
 use crate::job::{Call, Request};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::Value;
 use skiff_api::meta;
-use skiff_csi::terms::{Driven, Texts};
+use skiff_csi::convert::{CsiVolume, StringMap};
 use skiff_reconcile::Liveness;
-use skiff_view::claims::reach;
+use skiff_view::claims::node_terms;
 use skiff_view::{Identity, Key, Resource, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use std::sync::Arc;
 /// Its value is the driver's name.
 pub const LABEL: &str = "skiff.dev/csi-controller";
 
-pub struct World<'a> {
+pub struct CsiState<'a> {
     pub view: &'a View,
     pub liveness: &'a Liveness,
 }
 
-/// Which of a driver's nodes are asked, if it has such a one: there are drivers of which each node knows its own volumes only.
+/// The preferred nodes for a call. With some drivers, each node only knows its own volumes.
 #[derive(Clone, Copy)]
 pub enum Near<'a> {
     Anywhere,
@@ -30,32 +30,33 @@ pub enum Near<'a> {
     Volume(&'a PersistentVolume),
 }
 
-impl<'a> World<'a> {
-    /// A node makes no pods but those that it controls itself, and changes the labels of none.
+impl<'a> CsiState<'a> {
+    /// Nodes that run a labelled pod. A node can only create mirror pods, which are excluded, and cannot change labels.
     fn trusted_nodes(&self, driver: &str) -> BTreeSet<String> {
-        let labels = Texts::from([(LABEL.into(), driver.into())]);
+        let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let pods = self.view.pods_labelled("kube-system", &labels).map(|(_, pod)| pod);
         let pods =
             pods.filter(|pod| !pod.is_finished() && pod.identity.controller().is_none_or(|by| &*by.kind != "Node"));
         pods.filter_map(|pod| pod.node.as_deref().map(String::from)).collect()
     }
 
-    /// Whether the driver has left the work of its sidecars to us.
+    /// Whether the driver relies on Skiff instead of its own sidecars.
     pub fn serves(&self, driver: &str) -> bool {
         !self.trusted_nodes(driver).is_empty()
     }
 
-    /// Those that may be asked, whether they answer or not.
+    /// The candidate nodes, whether or not they are reachable.
     pub fn nodes(&self, driver: &str, near: Near<'_>) -> Vec<String> {
         let is_near = |node: &String| match near {
             Near::Anywhere => true,
             Near::Node(name) => name == node,
             Near::Volume(volume) => {
-                reach(volume).is_none_or(|terms| terms.iter().any(|term| term.matches(node, &self.labels(node))))
+                node_terms(volume).is_none_or(|terms| terms.iter().any(|term| term.matches(node, &self.labels(node))))
             }
         };
-        // Where each node has the driver, one that is away is waited for: another would say of a volume it never had that it is deleted.
-        let labels = Texts::from([(LABEL.into(), driver.into())]);
+        // With a DaemonSet driver, wait for the volume's own node. Another node would report an unknown volume as
+        // deleted.
+        let labels = StringMap::from([(LABEL.into(), driver.into())]);
         let mut owners =
             self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
         let waits = matches!(near, Near::Volume(_)) && owners.any(|by| &*by.kind == "DaemonSet");
@@ -69,11 +70,11 @@ impl<'a> World<'a> {
         Call { driver: driver.into(), nodes, secret, request }
     }
 
-    pub fn labels(&self, node: &str) -> Texts {
+    pub fn labels(&self, node: &str) -> StringMap {
         self.view.nodes.get(&Key::new("", node)).and_then(|node| node.metadata.labels.clone()).unwrap_or_default()
     }
 
-    /// What a node's CSINode says of a driver.
+    /// A driver's entry in a node's CSINode.
     pub fn entry(&self, node: &str, driver: &str) -> Option<&'a Value> {
         let object = &self.view.csi_nodes.get(&Key::new("", node))?.json;
         meta::list_at(object, &["spec", "drivers"]).iter().find(|one| one["name"] == driver)
@@ -87,18 +88,18 @@ impl<'a> World<'a> {
     pub fn volume(&self, name: &str) -> Option<Volume<'a>> {
         let key = Key::new("", name);
         let object = self.view.persistent_volumes.get(&key)?;
-        let driven = Driven::of(object)?;
+        let driven = CsiVolume::of(object)?;
         let identity = self.view.identity_at(&Resource::new("", "v1", "persistentvolumes"), &key)?;
         Some(Volume { identity, object, driven })
     }
 
-    /// The same, by the claim that is bound to it.
+    /// The CSI volume that is bound to a PVC.
     pub fn volume_of(&self, claim: &Key) -> Option<Volume<'a>> {
         self.volume(self.view.volume_of(claim)?.metadata.name.as_deref()?)
     }
 
     pub fn volumes(&self) -> impl Iterator<Item = Volume<'a>> {
-        self.view.persistent_volumes.values().filter_map(|object| self.volume(Driven::of(object)?.name))
+        self.view.persistent_volumes.values().filter_map(|object| self.volume(CsiVolume::of(object)?.name))
     }
 }
 
@@ -106,7 +107,7 @@ impl<'a> World<'a> {
 pub struct Volume<'a> {
     pub identity: &'a Arc<Identity>,
     pub object: &'a PersistentVolume,
-    pub driven: Driven<'a>,
+    pub driven: CsiVolume<'a>,
 }
 
 impl<'a> Volume<'a> {

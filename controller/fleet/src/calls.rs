@@ -1,5 +1,5 @@
-//! Streams to a node that a client asked for: logs, exec, attach, port-forward. The agent dials, so a node behind NAT works: this side asks, and the
-//! agent opens a stream that names the request.
+//! Reverse streams to a node for logs, exec, attach and port-forward. The server sends a call and the agent opens a
+//! stream with its ID, so nodes behind NAT work.
 
 use skiff_proto::fleet as pb;
 use std::collections::HashMap;
@@ -9,35 +9,35 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Frames that may wait in either direction.
+/// Frames buffered in each direction.
 const QUEUE: usize = 32;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a stream could not be had.
+/// Why a stream could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("node {0} is not connected to this server")]
     NotConnected(String),
     #[error("node {0} did not open the stream within 5 s")]
-    NoAnswer(String),
+    Timeout(String),
 }
 
 /// Both directions of an open stream.
 pub struct CallStream {
     pub send: mpsc::Sender<pb::Frame>,
     pub receive: mpsc::Receiver<pb::Frame>,
-    pub over: Over,
+    pub cancel_handle: CancelHandle,
 }
 
-/// How to tell the agent that its stream is not wanted any more.
-pub struct Over {
+/// A handle to cancel a stream on the agent.
+pub struct CancelHandle {
     id: String,
     agent: mpsc::Sender<Result<pb::Call, tonic::Status>>,
 }
 
-impl Over {
-    /// Tells it. The stream itself may be full in both directions, with the agent waiting for a program that reads nothing.
-    pub async fn tell(self) {
+impl CancelHandle {
+    /// Cancels the stream out of band, because it may be blocked in both directions.
+    pub async fn cancel(self) {
         let _ = self.agent.send(Ok(pb::Call { id: self.id, kind: None, over: true })).await;
     }
 }
@@ -48,9 +48,9 @@ type Frames = (mpsc::Sender<pb::Frame>, mpsc::Receiver<pb::Frame>);
 /// Agents that listen for calls, and calls that wait for their stream.
 pub struct Calls {
     agents: Mutex<HashMap<String, mpsc::Sender<Result<pb::Call, tonic::Status>>>>,
-    /// By call: the node that may answer it, and where the stream goes.
+    /// By call ID: the node that may open the stream, and the waiting caller.
     waiting: Mutex<HashMap<String, (String, oneshot::Sender<Frames>)>>,
-    /// Tells this server's calls from another's, and from those before a restart.
+    /// Distinguishes this process's call IDs from those of other servers and earlier runs.
     incarnation: u64,
     next: AtomicU64,
 }
@@ -67,42 +67,44 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Calls {
-    /// An agent listens. The newest connection of a node counts.
+    /// Registers an agent's call stream, replacing any earlier one of its node.
     pub fn listen(&self, node: &str) -> mpsc::Receiver<Result<pb::Call, tonic::Status>> {
         let (send, receive) = mpsc::channel(64);
         lock(&self.agents).insert(node.to_owned(), send);
         receive
     }
 
-    /// Asks a node for a stream.
+    /// Requests a stream from a node.
     pub async fn open(&self, node: &str, kind: pb::call::Kind) -> Result<CallStream, CallError> {
         let agent = lock(&self.agents).get(node).cloned().ok_or_else(|| CallError::NotConnected(node.into()))?;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let id = format!("{node}/{:x}/{number}", self.incarnation);
-        let (answer, opened) = oneshot::channel();
-        lock(&self.waiting).insert(id.clone(), (node.to_owned(), answer));
+        let (caller, opened) = oneshot::channel();
+        lock(&self.waiting).insert(id.clone(), (node.to_owned(), caller));
         let call = pb::Call { id: id.clone(), kind: Some(kind), over: false };
         let result = match agent.send(Ok(call)).await {
             Err(_) => Err(CallError::NotConnected(node.into())),
             Ok(()) => match tokio::time::timeout(OPEN_TIMEOUT, opened).await {
-                Ok(Ok((send, receive))) => Ok(CallStream { send, receive, over: Over { id: id.clone(), agent } }),
-                _ => Err(CallError::NoAnswer(node.into())),
+                Ok(Ok((send, receive))) => {
+                    Ok(CallStream { send, receive, cancel_handle: CancelHandle { id: id.clone(), agent } })
+                }
+                _ => Err(CallError::Timeout(node.into())),
             },
         };
         lock(&self.waiting).remove(&id);
         result
     }
 
-    /// An agent opened the stream for a call. Gives its outgoing frames, unless nobody waits (any more) for this call from this node.
+    /// Connects an agent's stream to its call. Returns `None` unless that call is waiting for this node.
     pub fn opened(&self, node: &str, id: &str) -> Option<(mpsc::Receiver<pb::Frame>, mpsc::Sender<pb::Frame>)> {
         let mut waiting = lock(&self.waiting);
         if waiting.get(id).is_none_or(|(expected, _)| expected != node) {
             return None;
         }
-        let (_, answer) = waiting.remove(id)?;
+        let (_, caller) = waiting.remove(id)?;
         let (to_agent, outgoing) = mpsc::channel(QUEUE);
         let (incoming, from_agent) = mpsc::channel(QUEUE);
-        answer.send((to_agent, from_agent)).ok()?;
+        caller.send((to_agent, from_agent)).ok()?;
         Some((outgoing, incoming))
     }
 }
@@ -111,9 +113,9 @@ impl Calls {
 mod tests {
     use super::*;
 
-    /// A call is answered by the node that it was made to, once.
+    /// Only the called node can open the stream, and only once.
     #[tokio::test]
-    async fn only_who_was_asked_answers() {
+    async fn only_called_node_can_open_stream() {
         let calls = std::sync::Arc::new(Calls::default());
         let mut asked = calls.listen("a2");
         let _other = calls.listen("a1");
@@ -122,9 +124,9 @@ mod tests {
             tokio::spawn(async move { caller.open("a2", pb::call::Kind::Logs(Default::default())).await.is_ok() });
         let call = asked.recv().await.unwrap().unwrap();
         assert!(calls.opened("a1", &call.id).is_none(), "another node's call");
-        assert!(calls.opened("a2", "a2/0/0").is_none(), "a call that nobody made");
+        assert!(calls.opened("a2", "a2/0/0").is_none(), "an unknown call");
         assert!(calls.opened("a2", &call.id).is_some());
         assert!(opening.await.unwrap());
-        assert!(calls.opened("a2", &call.id).is_none(), "a second answer");
+        assert!(calls.opened("a2", &call.id).is_none(), "a duplicate response");
     }
 }

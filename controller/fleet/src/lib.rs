@@ -1,32 +1,34 @@
-//! The agents' side of the control plane: what each node should run and know goes down one stream, what became of it comes up.
+//! The fleet service: the control plane's gRPC endpoint for agents. Each node receives its desired state and reports
+//! its status over one stream.
 //!
 //! ```text
-//!   view -> board (one interest: what concerns each node) -> session -> agent
-//!   agent -> session -> NodeApi (the API)         agent -> beats -> liveness (who is lost), acknowledgements
-//!   API server -> calls -> agent opens a stream back (logs, exec, port-forward)
+//!   view -> publisher (one Interest: what each node needs) -> session -> agent
+//!   agent -> session -> NodeApi (the API)       agent -> heartbeats -> liveness, acknowledgements
+//!   API server -> calls -> the agent opens a stream back (logs, exec, port-forward)
 //! ```
 //!
-//! Agents send heartbeats and take calls from every server, so that whichever leads has heard them all along; the state stream is with one.
+//! Agents send heartbeats to every server and accept calls from all of them, so a new leader already has their history.
+//! The state stream goes to one server.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-pub mod beats;
-mod board;
 mod calls;
+pub mod heartbeats;
 mod interest;
 mod node_api;
+pub mod peers;
+mod publisher;
 mod renewals;
 mod service;
 mod session;
 mod usage;
-pub mod ways;
 
-pub use beats::{Beats, Detector, Hearing};
-pub use board::Board;
 pub use calls::{CallError, CallStream, Calls};
-pub use interest::Whole;
+pub use heartbeats::{FailureDetector, HeartbeatStatus, Heartbeats};
+pub use interest::ObjectLoader;
 pub use node_api::{NodeApi, NodeApiError, Welcome};
+pub use publisher::Publisher;
 pub use renewals::Renewals;
-pub use service::{FleetService, Leave, NodeName, Trusted};
+pub use service::{FleetService, NodeName, RenewLease, Trusted};
 pub use session::{Sessions, removed};
-pub use usage::Figures;
+pub use usage::UsageReports;

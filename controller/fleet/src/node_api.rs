@@ -1,20 +1,21 @@
-//! What the fleet asks of the API: agents' reports become writes, by a trait, because this crate does not know the API server.
+//! The `NodeApi` trait, through which the gRPC service for agents (fleet) turns their reports into API writes. This
+//! crate does not depend on the API server.
 
 use futures_util::future::BoxFuture;
 use skiff_proto::fleet as pb;
 
-/// Why a report was not taken.
+/// Why a report failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NodeApiError {
-    /// The request itself is refused (a wrong token, a name that is taken): trying again does not help.
+    /// A permanent rejection, such as a wrong token or a name conflict.
     #[error("{0}")]
-    Refused(String),
-    /// Try again.
+    Rejected(String),
+    /// A temporary failure that can be retried.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// What a node learns when its session begins.
+/// The cluster settings that a node receives when its session starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Welcome {
     pub service_cidr: String,
@@ -22,46 +23,46 @@ pub struct Welcome {
     pub cluster_dns: String,
     pub cluster_domain: String,
     pub servers: Vec<String>,
-    /// The authorities that are trusted, PEM.
+    /// The trusted CAs, in PEM.
     pub ca: String,
-    /// The hash of the one that issues.
+    /// The hash of the issuing CA.
     pub issuer: String,
 }
 
-type Answer<T> = BoxFuture<'static, Result<T, NodeApiError>>;
+type ApiFuture<T> = BoxFuture<'static, Result<T, NodeApiError>>;
 
-/// The API, as far as agents need it. `node` is the name in the agent's certificate.
+/// The API operations that agents need. `node` is the name in the agent's certificate.
 pub trait NodeApi: Send + Sync + 'static {
-    fn join(&self, request: pb::JoinRequest) -> Answer<pb::JoinAnswer>;
-    /// Makes or updates the Node object.
-    fn register(&self, node: String, object: Vec<u8>) -> Answer<()>;
-    fn node_status(&self, node: String, status: Vec<u8>) -> Answer<()>;
-    fn pod_status(&self, node: String, status: pb::PodStatus) -> Answer<()>;
-    /// The pod has ended on its node: its object may go.
-    fn pod_gone(&self, node: String, pod: pb::PodGone) -> Answer<()>;
+    fn join(&self, request: pb::JoinRequest) -> ApiFuture<pb::JoinAnswer>;
+    /// Creates or updates the Node object.
+    fn register(&self, node: String, object: Vec<u8>) -> ApiFuture<()>;
+    fn node_status(&self, node: String, status: Vec<u8>) -> ApiFuture<()>;
+    fn pod_status(&self, node: String, status: pb::PodStatus) -> ApiFuture<()>;
+    /// The pod has terminated on its node, so its object can be deleted.
+    fn pod_gone(&self, node: String, pod: pb::PodGone) -> ApiFuture<()>;
     /// The node has removed the data of a volume that is being deleted.
-    fn volume_gone(&self, node: String, volume: pb::VolumeGone) -> Answer<()>;
-    fn event(&self, node: String, event: pb::Event) -> Answer<()>;
-    /// A token and when it ends (Unix seconds).
-    fn token(&self, node: String, request: pb::TokenRequest) -> Answer<(String, i64)>;
-    /// Takes in an archive of images and keeps them for the cluster; a record for each name.
-    fn put_image(&self, chunks: tokio::sync::mpsc::Receiver<pb::ImageChunk>) -> Answer<Vec<pb::ImageRecord>>;
+    fn volume_gone(&self, node: String, volume: pb::VolumeGone) -> ApiFuture<()>;
+    fn event(&self, node: String, event: pb::Event) -> ApiFuture<()>;
+    /// Returns a token and its expiry in Unix seconds.
+    fn token(&self, node: String, request: pb::TokenRequest) -> ApiFuture<(String, i64)>;
+    /// Imports an image archive into the cluster. Returns a record for each name.
+    fn put_image(&self, chunks: tokio::sync::mpsc::Receiver<pb::ImageChunk>) -> ApiFuture<Vec<pb::ImageRecord>>;
     /// The archive of an image that this server holds, in chunks.
-    fn image(&self, request: pb::ImageRequest) -> Answer<tokio::sync::mpsc::Receiver<pb::ImageChunk>>;
-    /// The cluster's catalogue; or, for one reference, what this server holds under it.
-    fn images(&self, request: pb::ImageRequest) -> Answer<Vec<pb::ImageRecord>>;
-    /// Fetches an image from its registry and keeps it for the cluster.
+    fn image(&self, request: pb::ImageRequest) -> ApiFuture<tokio::sync::mpsc::Receiver<pb::ImageChunk>>;
+    /// Lists the image catalog, or the record that this server holds for one reference.
+    fn images(&self, request: pb::ImageRequest) -> ApiFuture<Vec<pb::ImageRecord>>;
+    /// Pulls an image from its registry into the cluster.
     fn pull_image(
         &self,
         request: pb::PullRequest,
         progress: tokio::sync::watch::Sender<pb::PullProgress>,
-    ) -> Answer<pb::ImageRecord>;
-    /// Takes a name out of the catalogue.
-    fn remove_image(&self, reference: String) -> Answer<pb::ImageRecord>;
-    /// The servers of the cluster.
-    fn members(&self) -> Answer<pb::MemberList>;
-    /// Takes a step of the exchange of the cluster's authority, or none; where that stands.
-    fn rotate_authority(&self, step: String) -> Answer<pb::Rotation>;
-    /// Takes a server out of the cluster, by its name or id; those that are left.
-    fn remove_member(&self, name: String) -> Answer<pb::MemberList>;
+    ) -> ApiFuture<pb::ImageRecord>;
+    /// Removes a name from the image catalog.
+    fn remove_image(&self, reference: String) -> ApiFuture<pb::ImageRecord>;
+    /// Lists the cluster's servers.
+    fn members(&self) -> ApiFuture<pb::MemberList>;
+    /// Performs a CA rotation step, if one is given, and returns the rotation status.
+    fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation>;
+    /// Removes a server by name or ID, and returns the remaining members.
+    fn remove_member(&self, name: String) -> ApiFuture<pb::MemberList>;
 }

@@ -1,13 +1,14 @@
-//! Which nodes may go on with what must not run twice (see `skiff_api::fencing`): those that the leader hears, once they know what was moved away while it did not.
+//! Renewal of the fencing leases that nodes need to run at-most-once pods (see `skiff_api::fencing`). The leader renews
+//! the lease of a reachable node once the node knows which pods were moved while it was lost.
 //!
-//! A lost node's pods are moved only while its Node shows that it is unreachable, and the mark goes only when that is done. So a node that returns is given leave
-//! when the mark is gone, and takes it when it has heard of everything before that.
+//! A lost node's pods are only moved while its Node is marked unreachable, and the mark is only removed afterwards. A
+//! returning node therefore gets a lease once the mark is gone, and uses it once it has applied all changes up to then.
 
 use skiff_api::bug;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Since this server leads. Before that it renews nothing.
+/// Lease renewal state for the current term. Nothing is renewed before this server is the leader.
 #[derive(Default)]
 pub struct Renewals {
     term: Mutex<Option<Term>>,
@@ -15,7 +16,7 @@ pub struct Renewals {
 
 struct Term {
     number: u64,
-    /// What the last leader moved was written before this.
+    /// All moves by the previous leader were written before this revision.
     from_revision: u64,
     nodes: BTreeMap<String, Returning>,
 }
@@ -24,8 +25,8 @@ struct Term {
 #[derive(Clone, Copy)]
 enum Returning {
     Lost,
-    Heard,
-    /// It may go on when it knows everything up to this revision.
+    Reachable,
+    /// It may resume once it has applied this revision.
     Back(u64),
 }
 
@@ -34,35 +35,36 @@ impl Renewals {
         self.term.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This server leads from now on; the store then held `from_revision`.
+    /// Starts a term, with the store at `from_revision`.
     pub fn lead(&self, number: u64, from_revision: u64) {
         *self.term() = Some(Term { number, from_revision, nodes: BTreeMap::new() });
     }
 
-    /// Takes in how a node is heard of, after those know who decide by it.
-    pub fn judged(&self, node: &str, is_lost: bool) {
+    /// Records a node's liveness. Call it after the controllers have been notified.
+    pub fn set_liveness(&self, node: &str, is_lost: bool) {
         let mut term = self.term();
         let Some(term) = term.as_mut() else { return };
         match (is_lost, term.nodes.get_mut(node)) {
             (true, _) => drop(term.nodes.insert(node.to_owned(), Returning::Lost)),
-            (false, Some(known @ Returning::Lost)) => *known = Returning::Heard,
+            (false, Some(known @ Returning::Lost)) => *known = Returning::Reachable,
             (false, _) => {}
         }
     }
 
-    /// Up to which revision the node must know everything to go on; None: it gets no leave now.
+    /// The revision that the node must apply before using its lease, or `None` if it gets no lease now.
     ///
-    /// `number`: the term in which this server surely leads; `is_marked`: its Node shows that it is unreachable, as of `revision`.
+    /// `number` is the term in which this server is confirmed as leader. `is_marked` is whether the Node is marked
+    /// unreachable at `revision`.
     pub fn renew(&self, node: &str, number: u64, is_marked: bool, revision: u64) -> Option<u64> {
         let mut term = self.term();
         let term = term.as_mut().filter(|term| term.number == number)?;
         let Some(known) = term.nodes.get_mut(node) else { return Some(term.from_revision) };
-        if matches!(known, Returning::Heard) && (!is_marked || bug!("leave_while_marked")) {
+        if matches!(known, Returning::Reachable) && (!is_marked || bug!("leave_while_marked")) {
             *known = Returning::Back(revision);
         }
         match known {
             Returning::Back(revision) => Some(*revision),
-            Returning::Lost | Returning::Heard => None,
+            Returning::Lost | Returning::Reachable => None,
         }
     }
 }
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_returns_learns_first_what_was_moved() {
+    fn returning_node_must_catch_up_before_renewal() {
         let renewals = Renewals::default();
         let check = |what: &str, marked: bool, revision: u64, expect: Option<u64>| {
             assert_eq!(renewals.renew("n", 2, marked, revision), expect, "{what}");
@@ -82,15 +84,15 @@ mod tests {
         check("in another term", false, 90, None);
         renewals.lead(2, 50);
         check("never lost", false, 90, Some(50));
-        renewals.judged("n", true);
+        renewals.set_liveness("n", true);
         check("lost", false, 91, None);
-        renewals.judged("n", false);
-        check("heard of, and its pods may be on the way elsewhere", true, 92, None);
+        renewals.set_liveness("n", false);
+        check("heartbeat received, but its pods may be moving elsewhere", true, 92, None);
         check("nothing is moved any more", false, 93, Some(93));
         check("it stays so", false, 99, Some(93));
-        renewals.judged("n", false);
-        check("still heard of", true, 99, Some(93));
-        renewals.judged("n", true);
+        renewals.set_liveness("n", false);
+        check("heartbeats continue", true, 99, Some(93));
+        renewals.set_liveness("n", true);
         check("lost again", false, 99, None);
     }
 }

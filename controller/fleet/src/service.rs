@@ -1,11 +1,11 @@
-//! The gRPC service that agents dial.
+//! Implementation of the gRPC service that node agents connect to (fleet).
 
-use crate::beats::{Beats, INTERVAL};
 use crate::calls::Calls;
+use crate::heartbeats::{Heartbeats, INTERVAL};
 use crate::node_api::NodeApiError;
+use crate::peers;
 use crate::session::{self, Sessions};
-use crate::usage::Figures;
-use crate::ways;
+use crate::usage::UsageReports;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
@@ -18,12 +18,12 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages that may wait for a slow agent.
+/// Messages buffered for a slow agent.
 const QUEUE: usize = 64;
-/// How often who pulls an image is told how far that has come.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+/// Interval of image pull progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The node whose certificate a request came with; whoever terminates TLS puts it into the request's extensions.
+/// The node named in a request's client certificate. The TLS layer adds it to the request's extensions.
 #[derive(Clone, Debug)]
 pub struct NodeName(pub String);
 
@@ -31,17 +31,18 @@ pub struct NodeName(pub String);
 #[derive(Clone, Copy, Debug)]
 pub struct Trusted;
 
-/// Whether a node may go on with pods that must never run twice: the revision up to which it must know everything; None: not by this server's word.
-pub type Leave = Arc<dyn Fn(String) -> BoxFuture<'static, Option<u64>> + Send + Sync>;
+/// Renews a node's fencing lease. Returns the revision that the node must apply first, or `None` if this server grants
+/// no lease.
+pub type RenewLease = Arc<dyn Fn(String) -> BoxFuture<'static, Option<u64>> + Send + Sync>;
 
 /// Serves agents.
 #[derive(Clone)]
 pub struct FleetService {
     pub sessions: Sessions,
-    pub beats: Arc<Beats>,
+    pub beats: Arc<Heartbeats>,
     pub calls: Arc<Calls>,
-    pub figures: Arc<Figures>,
-    pub leave: Leave,
+    pub usage_reports: Arc<UsageReports>,
+    pub renew_lease: RenewLease,
 }
 
 type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -49,14 +50,14 @@ type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
     let name = request.extensions().get::<NodeName>();
     name.map(|n| n.0.clone())
-        .ok_or_else(|| Status::unauthenticated("this needs a node's certificate; join the cluster first"))
+        .ok_or_else(|| Status::unauthenticated("a node certificate is required; join the cluster first"))
 }
 
-fn administrator<T>(request: &Request<T>) -> Result<(), Status> {
+fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
     let trusted = request.extensions().get::<Trusted>().is_some();
     trusted.then_some(()).ok_or_else(|| {
         Status::permission_denied(
-            "only an administrator (a certificate of group system:masters) may change the cluster's images, servers and authority",
+            "only an administrator (a certificate in group system:masters) may change the cluster's images, servers and CA",
         )
     })
 }
@@ -64,7 +65,7 @@ fn administrator<T>(request: &Request<T>) -> Result<(), Status> {
 impl From<NodeApiError> for Status {
     fn from(error: NodeApiError) -> Status {
         match error {
-            NodeApiError::Refused(why) => Status::failed_precondition(why),
+            NodeApiError::Rejected(why) => Status::failed_precondition(why),
             NodeApiError::Unavailable(why) => Status::unavailable(why),
         }
     }
@@ -105,27 +106,27 @@ impl Fleet for FleetService {
         request: Request<Streaming<pb::Beat>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let node = node_of(&request)?;
-        let (beats, figures, mut stream) = (self.beats.clone(), self.figures.clone(), request.into_inner());
+        let (beats, usage_reports, mut stream) = (self.beats.clone(), self.usage_reports.clone(), request.into_inner());
         let (send, receive) = mpsc::channel(1);
-        // Beats are taken in whatever a renewal waits for.
-        let (asks, asked) = watch::channel(0);
-        let renewing = renew(self.clone(), node.clone(), asked, send.clone());
+        // Renewals run in a separate task, so that they never delay heartbeats.
+        let (renewal_requests, requested) = watch::channel(0);
+        let renewing = renew(self.clone(), node.clone(), requested, send.clone());
         tokio::spawn(async move {
             let mut renewing = Some(renewing);
             let mut every = INTERVAL;
             while let Ok(Some(beat)) = stream.message().await {
-                beats.beat(&node, beat.applied, beat.shutting_down, Instant::now());
-                beats.stands(&node, beat.stance);
+                beats.record(&node, beat.applied, beat.shutting_down, Instant::now());
+                beats.set_trust_state(&node, beat.stance);
                 if let Some(usage) = beat.usage {
-                    figures.tell(&node, usage, Timestamp::now());
+                    usage_reports.record(&node, usage, Timestamp::now());
                 }
                 if beat.holds {
                     renewing.take().map(tokio::spawn);
-                    asks.send_replace(beat.sequence);
+                    renewal_requests.send_replace(beat.sequence);
                 }
                 let wanted = beats.interval();
-                // A slow reader hears it later, and never holds up beats.
-                if wanted != every && send.try_send(Ok(answer(&beats, 0, 0))).is_ok() {
+                // A slow reader gets the new interval later, and never delays heartbeats.
+                if wanted != every && send.try_send(Ok(heartbeat_response(&beats, 0, 0))).is_ok() {
                     every = wanted;
                 }
                 if send.is_closed() {
@@ -138,12 +139,12 @@ impl Fleet for FleetService {
 
     async fn witnesses(&self, request: Request<pb::NodeNames>) -> Result<Response<pb::NodeNames>, Status> {
         node_of(&request)?;
-        let (mut asked, view) = (request.into_inner(), self.sessions.view.read());
-        asked.names.truncate(skiff_types::keys::PEER_SAMPLE);
-        asked
+        let (mut requested, view) = (request.into_inner(), self.sessions.view.read());
+        requested.names.truncate(skiff_types::keys::PEER_SAMPLE);
+        requested
             .names
-            .retain(|name| view.nodes.get(&skiff_view::Key::new("", name)).is_some_and(|node| ways::is_witness(node)));
-        Ok(Response::new(asked))
+            .retain(|name| view.nodes.get(&skiff_view::Key::new("", name)).is_some_and(|node| peers::is_witness(node)));
+        Ok(Response::new(requested))
     }
 
     async fn calls(&self, request: Request<pb::Hello>) -> Result<Response<Self::CallsStream>, Status> {
@@ -154,14 +155,17 @@ impl Fleet for FleetService {
     async fn attach(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::AttachStream>, Status> {
         let node = node_of(&request)?;
         let mut stream = request.into_inner();
-        let first = stream.message().await?.ok_or_else(|| Status::invalid_argument("an empty stream"))?;
+        let first = stream
+            .message()
+            .await?
+            .ok_or_else(|| Status::invalid_argument("the stream closed before its first frame"))?;
         let (mut outgoing, incoming) =
-            self.calls.opened(&node, &first.id).ok_or_else(|| Status::not_found("nobody waits for this call"))?;
+            self.calls.opened(&node, &first.id).ok_or_else(|| Status::not_found("no pending call with this ID"))?;
         tokio::spawn(async move {
             if !first.data.is_empty() && incoming.send(first).await.is_err() {
                 return;
             }
-            // Also when the agent says nothing: what is dropped here is what tells it.
+            // Also stop when the caller is gone and the agent is idle. Dropping the stream notifies the agent.
             let gone = incoming.clone();
             let copy = async {
                 while let Ok(Some(frame)) = stream.message().await {
@@ -186,7 +190,7 @@ impl Fleet for FleetService {
     }
 
     async fn put_image(&self, request: Request<Streaming<pb::ImageChunk>>) -> Result<Response<pb::ImageList>, Status> {
-        administrator(&request)?;
+        require_admin(&request)?;
         let mut stream = request.into_inner();
         let (send, receive) = mpsc::channel(8);
         let work = self.sessions.api.put_image(receive);
@@ -212,16 +216,17 @@ impl Fleet for FleetService {
     }
 
     async fn pull_image(&self, request: Request<pb::PullRequest>) -> Result<Response<Self::PullImageStream>, Status> {
-        administrator(&request)?;
-        let ((tell, progress), (send, receive)) = (watch::channel(pb::PullProgress::default()), mpsc::channel(1));
-        let mut pull = self.sessions.api.pull_image(request.into_inner(), tell);
+        require_admin(&request)?;
+        let ((progress_sender, progress), (send, receive)) =
+            (watch::channel(pb::PullProgress::default()), mpsc::channel(1));
+        let mut pull = self.sessions.api.pull_image(request.into_inner(), progress_sender);
         tokio::spawn(async move {
             let pulled = loop {
                 tokio::select! {
                     pulled = &mut pull => break pulled,
                     () = send.closed() => return,
-                    // Who does not read misses some, and holds nothing up.
-                    () = tokio::time::sleep(PROGRESS_EVERY) => drop(send.try_send(Ok(progress.borrow().clone()))),
+                    // A slow reader misses some updates and does not block the pull.
+                    () = tokio::time::sleep(PROGRESS_INTERVAL) => drop(send.try_send(Ok(progress.borrow().clone()))),
                 }
             };
             let last = pulled.map(|image| pb::PullProgress { image: Some(image), ..progress.borrow().clone() });
@@ -231,42 +236,42 @@ impl Fleet for FleetService {
     }
 
     async fn remove_image(&self, request: Request<pb::ImageRequest>) -> Result<Response<pb::ImageRecord>, Status> {
-        administrator(&request)?;
+        require_admin(&request)?;
         Ok(Response::new(self.sessions.api.remove_image(request.into_inner().reference).await?))
     }
 
     async fn members(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::MemberList>, Status> {
-        administrator(&request)?;
+        require_admin(&request)?;
         Ok(Response::new(self.sessions.api.members().await?))
     }
 
     async fn rotate_authority(&self, request: Request<pb::RotationStep>) -> Result<Response<pb::Rotation>, Status> {
-        administrator(&request)?;
+        require_admin(&request)?;
         Ok(Response::new(self.sessions.api.rotate_authority(request.into_inner().step).await?))
     }
 
     async fn remove_member(&self, request: Request<pb::MemberName>) -> Result<Response<pb::MemberList>, Status> {
-        administrator(&request)?;
+        require_admin(&request)?;
         Ok(Response::new(self.sessions.api.remove_member(request.into_inner().name).await?))
     }
 }
 
-fn answer(beats: &Beats, renewed: u64, revision: u64) -> pb::BeatAnswer {
+fn heartbeat_response(beats: &Heartbeats, renewed: u64, revision: u64) -> pb::BeatAnswer {
     let every_ms = u32::try_from(beats.interval().as_millis()).unwrap_or(u32::MAX);
     pb::BeatAnswer { every_ms, renewed, revision }
 }
 
-/// Answers the beats that ask for leave, the newest when several came.
+/// Responds to heartbeats that request a lease renewal. If several are pending, only the latest is handled.
 async fn renew(
     service: FleetService,
     node: String,
-    mut asked: watch::Receiver<u64>,
+    mut requested: watch::Receiver<u64>,
     send: mpsc::Sender<Result<pb::BeatAnswer, Status>>,
 ) {
-    while asked.changed().await.is_ok() {
-        let sequence = *asked.borrow_and_update();
-        if let Some(revision) = (service.leave)(node.clone()).await
-            && send.send(Ok(answer(&service.beats, sequence, revision))).await.is_err()
+    while requested.changed().await.is_ok() {
+        let sequence = *requested.borrow_and_update();
+        if let Some(revision) = (service.renew_lease)(node.clone()).await
+            && send.send(Ok(heartbeat_response(&service.beats, sequence, revision))).await.is_err()
         {
             return;
         }

@@ -1,22 +1,23 @@
-//! One agent's session: what concerns its node goes down, what became of it comes up.
+//! One agent's session: streams its node's objects down, and applies its status reports.
 
-use crate::board::Board;
 use crate::node_api::{NodeApi, NodeApiError, Welcome};
+use crate::publisher::Publisher;
 use skiff_proto::capabilities::CHUNKED_OBJECTS;
 use skiff_proto::fleet as pb;
-use skiff_proto::news;
+use skiff_proto::object_updates;
 use skiff_view::{Key, SharedView};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
-/// How long a node may wait for a server that is behind what the node knows, before it tries the next server.
-const CATCH_UP_MAX: Duration = Duration::from_secs(5);
-/// An agent that is told nothing hears how far its server is, if that went on. What it acknowledges is what other servers' deletions may wait for.
-const PROGRESS: Duration = Duration::from_secs(1);
-/// How long a new node waits for its range of pod addresses.
-const SUBNET_MAX: Duration = Duration::from_secs(15);
+/// How long a node waits for a lagging server to catch up before it tries the next one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which an idle agent is sent the server's revision, if it advanced. Deletions on other servers may wait
+/// for its acknowledgement.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new node waits for its pod CIDR.
+const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(15);
 
 type ToAgent = mpsc::Sender<Result<pb::ToAgent, Status>>;
 
@@ -24,25 +25,24 @@ fn stopping<E>(_: E) -> Status {
     Status::unavailable("this server is stopping")
 }
 
-/// What a node hears whose Node was deleted.
+/// The error message for a node whose Node object was deleted.
 pub fn removed(node: &str) -> String {
     format!(
-        "the node {node:?} is not part of this cluster any more: its Node was deleted. To take it in again, start its agent with a token \
-         (skiff token create)"
+        "node {node:?} is no longer part of this cluster: its Node was deleted. To rejoin, start its agent with a token (skiff token create)"
     )
 }
 
-/// What sessions need of their server.
+/// The server state that sessions share.
 #[derive(Clone)]
 pub struct Sessions {
     pub view: SharedView,
-    pub board: Board,
-    /// What the cluster is like.
+    pub fleet_publisher: Publisher,
+    /// The cluster settings.
     pub welcome: watch::Receiver<Welcome>,
     pub api: Arc<dyn NodeApi>,
 }
 
-/// Runs a session until the agent goes, or is to.
+/// Runs a session until the agent disconnects or is rejected.
 pub async fn run(
     sessions: Sessions,
     node: String,
@@ -51,22 +51,23 @@ pub async fn run(
 ) -> Result<(), Status> {
     let first = from_agent.message().await?.and_then(|m| m.message);
     let Some(pb::from_agent::Message::Register(register)) = first else {
-        return Err(Status::invalid_argument("a session begins with Register"));
+        return Err(Status::invalid_argument("the first message of a session must be Register"));
     };
     if register.node != node {
-        let why = format!("the certificate is of node {node}, not {}", register.node);
+        let why = format!("the certificate belongs to node {node}, not {}", register.node);
         return Err(Status::permission_denied(why));
     }
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
     let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
-    catch_up(&sessions.board, register.revision.max(seen_at)).await?;
+    catch_up(&sessions.fleet_publisher, register.revision.max(seen_at)).await?;
     let chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
-    let down = tell(&sessions.board, sessions.welcome.clone(), &node, &pod_cidr, chunked, &to_agent);
-    let up = listen(&*sessions.api, &node, from_agent, &to_agent);
+    let down = send_updates(&sessions.fleet_publisher, sessions.welcome.clone(), &node, &pod_cidr, chunked, &to_agent);
+    let up = receive_reports(&*sessions.api, &node, from_agent, &to_agent);
     tokio::select! { result = down => result, result = up => result }
 }
 
-/// The leader gives every node a subnet of each family (here with a comma between); this waits until it has, and says at which revision it was seen.
+/// Waits until the leader assigns the node's pod CIDRs. Returns them comma-separated, with the revision at which they
+/// were seen.
 async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> {
     let mut revision = view.revision.clone();
     let key = Key::new("", node);
@@ -85,59 +86,66 @@ async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> 
             revision.changed().await.map_err(stopping)?;
         }
     };
-    let late = |_| Status::unavailable("the node got no subnet within 15 s; is there a leader?");
-    tokio::time::timeout(SUBNET_MAX, wait).await.map_err(late)?
+    let late = |_| Status::unavailable("no pod CIDR was assigned within 15 s; check that the cluster has a leader");
+    tokio::time::timeout(POD_CIDR_TIMEOUT, wait).await.map_err(late)?
 }
 
-/// A node that comes from another server may know more than this one does yet: what it is told must not lead it back.
-async fn catch_up(board: &Board, known: u64) -> Result<(), Status> {
-    let mut revision = board.revision();
-    match tokio::time::timeout(CATCH_UP_MAX, revision.wait_for(|now| *now >= known)).await {
+/// Waits until this server reaches the node's revision. A node from another server may be ahead, and must not be sent
+/// older state.
+async fn catch_up(fleet_publisher: &Publisher, known: u64) -> Result<(), Status> {
+    let mut revision = fleet_publisher.revision();
+    match tokio::time::timeout(CATCH_UP_TIMEOUT, revision.wait_for(|now| *now >= known)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(ended)) => Err(stopping(ended)),
-        // Another server may know more; a node that hears this from all of them (a backup was restored) begins anew.
+        // Another server may be further ahead. If all respond like this (after a restore), the node resyncs from
+        // scratch.
         Err(_) => Err(Status::out_of_range(format!("this server has not caught up with revision {known} yet"))),
     }
 }
 
-/// What the cluster is like, as a node wants to know it.
+/// Builds the Welcome message.
 fn welcome(pod_cidr: &str, welcome: &Welcome) -> pb::Welcome {
     let Welcome { service_cidr, cluster_cidr, cluster_dns, cluster_domain, servers, ca, issuer } = welcome.clone();
     let pod_cidr = pod_cidr.to_owned();
     pb::Welcome { pod_cidr, service_cidr, cluster_cidr, cluster_dns, cluster_domain, servers, ca, issuer }
 }
 
-/// Sends what concerns the node: all of it first, then each change.
-async fn tell(
-    board: &Board,
+/// Sends the node's objects: a full snapshot first, then each change.
+async fn send_updates(
+    fleet_publisher: &Publisher,
     mut welcomes: watch::Receiver<Welcome>,
     node: &str,
     pod_cidr: &str,
     chunked: bool,
     to_agent: &ToAgent,
 ) -> Result<(), Status> {
-    let mut ear = board.listen(node);
+    let mut subscription = fleet_publisher.subscribe(node);
     let mut mark = None;
     let mut welcomed = false;
-    let (mut told_to, mut told_at) = (0, Instant::now());
-    let mut reached = board.revision();
+    let (mut sent_revision, mut sent_at) = (0, Instant::now());
+    let mut reached = fleet_publisher.revision();
     loop {
-        ear.begin();
+        subscription.mark_seen();
         if !std::mem::replace(&mut welcomed, true) || welcomes.has_changed().map_err(stopping)? {
             let now = welcome(pod_cidr, &welcomes.borrow_and_update());
             send(to_agent, pb::to_agent::Message::Welcome(now)).await?;
         }
-        let Some(told) = board.since(node, mark) else { return Err(Status::unauthenticated(removed(node))) };
-        mark = Some(told.mark);
-        if told.whole || !told.objects.is_empty() || told.revision > told_to && told_at.elapsed() >= PROGRESS {
-            (told_to, told_at) = (told.revision, Instant::now());
-            for message in news::messages(told.revision, &told.objects, told.whole, chunked) {
+        let Some(update) = fleet_publisher.since(node, mark) else {
+            return Err(Status::unauthenticated(removed(node)));
+        };
+        mark = Some(update.mark);
+        if update.full
+            || !update.objects.is_empty()
+            || update.revision > sent_revision && sent_at.elapsed() >= PROGRESS_INTERVAL
+        {
+            (sent_revision, sent_at) = (update.revision, Instant::now());
+            for message in object_updates::messages(update.revision, &update.objects, update.full, chunked) {
                 send(to_agent, pb::to_agent::Message::Objects(message)).await?;
             }
         }
         tokio::select! {
-            goes_on = ear.news() => if !goes_on { return Err(stopping(())) },
-            further = further(&mut reached, told_to, told_at) => if !further { return Err(stopping(())) },
+            is_open = subscription.changed() => if !is_open { return Err(stopping(())) },
+            further = progress_due(&mut reached, sent_revision, sent_at) => if !further { return Err(stopping(())) },
             changed = welcomes.changed() => {
                 changed.map_err(stopping)?;
                 // Not sent yet.
@@ -147,17 +155,18 @@ async fn tell(
     }
 }
 
-/// Returns when the server has gone on since, and it was told a while ago; false when the server stops. Cancel safe.
-async fn further(reached: &mut watch::Receiver<u64>, told_to: u64, told_at: Instant) -> bool {
-    if reached.wait_for(|now| *now > told_to).await.is_err() {
+/// Waits until the revision has advanced and the progress interval has passed. Returns false when the server stops.
+/// Cancel safe.
+async fn progress_due(reached: &mut watch::Receiver<u64>, sent_revision: u64, sent_at: Instant) -> bool {
+    if reached.wait_for(|now| *now > sent_revision).await.is_err() {
         return false;
     }
-    tokio::time::sleep_until((told_at + PROGRESS).into()).await;
+    tokio::time::sleep_until((sent_at + PROGRESS_INTERVAL).into()).await;
     true
 }
 
-/// Takes in what the agent reports. Reports of one pod stay in order; a report that is refused is the agent's to repeat with its next state.
-async fn listen(
+/// Applies the agent's reports in order. The agent repeats a rejected report with its next status.
+async fn receive_reports(
     api: &dyn NodeApi,
     node: &str,
     mut from_agent: Streaming<pb::FromAgent>,
@@ -165,18 +174,18 @@ async fn listen(
 ) -> Result<(), Status> {
     while let Some(message) = from_agent.message().await? {
         let Some(message) = message.message else { continue };
-        match take(api, node.to_owned(), message).await {
-            Ok(Some(answer)) => send(to_agent, answer).await?,
+        match apply_report(api, node.to_owned(), message).await {
+            Ok(Some(response)) => send(to_agent, response).await?,
             Ok(None) => {}
-            Err(NodeApiError::Refused(why)) => tracing::info!("a report of a node was refused: {why}"),
-            // The agent repeats everything when it connects again.
+            Err(NodeApiError::Rejected(why)) => tracing::info!("rejected a node report: {why}"),
+            // The agent resends everything after reconnecting.
             Err(NodeApiError::Unavailable(why)) => return Err(Status::unavailable(why)),
         }
     }
     Ok(())
 }
 
-async fn take(
+async fn apply_report(
     api: &dyn NodeApi,
     node: String,
     message: pb::from_agent::Message,
@@ -188,15 +197,15 @@ async fn take(
         Message::PodStatus(status) => api.pod_status(node, status).await?,
         Message::PodGone(gone) => api.pod_gone(node, gone).await?,
         Message::VolumeGone(gone) => api.volume_gone(node, gone).await?,
-        // News, not state: nobody waits for it.
+        // Events are best effort, so do not wait for the write.
         Message::Event(event) => drop(tokio::spawn(api.event(node, event))),
         Message::Token(request) => {
             let id = request.id;
-            let answer = match api.token(node, request).await {
+            let response = match api.token(node, request).await {
                 Ok((token, expires_unix)) => pb::TokenAnswer { id, token, expires_unix, error: String::new() },
                 Err(e) => pb::TokenAnswer { id, error: e.to_string(), ..Default::default() },
             };
-            return Ok(Some(pb::to_agent::Message::Token(answer)));
+            return Ok(Some(pb::to_agent::Message::Token(response)));
         }
     }
     Ok(None)
@@ -204,60 +213,63 @@ async fn take(
 
 async fn send(to_agent: &ToAgent, message: pb::to_agent::Message) -> Result<(), Status> {
     let message = pb::ToAgent { message: Some(message) };
-    to_agent.send(Ok(message)).await.map_err(|_| Status::cancelled("the agent went away"))
+    to_agent.send(Ok(message)).await.map_err(|_| Status::cancelled("the agent disconnected"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::beats::{Beats, Detector};
-    use skiff_api::object::News;
+    use crate::heartbeats::{FailureDetector, Heartbeats};
+    use skiff_api::object::FeedEvent;
     use skiff_view::{Key, Resource};
 
-    fn object(plural: &str, name: &str, revision: u64) -> News {
+    fn object(plural: &str, name: &str, revision: u64) -> FeedEvent {
         let metadata = format!(r#"{{"name": "{name}", "uid": "{name}", "resourceVersion": "{revision}"}}"#);
         let status = r#"{"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}"#;
         let json = format!(r#"{{"metadata": {metadata}, "status": {status}}}"#);
-        News::Object {
+        FeedEvent::Object {
             resource: Resource::new("", "v1", plural),
             key: Key::new("", name),
             json: Some(json.into_bytes()),
         }
     }
 
-    /// An agent hears at once what concerns it. Of anything else it hears how far its server is, a while later, because deletions at other servers may wait for that; and
-    /// then nothing more, for as long as nothing happens.
+    /// An agent gets its own changes immediately. For other changes it only gets a delayed progress message, and
+    /// nothing while the cluster is idle.
     #[tokio::test]
-    async fn an_agent_hears_what_concerns_it_and_how_far_its_server_is() {
+    async fn agent_receives_own_changes_and_progress() {
         let (view, publisher, news) = SharedView::new();
         let publisher = Arc::new(publisher);
-        let feed = async |batch: Vec<News>| {
+        let feed = async |batch: Vec<FeedEvent>| {
             let guard = |_: &Key, work: &mut dyn FnMut()| {
                 work();
                 true
             };
             skiff_view::follow(futures_util::stream::iter(batch), publisher.clone(), guard).await;
         };
-        let board = Board::default();
-        let keeping = board.clone().keep(
+        let fleet_publisher = Publisher::default();
+        let keeping = fleet_publisher.clone().run(
             view,
             Arc::new(|_| Some(b"{}".to_vec())),
             news.subscribe(),
-            Arc::new(Beats::new(Detector::default())),
+            Arc::new(Heartbeats::new(FailureDetector::default())),
         );
         let keeping = tokio::spawn(keeping);
-        feed(vec![News::Reset, object("nodes", "n1", 4), News::Reached(4)]).await;
-        catch_up(&board, 4).await.unwrap();
+        feed(vec![FeedEvent::Reset, object("nodes", "n1", 4), FeedEvent::Reached(4)]).await;
+        catch_up(&fleet_publisher, 4).await.unwrap();
         let (send, mut heard) = mpsc::channel(8);
         let (_welcome, welcomes) = watch::channel(Welcome::default());
-        let telling = tokio::spawn(async move { tell(&board, welcomes, "n1", "10.42.0.0/24", true, &send).await });
+        let telling =
+            tokio::spawn(
+                async move { send_updates(&fleet_publisher, welcomes, "n1", "10.42.0.0/24", true, &send).await },
+            );
         let mut next = async || {
-            let message = tokio::time::timeout(PROGRESS * 10, heard.recv()).await.unwrap().unwrap().unwrap();
+            let message = tokio::time::timeout(PROGRESS_INTERVAL * 10, heard.recv()).await.unwrap().unwrap().unwrap();
             match message.message.unwrap() {
-                pb::to_agent::Message::Objects(told) => {
-                    let told = news::Hearing::default().take(told).unwrap().unwrap();
-                    let names: Vec<_> = told.objects.iter().map(|object| object.name.clone()).collect();
-                    format!("{} {} whole={}", told.revision, names.join(","), told.whole)
+                pb::to_agent::Message::Objects(update) => {
+                    let update = object_updates::Reassembler::default().push(update).unwrap().unwrap();
+                    let names: Vec<_> = update.objects.iter().map(|object| object.name.clone()).collect();
+                    format!("{} {} whole={}", update.revision, names.join(","), update.complete)
                 }
                 pb::to_agent::Message::Welcome(welcome) => format!("welcome {}", welcome.pod_cidr),
                 pb::to_agent::Message::Token(_) => "a token".into(),
@@ -265,13 +277,16 @@ mod tests {
         };
         assert_eq!(next().await, "welcome 10.42.0.0/24");
         assert_eq!(next().await, "4 n1 whole=true");
-        feed(vec![object("nodes", "n2", 5), News::Reached(5)]).await;
+        feed(vec![object("nodes", "n2", 5), FeedEvent::Reached(5)]).await;
         assert_eq!(next().await, "5 n2 whole=false");
         let begun = Instant::now();
-        feed(vec![object("namespaces", "other", 6), News::Reached(6)]).await;
+        feed(vec![object("namespaces", "other", 6), FeedEvent::Reached(6)]).await;
         assert_eq!(next().await, "6  whole=false");
-        assert!(begun.elapsed() >= PROGRESS / 2, "not at each revision");
-        assert!(tokio::time::timeout(PROGRESS * 2, next()).await.is_err(), "nothing happens, and nothing is said");
+        assert!(begun.elapsed() >= PROGRESS_INTERVAL / 2, "not at each revision");
+        assert!(
+            tokio::time::timeout(PROGRESS_INTERVAL * 2, next()).await.is_err(),
+            "no update is sent without a change"
+        );
         telling.abort();
         keeping.abort();
     }

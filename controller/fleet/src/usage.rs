@@ -1,35 +1,35 @@
-//! What nodes say that they and their pods use. It comes with heartbeats, so every server knows it, whichever leads.
+//! Resource usage of nodes and pods. It arrives with heartbeats, so every server has it.
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_api::usage::{NodeUse, PodUse, Usage, Used};
+use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_proto::fleet as pb;
 use skiff_view::Key;
 use std::sync::{Mutex, PoisonError};
 
-/// The newest figures of all nodes.
+/// The latest usage reports of all nodes.
 #[derive(Default)]
-pub struct Figures(Mutex<Usage>);
+pub struct UsageReports(Mutex<ClusterUsage>);
 
-fn used(told: Option<pb::Used>) -> Used {
-    let told = told.unwrap_or_default();
-    Used { cpu_nano: told.cpu_nano, memory_bytes: told.memory_bytes }
+fn used(report: Option<pb::Used>) -> ResourceUsage {
+    let report = report.unwrap_or_default();
+    ResourceUsage { cpu_nano: report.cpu_nano, memory_bytes: report.memory_bytes }
 }
 
-fn pod(told: pb::PodUsage) -> PodUse {
-    let containers = told.containers.into_iter().map(|one| (one.name, used(one.used))).collect();
-    PodUse { key: Key::new(told.namespace, told.name), uid: told.uid, containers }
+fn pod(report: pb::PodUsage) -> PodReport {
+    let containers = report.containers.into_iter().map(|one| (one.name, used(one.used))).collect();
+    PodReport { key: Key::new(report.namespace, report.name), uid: report.uid, containers }
 }
 
-impl Figures {
-    /// Takes in what a node tells. `now` is this server's time: nodes' clocks may differ.
-    pub fn tell(&self, node: &str, told: pb::Usage, now: Timestamp) {
-        let window = SignedDuration::from_millis(i64::try_from(told.window_ms).unwrap_or(i64::MAX));
-        let pods = told.pods.into_iter().map(pod).collect();
-        let told = NodeUse { at: now, window, used: used(told.node), pods };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).tell(node, told);
+impl UsageReports {
+    /// Records a node's report. `now` is this server's time, because node clocks may differ.
+    pub fn record(&self, node: &str, report: pb::Usage, now: Timestamp) {
+        let window = SignedDuration::from_millis(i64::try_from(report.window_ms).unwrap_or(i64::MAX));
+        let pods = report.pods.into_iter().map(pod).collect();
+        let report = NodeReport { at: now, window, used: used(report.node), pods };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(node, report);
     }
 
-    pub fn now(&self) -> Usage {
+    pub fn now(&self) -> ClusterUsage {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

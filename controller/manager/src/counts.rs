@@ -1,20 +1,20 @@
-//! What a controller's runner counts, and a histogram of times.
+//! Work queue counters and a latency histogram for one controller.
 
 use jiff::SignedDuration;
 
-/// Upper bounds of the histograms' buckets, seconds. Kubernetes' work queues have a factor of ten between theirs, too.
+/// Upper bounds of the histogram buckets, in seconds. They grow by a factor of ten, as in Kubernetes' work queues.
 pub const BOUNDS: [f64; 8] = [1e-6, 1e-5, 1e-4, 1e-3, 1e-2, 1e-1, 1.0, 10.0];
 
-/// Times, counted by bucket.
+/// A histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Histogram {
-    /// One for each bound, and one for what is above all of them. Each counts its own bucket only.
+    /// One bucket per bound, plus an overflow bucket. Counts are not cumulative.
     pub buckets: [u64; BOUNDS.len() + 1],
     pub sum_seconds: f64,
 }
 
 impl Histogram {
-    /// A time below zero (the clock was set back) counts as zero.
+    /// A negative duration (the clock was set back) counts as zero.
     pub fn observe(&mut self, time: SignedDuration) {
         let seconds = time.as_secs_f64().max(0.0);
         let bucket = BOUNDS.iter().position(|bound| seconds <= *bound).unwrap_or(BOUNDS.len());
@@ -25,19 +25,19 @@ impl Histogram {
     }
 }
 
-/// Since the process began, whoever led.
+/// Totals since process start, across leadership terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Counts {
     /// Keys that became ready.
     pub adds: u64,
-    /// Keys that were planned for.
+    /// Keys that were reconciled.
     pub plans: u64,
-    /// Plans that wrote something.
+    /// Plans that contained at least one write.
     pub writing_plans: u64,
-    /// Plans that could not be made, or of which a write failed.
+    /// Plans that panicked or had a failed write.
     pub retries: u64,
-    /// From ready to planned for.
+    /// Time from ready until planning starts.
     pub queued: Histogram,
-    /// From planned for until its writes have ended.
+    /// Time from the start of planning until the writes finish.
     pub worked: Histogram,
 }

@@ -1,7 +1,7 @@
-//! Events, as the control plane writes them.
+//! Event recording for the control plane.
 
 use serde_json::{Value, json};
-use skiff_api::correlator::{About, Correlated, Correlator};
+use skiff_api::correlator::{Correlated, Correlator, EventKey};
 use skiff_api::meta::format_time;
 use skiff_api::{kinds, meta};
 use skiff_apiserver::{Client, PatchType};
@@ -11,19 +11,19 @@ use std::sync::{Mutex, PoisonError};
 /// Reasons of the events of a failover or an eviction. They are logged too, because events expire.
 const LOGGED: [&str; 3] = ["SpareCreated", "SpareRemoved", "TaintManagerEviction"];
 
-/// What was told in this term: the same again is counted, and a flood about one object is not told at all.
+/// Correlates the events of one leadership term: duplicates are counted, and floods about one object are dropped.
 #[derive(Default)]
 pub struct Recorder {
-    told: Mutex<Correlator>,
+    correlated: Mutex<Correlator>,
 }
 
 impl Recorder {
-    /// Writes an event; news that cannot be told is not worth a retry.
+    /// Writes an event. Failures are not retried.
     pub async fn record(&self, client: &Client, note: &EventNote, source: &str) {
         if LOGGED.contains(&note.reason) {
             tracing::info!(kind = &*note.kind, name = %note.key, "{}", note.message);
         }
-        let about = About {
+        let about = EventKey {
             uid: note.uid.clone(),
             name: note.key.name.clone(),
             field_path: String::new(),
@@ -31,47 +31,47 @@ impl Recorder {
             reason: note.reason.into(),
         };
         let now_ms = u64::try_from(client.outside().now().as_millisecond()).unwrap_or(0);
-        let told = {
-            let mut events = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let correlated = {
+            let mut events = self.correlated.lock().unwrap_or_else(PoisonError::into_inner);
             events.take(about, note.message.clone(), now_ms)
         };
-        if let Some(told) = told {
-            write(client, note, source, told).await;
+        if let Some(correlated) = correlated {
+            write(client, note, source, correlated).await;
         }
     }
 }
 
-/// Writes an event that stands for its words: there is one of it.
+/// Writes an event whose name derives from its content, so it exists at most once.
 pub async fn record_once(client: &Client, note: &EventNote, source: &str) {
     let first_ms = u64::try_from(client.outside().now().as_millisecond()).unwrap_or(0);
     write(
         client,
         note,
         source,
-        Correlated { name: note.standing_name(), message: note.message.clone(), count: 1, first_ms },
+        Correlated { name: note.unique_name(), message: note.message.clone(), count: 1, first_ms },
     )
     .await;
 }
 
-async fn write(client: &Client, note: &EventNote, source: &str, told: Correlated) {
+async fn write(client: &Client, note: &EventNote, source: &str, correlated: Correlated) {
     let now = format_time(client.outside().now());
     let namespace = if note.key.namespace.is_empty() { "default" } else { &note.key.namespace };
-    let first = jiff::Timestamp::from_millisecond(i64::try_from(told.first_ms).unwrap_or(0)).map(format_time);
+    let first = jiff::Timestamp::from_millisecond(i64::try_from(correlated.first_ms).unwrap_or(0)).map(format_time);
     let event = json!({
         "apiVersion": "v1", "kind": "Event",
-        "metadata": {"name": told.name, "namespace": namespace},
+        "metadata": {"name": correlated.name, "namespace": namespace},
         "involvedObject": {
             "kind": note.kind, "namespace": note.key.namespace, "name": note.key.name, "uid": note.uid,
             "apiVersion": if note.resource.group.is_empty() { "v1".into() } else { format!("{}/v1", note.resource.group) },
         },
-        "reason": note.reason, "message": told.message, "type": if note.warning { "Warning" } else { "Normal" },
+        "reason": note.reason, "message": correlated.message, "type": if note.warning { "Warning" } else { "Normal" },
         "source": {"component": source}, "reportingComponent": source, "reportingInstance": "",
-        "firstTimestamp": first.unwrap_or_else(|_| now.clone()), "lastTimestamp": now, "count": told.count,
+        "firstTimestamp": first.unwrap_or_else(|_| now.clone()), "lastTimestamp": now, "count": correlated.count,
     });
     write_event(client, event).await;
 }
 
-/// Writes an event of `v1`, or raises the count of the one that was told before under its name. News that cannot be told is not worth a retry.
+/// Creates a `v1` Event, or increments the count of the existing event with that name. Failures are not retried.
 pub async fn write_event(client: &Client, event: Value) {
     let Some(events) = kinds::by_resource("", "v1", "events") else { return };
     let (namespace, name) = (meta::namespace(&event).to_owned(), meta::name(&event).to_owned());
@@ -79,12 +79,12 @@ pub async fn write_event(client: &Client, event: Value) {
         let patch =
             json!({"count": event["count"], "lastTimestamp": event["lastTimestamp"], "message": event["message"]});
         match client.patch(&events, &namespace, &name, "", PatchType::Merge, &patch).await {
-            // Its time was over: it begins anew, with its count.
+            // The event has expired. Recreate it with its count.
             Err(status) if status.code() == 404 => {}
             _ => return,
         }
     }
     if let Err(status) = client.create(&events, &namespace, event).await {
-        tracing::debug!(name, "an event was not written: {}", status.message);
+        tracing::debug!(name, "failed to write event: {}", status.message);
     }
 }

@@ -1,59 +1,61 @@
-//! What only the leader does. It starts with a term and ends with it; every write carries the term, so that what a former leader still has under
-//! way is refused by the store.
+//! Starts and stops the leader-only tasks with each Raft term. Every write carries the term, so the store rejects
+//! in-flight writes from a former leader.
 
-use crate::figures;
+use crate::custom_metrics;
 use crate::task;
-use crate::term::Leading;
+use crate::term::LeaderContext;
 use serde_json::json;
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, PatchType, UserInfo};
 use skiff_daemon::supervise;
-use skiff_reconcile::{CONTROLLERS, Liveness, Reached, Settings};
+use skiff_reconcile::{CONTROLLERS, EndpointProgrammed, Liveness, Settings};
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 
-/// The pause before the leader's name is written again, where that failed.
-const NAME_AGAIN: Duration = Duration::from_millis(100);
+/// Delay before retrying the barrier or the leader Lease write.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a server brings along, whether it leads or not.
+/// The state a server needs to act as leader.
 pub struct Candidate {
-    /// The name that is written where people look for the leader.
+    /// The identity written to the leader Lease.
     pub name: String,
     pub api: ApiServer,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
-    pub reached: Arc<Reached>,
+    pub reached: Arc<EndpointProgrammed>,
     pub settings: Settings,
-    /// The authority's certificates, PEM: every namespace gets them, so a change of them begins everything anew.
+    /// The CA bundle in PEM. It is published to every namespace, so a change restarts the controllers.
     pub bundles: watch::Receiver<String>,
 }
 
-/// Where the leader says who is live.
-pub type Judged = Arc<watch::Sender<Arc<Liveness>>>;
+/// Channel on which the leader publishes node liveness.
+pub type LivenessSender = Arc<watch::Sender<Arc<Liveness>>>;
 
-/// Runs as long as the process; acts while this server leads. `begin` adds to a term's tasks what is not a controller: they end with the term.
-pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &Leading, Judged)) {
+/// Runs for the life of the process and runs the controllers while this server is leader. `begin` adds other tasks that
+/// stop when the term ends.
+pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &LeaderContext, LivenessSender)) {
     let Candidate { name, api, view, changes, reached, settings, mut bundles } = candidate;
     let mut leadership = api.store().leadership();
-    // The roles by which controllers may write are among the first objects of a cluster.
+    // Controllers need the bootstrap RBAC roles before they can write.
     api.ready().await;
     loop {
         let Ok(term) = leadership.wait_for(|l| l.is_leader()).await.map(|l| l.term) else { return };
         tracing::info!(term, "this server leads");
-        // Everything that earlier terms wrote is in this member's state then, and what they still have under way is refused.
+        // After the barrier, this member has applied all writes of earlier terms, and their in-flight writes are
+        // rejected.
         if let Err(error) = api.store().barrier().await {
-            tracing::debug!(term, "the term's beginning was not agreed on, once more: {error}");
-            tokio::time::sleep(NAME_AGAIN).await;
+            tracing::debug!(term, "barrier at the start of the term failed, retrying: {error}");
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
         let from_revision = api.store().revision();
         let settings = Arc::new(Settings { ca: bundles.borrow_and_update().clone(), ..settings.clone() });
-        let (judged, liveness) = watch::channel(Arc::new(Liveness::default()));
+        let (liveness_tx, liveness) = watch::channel(Arc::new(Liveness::default()));
         let (view, changes) = (view.clone(), changes.clone());
-        let leading = Leading {
+        let leading = LeaderContext {
             api: api.clone(),
             term,
             from_revision,
@@ -65,40 +67,40 @@ pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &Leading
             events: Arc::default(),
         };
         let mut tasks = JoinSet::new();
-        begin(&mut tasks, &leading, Arc::new(judged));
-        tasks.spawn(say_who_leads(name.clone(), leading.clone()));
-        control(&mut tasks, &leading);
-        let trusted_anew = tokio::select! {
+        begin(&mut tasks, &leading, Arc::new(liveness_tx));
+        tasks.spawn(publish_leader_lease(name.clone(), leading.clone()));
+        spawn_controllers(&mut tasks, &leading);
+        let ca_changed = tokio::select! {
             ended = leadership.wait_for(|l| !l.is_leader() || l.term != term) => {
                 if ended.is_err() {
                     return;
                 }
                 false
             }
-            // What everybody is to trust is in every namespace: all of it is looked at anew.
+            // The CA bundle is in every namespace, so reconcile everything again.
             changed = bundles.changed() => changed.is_ok(),
         };
-        if !trusted_anew {
+        if !ca_changed {
             tracing::info!(term, "this server no longer leads");
         }
         tasks.shutdown().await;
     }
 }
 
-/// Every controller, each in a task of its own.
-pub fn control(tasks: &mut JoinSet<()>, leading: &Leading) {
-    leading.api.forget_answers();
-    let asking = leading.clone();
-    tasks.spawn(supervise::forever("figures", move || figures::run(asking.clone())));
+/// Spawns one task per controller.
+pub fn spawn_controllers(tasks: &mut JoinSet<()>, leading: &LeaderContext) {
+    leading.api.clear_custom_metrics();
+    let for_metrics = leading.clone();
+    tasks.spawn(supervise::forever("figures", move || custom_metrics::run(for_metrics.clone())));
     for controller in CONTROLLERS {
         let leading = leading.clone();
         tasks.spawn(supervise::forever(controller.name(), move || task::run(*controller, leading.clone())));
     }
 }
 
-/// Writes the leader's name where people and programs look for it. Only for reading: who leads is the store's to say.
-async fn say_who_leads(name: String, leading: Leading) {
-    // The server's own word, no controller's.
+/// Publishes the leader's name in the `skiff-leader` Lease. This is informational: Raft decides leadership.
+async fn publish_leader_lease(name: String, leading: LeaderContext) {
+    // Written as the API server, not as a controller.
     let client = leading.api.client(UserInfo::apiserver()).with_manager("skiff-server").fenced(leading.term);
     let Some(leases) = kinds::by_resource("coordination.k8s.io", "v1", "leases") else { return };
     let now = skiff_api::meta::format_micro_time(leading.api.outside().now());
@@ -115,6 +117,6 @@ async fn say_who_leads(name: String, leading: Leading) {
         if written.is_ok() {
             return std::future::pending().await;
         }
-        tokio::time::sleep(NAME_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -1,12 +1,12 @@
-//! How busy the controllers are, in the Prometheus text format. The names are those of Kubernetes' work queues, which dashboards know; ours begin with
-//! `skiff_controller_`.
+//! Controller metrics in the Prometheus text format. They use Kubernetes' work queue metric names so that existing
+//! dashboards work. Skiff's own start with `skiff_controller_`.
 
 use crate::counts::{BOUNDS, Counts, Histogram};
 use skiff_daemon::metrics::{self, labels};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-/// One controller, as it was when it last looked.
+/// The last reported state of one controller.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     counts: Counts,
@@ -14,20 +14,20 @@ struct State {
     acting: usize,
 }
 
-/// By name; the names are constants of ours.
+/// Keyed by controller name. Names are compile-time constants.
 static CONTROLLERS: Mutex<BTreeMap<&'static str, State>> = Mutex::new(BTreeMap::new());
 
-/// Where one run of a controller reports. When it is dropped, nothing waits any more.
+/// Reports metrics for one run of a controller. Dropping it resets the gauges.
 pub struct Reporter(&'static str);
 
 impl Reporter {
-    /// Also gives what was counted before: counters go on where the last run of this process ended.
+    /// Also returns the previous counts, so counters continue across runs in this process.
     pub fn begin(name: &'static str) -> (Reporter, Counts) {
         let mut all = CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner());
         (Reporter(name), all.entry(name).or_default().counts)
     }
 
-    /// `ready` keys wait to be planned for, `acting` have writes under way.
+    /// `ready` keys are queued, and `acting` keys have writes in flight.
     pub fn report(&self, counts: &Counts, (ready, acting): (usize, usize)) {
         let state = State { counts: *counts, ready, acting };
         CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner()).insert(self.0, state);
@@ -42,7 +42,7 @@ impl Drop for Reporter {
     }
 }
 
-/// All controllers that ran in this process.
+/// Renders the metrics of every controller that has run in this process.
 pub fn metrics() -> String {
     text(&CONTROLLERS.lock().unwrap_or_else(|e| e.into_inner()))
 }
@@ -77,7 +77,7 @@ mod tests {
     use jiff::SignedDuration;
 
     #[test]
-    fn what_was_counted_is_told_in_the_names_that_dashboards_know() {
+    fn uses_kubernetes_workqueue_metric_names() {
         let mut state = State { ready: 3, acting: 2, ..Default::default() };
         (state.counts.adds, state.counts.retries) = (7, 1);
         for millis in [-5, 0, 1, 2, 20_000] {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_ends_leaves_its_counts_and_nothing_that_waits() {
+    fn dropping_reporter_keeps_counters_and_resets_gauges() {
         let (reporter, before) = Reporter::begin("a-test");
         assert_eq!(before, Counts::default());
         reporter.report(&Counts { adds: 4, ..Default::default() }, (2, 1));

@@ -1,43 +1,43 @@
-//! The keys that wait to be planned for: those that are ready, in the order in which they came, and those whose time is still to come.
+//! Deduplicating, rate-limited work queue with delayed keys.
 //!
-//! A key waits once, however often it is added. Each key has one time at most: the soonest that was asked for since it was last planned for; a plan makes
-//! times that were set before it void, because it says itself when to look again. Keys that fail come back after a pause that doubles with each failure;
-//! all failures together are held to a rate, so that a store in trouble is not asked the same thousand things over and over.
+//! A key is queued at most once, in FIFO order. It has at most one deadline: the earliest requested since it was last
+//! planned. Planning clears the deadline, because each plan sets its own. Failed keys are requeued with exponential
+//! backoff, and all retries share a rate limit to protect an overloaded store.
 //!
-//! It has no clock: who asks says what time it is.
+//! The queue has no clock: callers pass the current time.
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_view::Key;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 
-/// The pause after a key's first failure; each further one doubles it.
+/// Backoff after a key's first failure. It doubles with each further failure.
 const RETRY_MIN: SignedDuration = SignedDuration::from_millis(50);
 const RETRY_MAX: SignedDuration = SignedDuration::from_secs(5);
-/// Beyond this many doublings the pause is [`RETRY_MAX`] anyway.
+/// After this many doublings the backoff has reached [`RETRY_MAX`].
 const DOUBLINGS_MAX: u32 = 10;
-/// All keys' retries: one in this time on the average ...
+/// Minimum average interval between retries, across all keys.
 const RETRY_EVERY: SignedDuration = SignedDuration::from_millis(10);
-/// ... of which as many may come at once as fall into this time: a hundred.
+/// Burst allowance of the retry rate limit: 100 retries.
 const RETRY_BURST: SignedDuration = SignedDuration::from_secs(1);
-/// Times that were overtaken by sooner ones are swept out when there are so many more of them than keys.
+/// Superseded deadlines are purged when they exceed twice the number of keys by this much.
 const STALE_MAX: usize = 256;
 
-/// See the module.
+/// The work queue of one controller.
 #[derive(Default)]
 pub struct Queue {
-    /// With the time since when each is ready.
+    /// Each key with the time it became ready.
     ready: VecDeque<(Key, Timestamp)>,
     queued: HashSet<Key>,
-    /// May hold times that are void: only those that stand in `due` count.
+    /// May contain superseded deadlines. Only those in `due` are valid.
     later: BinaryHeap<Reverse<(Timestamp, Key)>>,
     due: HashMap<Key, Timestamp>,
     failures: HashMap<Key, u32>,
-    retries: Rate,
+    retries: RateLimiter,
 }
 
 impl Queue {
-    /// Puts a key behind those that are ready. False if it stands there already.
+    /// Appends a key. Returns false if it is already queued.
     pub fn add(&mut self, key: Key, now: Timestamp) -> bool {
         let new = self.queued.insert(key.clone());
         if new {
@@ -46,7 +46,7 @@ impl Queue {
         new
     }
 
-    /// The key is to be looked at then, or sooner.
+    /// Schedules the key for `at`, unless it has an earlier deadline.
     pub fn add_at(&mut self, key: Key, at: Timestamp) {
         if self.due.get(&key).is_some_and(|sooner| *sooner <= at) {
             return;
@@ -58,7 +58,7 @@ impl Queue {
         }
     }
 
-    /// A key whose time has come, which waits no longer by that.
+    /// Removes and returns a key whose deadline has passed.
     pub fn pop_due(&mut self, now: Timestamp) -> Option<Key> {
         let at = self.next_due()?;
         if at > now {
@@ -69,7 +69,7 @@ impl Queue {
         Some(key)
     }
 
-    /// The soonest time of all.
+    /// The earliest deadline.
     pub fn next_due(&mut self) -> Option<Timestamp> {
         loop {
             let Reverse((at, key)) = self.later.peek()?;
@@ -80,7 +80,7 @@ impl Queue {
         }
     }
 
-    /// The key that has been ready for longest, and since when; its time is void.
+    /// Removes the oldest ready key and clears its deadline. Also returns when it became ready.
     pub fn pop(&mut self) -> Option<(Key, Timestamp)> {
         let (key, since) = self.ready.pop_front()?;
         self.queued.remove(&key);
@@ -88,43 +88,44 @@ impl Queue {
         Some((key, since))
     }
 
-    /// The key comes back after its pause.
+    /// Requeues the key with backoff.
     pub fn failed(&mut self, key: Key, now: Timestamp) {
         let count = self.failures.entry(key.clone()).or_default();
-        let pause = (RETRY_MIN * 2i32.pow((*count).min(DOUBLINGS_MAX))).min(RETRY_MAX);
+        let backoff = (RETRY_MIN * 2i32.pow((*count).min(DOUBLINGS_MAX))).min(RETRY_MAX);
         *count = count.saturating_add(1);
-        let pause = pause.max(self.retries.take(now));
-        self.add_at(key, now.checked_add(pause).unwrap_or(Timestamp::MAX));
+        let backoff = backoff.max(self.retries.take(now));
+        self.add_at(key, now.checked_add(backoff).unwrap_or(Timestamp::MAX));
     }
 
-    /// The next failure of this key is its first.
+    /// Resets the key's backoff.
     pub fn succeeded(&mut self, key: &Key) {
         self.failures.remove(key);
     }
 
-    /// Keys that are ready.
+    /// The number of ready keys.
     pub fn len(&self) -> usize {
         self.ready.len()
     }
 }
 
-/// What lies further ahead than this was noted by another clock.
+/// A time further ahead than this means that the clock was set back.
 const RATE_AHEAD_MAX: SignedDuration = SignedDuration::from_secs(60);
 
-/// A rate with a burst, kept as the time at which everything that was let through would have been let through at the plain rate.
+/// A rate limiter with burst (GCRA). It stores the time at which all admitted requests would have passed at the steady
+/// rate.
 #[derive(Default)]
-struct Rate {
-    even: Option<Timestamp>,
+struct RateLimiter {
+    steady_at: Option<Timestamp>,
 }
 
-impl Rate {
-    /// How long the next one must wait.
+impl RateLimiter {
+    /// Admits one request and returns its delay.
     fn take(&mut self, now: Timestamp) -> SignedDuration {
-        // A clock that was set back must not make all of that time a pause.
-        let even = self.even.filter(|even| even.duration_since(now) < RATE_AHEAD_MAX);
-        let even = even.map_or(now, |even| even.max(now));
-        self.even = Some(even.checked_add(RETRY_EVERY).unwrap_or(Timestamp::MAX));
-        even.duration_since(now).saturating_sub(RETRY_BURST).max(SignedDuration::ZERO)
+        // A backward clock jump must not turn into a long delay.
+        let steady_at = self.steady_at.filter(|steady_at| steady_at.duration_since(now) < RATE_AHEAD_MAX);
+        let steady_at = steady_at.map_or(now, |steady_at| steady_at.max(now));
+        self.steady_at = Some(steady_at.checked_add(RETRY_EVERY).unwrap_or(Timestamp::MAX));
+        steady_at.duration_since(now).saturating_sub(RETRY_BURST).max(SignedDuration::ZERO)
     }
 }
 
@@ -136,15 +137,15 @@ mod tests {
         Timestamp::from_millisecond(millis).unwrap()
     }
 
-    /// What happens to a queue: at a time, a word for what is done and the key of it.
+    /// Runs a script against a queue. Each step has a time, an operation, keys and a number.
     ///
-    /// | word | is |
+    /// | operation | meaning |
     /// |---|---|
     /// | `add` | the key is ready |
-    /// | `at` | the key is to be looked at at the number |
-    /// | `fail`, `ok` | what became of it |
-    /// | `look` | everything that is due and ready comes out: compared with the keys |
-    /// | `next` | the soonest time: compared with the number |
+    /// | `at` | schedule the key for the given number |
+    /// | `fail`, `ok` | the key's result |
+    /// | `look` | pop all due and ready keys and compare them with the keys |
+    /// | `next` | compare the earliest deadline with the number |
     fn check(script: &[(i64, &str, &str, i64)]) {
         let mut queue = Queue::default();
         for line in script {
@@ -169,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_waits_once_and_in_its_order() {
+    fn deduplicates_keys_in_fifo_order() {
         check(&[(0, "add", "a", 0), (0, "add", "b", 0), (1, "add", "a", 0), (1, "look", "a b", 0), (1, "look", "", 0)]);
         check(&[(0, "add", "a", 0), (0, "look", "a", 0), (0, "add", "a", 0), (0, "look", "a", 0)]);
     }
 
     #[test]
-    fn of_several_times_the_soonest_counts_and_a_plan_makes_them_void() {
+    fn earliest_deadline_wins_and_pop_clears_it() {
         check(&[
             (0, "at", "a", 50),
             (0, "at", "a", 20),
@@ -185,7 +186,7 @@ mod tests {
         ]);
         check(&[(0, "at", "a", 20), (0, "at", "a", 50), (20, "look", "a", 0), (60, "look", "", 0)]);
         check(&[(0, "at", "a", 30), (0, "at", "b", 20), (0, "at", "c", 10), (30, "look", "c b a", 0)]);
-        // Ready for another reason before its time: the plan says anew when to look again.
+        // The key becomes ready before its deadline, which clears the deadline.
         check(&[(0, "at", "a", 50), (10, "add", "a", 0), (10, "look", "a", 0), (60, "look", "", 0)]);
         check(&[
             (0, "at", "a", 50),
@@ -197,13 +198,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_doubles_up_to_five_seconds_and_begins_anew_after_a_success() {
+    fn backoff_doubles_to_five_seconds_and_resets_on_success() {
         let pauses = [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000];
         let mut script = Vec::new();
         let mut now = 0;
-        for pause in pauses {
-            script.extend([(now, "fail", "a", 0), (now, "next", "", now + pause)]);
-            now += pause;
+        for backoff in pauses {
+            script.extend([(now, "fail", "a", 0), (now, "next", "", now + backoff)]);
+            now += backoff;
             script.push((now, "look", "a", 0));
         }
         script.extend([(now, "ok", "a", 0), (now, "fail", "a", 0), (now, "next", "", now + 50)]);
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn all_retries_together_are_held_to_a_rate() {
+    fn retries_share_a_rate_limit() {
         let pauses = |count: i64, now: i64, queue: &mut Queue| -> Vec<i64> {
             let mut pauses = Vec::new();
             for n in 0..count {
@@ -224,12 +225,12 @@ mod tests {
         let mut queue = Queue::default();
         let first = pauses(300, 0, &mut queue);
         assert_eq!((first[0], first[100], first[105], first[106], first[299]), (50, 50, 50, 60, 1990));
-        // What was not used is there again, up to the burst.
+        // Unused capacity accumulates up to the burst.
         assert_eq!(pauses(101, 60_000, &mut queue)[100], 50);
     }
 
     #[test]
-    fn times_that_were_overtaken_are_swept_out() {
+    fn purges_superseded_deadlines() {
         let mut queue = Queue::default();
         for n in 0..100_000 {
             queue.add_at(Key::new("d", "a"), at(1_000_000 - n));

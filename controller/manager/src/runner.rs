@@ -1,6 +1,7 @@
-//! Decides, for one controller, which keys are planned for next. The worker (see `worker`) plans, and its task has it written.
+//! Per-key state machine that selects the next keys for one controller to reconcile. The `worker` plans them, and its
+//! task executes the writes.
 //!
-//! A key is in one place at a time:
+//! A key is in one state at a time:
 //!
 //! ```text
 //!            added                 next                  writes
@@ -10,8 +11,8 @@
 //!      └───────────────────────────────────────────────── waits for the view to show its writes
 //! ```
 //!
-//! So equal keys never run at the same time, different keys do, and no plan is made from a state that the key's own writes have changed. What is added
-//! while a key is planned for or acts comes up again afterwards.
+//! A key is never reconciled concurrently with itself, or from a view that lacks its own writes. A key added while it
+//! is busy is requeued afterwards.
 
 use crate::counts::Counts;
 use crate::queue::Queue;
@@ -20,20 +21,20 @@ use skiff_api::bug;
 use skiff_view::Key;
 use std::collections::{BTreeMap, HashMap};
 
-/// Keys of one controller whose writes may be under way at the same time.
+/// Maximum number of keys per controller with writes in flight.
 const ACTING_MAX: usize = 64;
 
-/// What became of a key's writes.
+/// The result of a key's writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The view must have come so far before the key is planned for again.
+    /// The view must reach this revision before the key is planned again.
     pub revision: u64,
     pub failed: bool,
 }
 
 struct Busy {
     phase: Phase,
-    /// It was added meanwhile.
+    /// The key was added again while busy.
     again: bool,
     since: Timestamp,
 }
@@ -42,29 +43,29 @@ struct Busy {
 enum Phase {
     Planning,
     Acting,
-    /// For the view.
+    /// Waiting for the view to catch up.
     Waiting,
 }
 
-/// See the module.
+/// Tracks the state of every key of one controller.
 #[derive(Default)]
 pub struct Runner {
     queue: Queue,
     busy: HashMap<Key, Busy>,
     acting: usize,
-    /// What waits for the view, by the revision that it waits for.
+    /// Keys waiting for the view, by required revision.
     waiting: BTreeMap<u64, Vec<Key>>,
     revision: u64,
     pub counts: Counts,
 }
 
 impl Runner {
-    /// Nothing is ready yet; what was counted before is counted on.
-    pub fn counting_on(counts: Counts) -> Runner {
+    /// Creates an empty runner that continues from `counts`.
+    pub fn with_counts(counts: Counts) -> Runner {
         Runner { counts, ..Default::default() }
     }
 
-    /// The key is to be planned for.
+    /// Enqueues the key.
     pub fn add(&mut self, key: Key, now: Timestamp) {
         match self.busy.get_mut(&key) {
             Some(busy) if !bug!("equal_keys_at_once") => busy.again = !bug!("news_lost_while_busy"),
@@ -76,8 +77,8 @@ impl Runner {
         }
     }
 
-    /// The next key to plan for, or None while nothing is ready, or enough is under way. Whoever takes it says what came of it: [`Runner::settled`],
-    /// [`Runner::failed`], or [`Runner::acts`] and then [`Runner::wrote`].
+    /// The next key to plan, or None if none is ready or too many are in flight. The caller must report the result with
+    /// [`Runner::settled`], [`Runner::failed`], or [`Runner::start_writes`] followed by [`Runner::wrote`].
     pub fn next(&mut self, now: Timestamp) -> Option<Key> {
         while let Some(key) = self.queue.pop_due(now) {
             self.add(key, now);
@@ -92,32 +93,32 @@ impl Runner {
         Some(key)
     }
 
-    /// The plan wants nothing written.
+    /// Records that the plan has no writes.
     pub fn settled(&mut self, key: &Key, again_at: Option<Timestamp>, now: Timestamp) {
         self.queue.succeeded(key);
-        self.look_again(key, again_at);
+        self.requeue_at(key, again_at);
         self.observe(key, now);
         self.free(key, now);
     }
 
-    /// No plan could be made.
+    /// Records that planning failed.
     pub fn failed(&mut self, key: &Key, now: Timestamp) {
         self.retry(key, now);
         self.observe(key, now);
         self.free(key, now);
     }
 
-    /// The plan's writes begin.
-    pub fn acts(&mut self, key: &Key, again_at: Option<Timestamp>) {
+    /// Records that the plan's writes have started.
+    pub fn start_writes(&mut self, key: &Key, again_at: Option<Timestamp>) {
         if let Some(busy) = self.busy.get_mut(key) {
             busy.phase = Phase::Acting;
             self.acting += 1;
             self.counts.writing_plans += 1;
-            self.look_again(key, again_at);
+            self.requeue_at(key, again_at);
         }
     }
 
-    /// The plan's writes have ended.
+    /// Records that the plan's writes have finished.
     pub fn wrote(&mut self, key: &Key, outcome: Outcome, now: Timestamp) {
         match self.busy.get_mut(key) {
             Some(busy) if busy.phase == Phase::Acting => busy.phase = Phase::Waiting,
@@ -136,7 +137,7 @@ impl Runner {
         }
     }
 
-    /// The view has come this far.
+    /// Records that the view has reached `revision`.
     pub fn reached(&mut self, revision: u64, now: Timestamp) {
         self.revision = self.revision.max(revision);
         while let Some(first) = self.waiting.first_entry()
@@ -146,22 +147,22 @@ impl Runner {
         }
     }
 
-    /// Whether a key waits for the view to go on.
+    /// Whether any key is waiting for the view to catch up.
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// The soonest time at which [`Runner::next`] may have something though nothing happens.
+    /// The earliest time at which [`Runner::next`] may return a key without a new change.
     pub fn next_due(&mut self) -> Option<Timestamp> {
         self.queue.next_due()
     }
 
-    /// Keys that are ready, and those whose writes are under way.
+    /// The number of ready keys and of keys with writes in flight.
     pub fn load(&self) -> (usize, usize) {
         (self.queue.len(), self.acting)
     }
 
-    fn look_again(&mut self, key: &Key, at: Option<Timestamp>) {
+    fn requeue_at(&mut self, key: &Key, at: Option<Timestamp>) {
         if let Some(at) = at.filter(|_| !bug!("look_again_forgotten")) {
             self.queue.add_at(key.clone(), at);
         }
@@ -181,7 +182,7 @@ impl Runner {
         }
     }
 
-    /// The key may be planned for again.
+    /// Marks the key idle, and requeues it if it was added while busy.
     fn free(&mut self, key: &Key, now: Timestamp) {
         if self.busy.remove(key).is_some_and(|busy| busy.again) {
             self.add(key.clone(), now);
@@ -193,16 +194,16 @@ impl Runner {
 mod tests {
     use super::*;
 
-    /// A controller's day, a word at a time; each line is followed by what is planned for next (its writes begin at once for names in capitals, others have
-    /// nothing to write).
+    /// Runs a script. Each step is paired with the keys expected to be planned next. Uppercase keys start writes at
+    /// once, and lowercase keys have no writes.
     ///
-    /// | line | is |
+    /// | step | meaning |
     /// |---|---|
-    /// | `add a B` | these keys are added |
-    /// | `wrote B 7` | B's writes have ended, the last of them in revision 7 |
-    /// | `lost B 7` | the same, and one failed |
-    /// | `view 7` | the view has come to revision 7 |
-    /// | `wait 50` | so many milliseconds pass |
+    /// | `add a B` | add these keys |
+    /// | `wrote B 7` | B's writes finished, the last at revision 7 |
+    /// | `lost B 7` | the same, but one failed |
+    /// | `view 7` | the view reached revision 7 |
+    /// | `wait 50` | 50 milliseconds pass |
     fn check(script: &[(&str, &str)]) {
         let mut runner = Runner::default();
         let mut millis = 0;
@@ -226,7 +227,7 @@ mod tests {
             let mut planned = Vec::new();
             while let Some(key) = runner.next(now) {
                 match key.name.to_uppercase() == key.name {
-                    true => runner.acts(&key, None),
+                    true => runner.start_writes(&key, None),
                     false => runner.settled(&key, None, now),
                 }
                 planned.push(key.name);
@@ -236,17 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn equal_keys_never_run_at_the_same_time_and_different_ones_do() {
+    fn only_different_keys_run_concurrently() {
         check(&[("add a b a", "a b"), ("add a", "a")]);
         check(&[("add A B", "A B"), ("add A", ""), ("wrote B 0", ""), ("wrote A 0", "A")]);
         check(&[("add A", "A"), ("add A A A", ""), ("wrote A 0", "A"), ("wrote A 0", "")]);
     }
 
     #[test]
-    fn a_key_waits_for_its_own_writes_and_nobody_elses() {
+    fn key_waits_only_for_its_own_writes() {
         check(&[("add A", "A"), ("wrote A 7", ""), ("add A", ""), ("view 6", ""), ("add B", "B"), ("view 7", "A")]);
         check(&[("view 7", ""), ("add A", "A"), ("wrote A 7", ""), ("add A", "A")]);
-        // News of its own write that comes before the view is told of, and after.
+        // The change from its own write can arrive before or after the view's revision advances.
         check(&[("add A", "A"), ("add A", ""), ("wrote A 7", ""), ("view 9", "A")]);
         check(&[("add A", "A"), ("wrote A 7", ""), ("view 9", ""), ("add A", "A")]);
         check(&[
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_waits_for_its_pause_and_for_the_writes_that_succeeded() {
+    fn failure_waits_for_backoff_and_successful_writes() {
         check(&[
             ("add A", "A"),
             ("lost A 0", ""),
@@ -273,19 +274,19 @@ mod tests {
         ]);
         check(&[("add A", "A"), ("lost A 7", ""), ("wait 60", ""), ("view 7", "A")]);
         check(&[("add A", "A"), ("lost A 7", ""), ("view 7", ""), ("wait 60", "A")]);
-        // News overtake a pause.
+        // A change bypasses the backoff.
         check(&[("add A", "A"), ("lost A 0", ""), ("add A", "A"), ("wrote A 0", ""), ("wait 99", "")]);
     }
 
     #[test]
-    fn no_more_than_so_many_act_at_once() {
+    fn limits_keys_in_flight() {
         let mut runner = Runner::default();
         let now = Timestamp::UNIX_EPOCH;
         (0..200).for_each(|n| runner.add(Key::new("", n.to_string()), now));
         let begin = |runner: &mut Runner| -> Vec<Key> {
             let mut begun = Vec::new();
             while let Some(key) = runner.next(now) {
-                runner.acts(&key, None);
+                runner.start_writes(&key, None);
                 begun.push(key);
             }
             begun
@@ -297,13 +298,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_says_when_to_look_again() {
+    fn plan_sets_requeue_time() {
         let (mut runner, key) = (Runner::default(), Key::new("", "a"));
         let at = |millis| Timestamp::from_millisecond(millis).unwrap();
         runner.add(key.clone(), at(0));
         assert_eq!(runner.next(at(0)), Some(key.clone()));
-        runner.acts(&key, Some(at(30)));
-        // Its time comes while it acts.
+        runner.start_writes(&key, Some(at(30)));
+        // The deadline passes while writes are in flight.
         assert_eq!((runner.next_due(), runner.next(at(30))), (Some(at(30)), None));
         runner.wrote(&key, Outcome { revision: 0, failed: false }, at(40));
         assert_eq!(runner.next(at(40)), Some(key.clone()));
@@ -311,7 +312,7 @@ mod tests {
         assert_eq!((runner.next(at(89)), runner.next(at(90))), (None, Some(key)));
     }
 
-    /// Numbers that look random, and are the same each time.
+    /// Deterministic pseudo-random numbers.
     fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
         let mut state = seed.wrapping_mul(2).wrapping_add(1);
         move |below| {
@@ -320,14 +321,14 @@ mod tests {
         }
     }
 
-    /// Whatever comes in whatever order: a key that acts, or whose writes are not seen, is not planned for, and in the end everything that was added
-    /// has been planned for since.
+    /// In any order of events, a key with in-flight or unobserved writes is not planned, and every added key is
+    /// eventually planned.
     #[test]
-    fn nothing_runs_twice_and_nothing_is_forgotten() {
+    fn no_key_runs_concurrently_or_is_lost() {
         for seed in 0..300 {
             let (mut runner, mut dice) = (Runner::default(), dice(seed));
             let (mut millis, mut seen, mut written) = (0, 0, 0);
-            // Acting, and waiting for a revision.
+            // Keys with writes in flight, and keys waiting for a revision.
             let (mut acting, mut unseen): (Vec<Key>, Vec<(Key, u64)>) = Default::default();
             let mut owed: std::collections::BTreeSet<Key> = Default::default();
             for step in 0..400 {
@@ -363,7 +364,7 @@ mod tests {
                     match dice(3) {
                         0 => runner.settled(&key, None, at(millis)),
                         _ => {
-                            runner.acts(&key, None);
+                            runner.start_writes(&key, None);
                             acting.push(key);
                         }
                     }

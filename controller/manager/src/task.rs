@@ -1,9 +1,10 @@
-//! The task of one controller: it waits for whatever comes next, and has its [`Worker`] hear, plan and learn. Writes are carried out beside it.
+//! The event loop of one controller. It feeds changes and write results to its [`Worker`], and runs writes
+//! concurrently.
 
 use crate::metrics::Reporter;
 use crate::runner::Outcome;
-use crate::term::Leading;
-use crate::worker::{Mistake, WRITES_MAX, Worker};
+use crate::term::LeaderContext;
+use crate::worker::{NeedsResync, WRITES_MAX, Worker};
 use skiff_reconcile::Controller;
 use skiff_view::{Changes, Key};
 use std::time::Duration;
@@ -11,10 +12,10 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-/// Everything is looked at again this often, in case something was missed. News are not lost, so this is for mistakes of ours only.
+/// Full resync interval. Changes are never lost, so this only guards against bugs.
 const RESYNC: Duration = Duration::from_secs(300);
-/// And this much after a change that could not be read.
-const RESYNC_AFTER_MISTAKE: Duration = Duration::from_secs(30);
+/// Resync delay after a change could not be mapped to keys.
+const RESYNC_AFTER_ERROR: Duration = Duration::from_secs(30);
 
 struct Task {
     controller: &'static dyn Controller,
@@ -23,25 +24,25 @@ struct Task {
     resync: Instant,
 }
 
-/// Runs one controller while this server leads.
-pub async fn run(controller: &'static dyn Controller, leading: Leading) {
-    let mut news = leading.changes.subscribe();
+/// Runs one controller while this server is leader.
+pub async fn run(controller: &'static dyn Controller, leading: LeaderContext) {
+    let mut changes_rx = leading.changes.subscribe();
     let mut revision = leading.view.revision.clone();
-    // The first view that shows all that was written before the term.
+    // Wait until the view includes all writes from before this term.
     let from = leading.from_revision.max(1);
     if revision.wait_for(|r| *r >= from).await.is_err() {
         return;
     }
     let (reporter, counts) = Reporter::begin(controller.name());
-    let outside = leading.api.outside().clone();
+    let environment = leading.api.outside().clone();
     let worker = Worker::new(controller, leading, WRITES_MAX, counts);
     let mut task = Task { controller, worker, writes: JoinSet::new(), resync: Instant::now() };
-    task.look_at_everything();
+    task.resync_all();
     loop {
         loop {
-            match news.try_recv() {
-                Ok(changes) => task.hear(&changes),
-                Err(TryRecvError::Lagged(_)) => task.look_at_everything(),
+            match changes_rx.try_recv() {
+                Ok(changes) => task.on_changes(&changes),
+                Err(TryRecvError::Lagged(_)) => task.resync_all(),
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Closed) => return,
             }
@@ -56,44 +57,44 @@ pub async fn run(controller: &'static dyn Controller, leading: Leading) {
             continue;
         }
         let due = task.worker.next_due().map(|at| {
-            // At once, if it has been; and what is further away than the next look at everything is not waited for.
-            let wait = Duration::try_from(at.duration_since(outside.now())).unwrap_or(Duration::ZERO);
+            // A past deadline fires at once. The wait is capped at the resync interval.
+            let wait = Duration::try_from(at.duration_since(environment.now())).unwrap_or(Duration::ZERO);
             Instant::now() + wait.min(RESYNC)
         });
         let due = due.map_or(task.resync, |due| due.min(task.resync));
         tokio::select! {
-            heard = news.recv() => match heard {
-                Ok(changes) => task.hear(&changes),
-                Err(RecvError::Lagged(_)) => task.look_at_everything(),
+            received = changes_rx.recv() => match received {
+                Ok(changes) => task.on_changes(&changes),
+                Err(RecvError::Lagged(_)) => task.resync_all(),
                 Err(RecvError::Closed) => return,
             },
             Some(written) = task.writes.join_next() => task.wrote(written),
             changed = revision.changed(), if task.worker.is_waiting() => if changed.is_err() { return },
-            () = sleep_until(due) => if Instant::now() >= task.resync { task.look_at_everything() },
+            () = sleep_until(due) => if Instant::now() >= task.resync { task.resync_all() },
         }
     }
 }
 
 impl Task {
-    fn hear(&mut self, changes: &Changes) {
-        match (self.worker.hear(changes), changes) {
+    fn on_changes(&mut self, changes: &Changes) {
+        match (self.worker.on_changes(changes), changes) {
             (Ok(()), Changes::These(_)) => {}
             (Ok(()), Changes::Everything) => self.resync = Instant::now() + RESYNC,
-            (Err(Mistake), _) => self.resync = self.resync.min(Instant::now() + RESYNC_AFTER_MISTAKE),
+            (Err(NeedsResync), _) => self.resync = self.resync.min(Instant::now() + RESYNC_AFTER_ERROR),
         }
     }
 
-    fn look_at_everything(&mut self) {
-        let wait = if self.worker.look_at_everything().is_ok() { RESYNC } else { RESYNC_AFTER_MISTAKE };
+    fn resync_all(&mut self) {
+        let wait = if self.worker.resync_all().is_ok() { RESYNC } else { RESYNC_AFTER_ERROR };
         self.resync = Instant::now() + wait;
     }
 
-    /// Plans for the next keys; true if there may be more.
+    /// Plans the next keys. Returns true if more may be ready.
     fn plan(&mut self) -> bool {
         let (work, more) = self.worker.plan();
         for work in work {
             self.writes.spawn(async move {
-                let outcome = work.carry_out().await;
+                let outcome = work.execute().await;
                 (work.key, outcome)
             });
         }
@@ -103,9 +104,9 @@ impl Task {
     fn wrote(&mut self, written: Result<(Key, Outcome), JoinError>) {
         match written {
             Ok((key, outcome)) => self.worker.wrote(&key, outcome),
-            // Only this task ends its writes, and their panics are caught.
+            // Only this task can abort its writes, and their panics are caught.
             Err(error) => {
-                tracing::error!(controller = self.controller.name(), "writes ended without a word: {error}");
+                tracing::error!(controller = self.controller.name(), "write task exited unexpectedly: {error}");
             }
         }
     }

@@ -1,10 +1,11 @@
-//! One controller over a real API server on a store in memory: what it writes, how often, and what it has seen when it plans.
+//! Tests of the controller runtime against a real API server with an in-memory store: write counts, concurrency and
+//! cache consistency.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, PatchType, TokenSigner, UserInfo};
-use skiff_manager::{Leading, follow, run_controller};
+use skiff_manager::{LeaderContext, follow, run_controller};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Controller, Liveness, NodeLiveness, Plan, Reads, Settings};
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
@@ -13,14 +14,14 @@ use tokio::sync::watch;
 
 const KEYS: usize = 24;
 
-/// What a controller saw each time that it planned for a key: how many of its maps there were.
+/// For each key, the number of ConfigMaps visible each time it was planned.
 #[derive(Default)]
 struct Seen(Mutex<BTreeMap<String, Vec<usize>>>);
 
-/// Wants a config map for each key, and has the rights of the controller by whose name it goes.
+/// Creates one ConfigMap per key. It borrows a real controller's name to get its permissions.
 struct Maps {
     seen: Seen,
-    /// The key that panics while it is planned for the first time.
+    /// The key whose first plan panics.
     panics: &'static str,
 }
 
@@ -53,7 +54,7 @@ impl Controller for Maps {
             times.push(there);
             times.len() == 1
         };
-        assert!(!first || key.name != self.panics, "as asked for");
+        assert!(!first || key.name != self.panics, "injected panic");
         if c.view.config_maps.get(key).is_none() {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key.name, "namespace": "default"}});
             plan.push(Action::Create { resource: Resource::new("", "v1", "configmaps"), object, announce: None });
@@ -62,8 +63,8 @@ impl Controller for Maps {
     }
 }
 
-/// An API server that leads, and knows this of its nodes.
-async fn lead(ca: &str, liveness: Liveness) -> Leading {
+/// Starts an API server as leader, with the given node liveness.
+async fn lead(ca: &str, liveness: Liveness) -> LeaderContext {
     let config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
     let api = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).unwrap();
     api.ready().await;
@@ -78,7 +79,7 @@ async fn lead(ca: &str, liveness: Liveness) -> Leading {
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
     };
     let (_judged, liveness) = watch::channel(Arc::new(liveness));
-    Leading {
+    LeaderContext {
         api,
         term,
         from_revision: 0,
@@ -91,7 +92,7 @@ async fn lead(ca: &str, liveness: Liveness) -> Leading {
     }
 }
 
-/// Runs a controller until all its maps are there and it is at rest, and gives what it saw.
+/// Runs a controller until all its ConfigMaps exist and it is idle. Returns its observations.
 async fn run(panics: &'static str) -> (BTreeMap<String, Vec<usize>>, usize) {
     let leading = lead("", Liveness::default()).await;
     let (api, view) = (leading.api.clone(), leading.view.clone());
@@ -102,7 +103,7 @@ async fn run(panics: &'static str) -> (BTreeMap<String, Vec<usize>>, usize) {
     while maps(&view.read()) < KEYS {
         revision.changed().await.unwrap();
     }
-    // A last change, of what is nobody's: when it was heard of, so was all that came before.
+    // A final unrelated change. Once it is observed, so are all earlier ones.
     let kind = skiff_api::kinds::by_resource("", "v1", "configmaps").unwrap();
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "map-last", "namespace": "default"}});
@@ -116,20 +117,20 @@ async fn run(panics: &'static str) -> (BTreeMap<String, Vec<usize>>, usize) {
     (seen, maps(&view.read()) - 1)
 }
 
-/// Different keys are written for together: the first plans of all of them are made before anything that they write is seen.
+/// Keys are written concurrently: all first plans are made before any of their writes is visible.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_written_for_together_and_none_twice() {
+async fn writes_keys_concurrently_and_only_once() {
     let (seen, maps) = run("").await;
     assert_eq!((seen.len(), maps), (KEYS, KEYS));
     let begun_before_any = seen.values().filter(|times| times[0] == 0).count();
     assert_eq!(begun_before_any, KEYS, "{seen:?}");
-    // Whoever is planned for again sees its own map at least: nothing is made twice.
+    // A replanned key sees at least its own ConfigMap, so nothing is created twice.
     assert!(seen.values().all(|times| times.iter().skip(1).all(|there| *there > 0)), "{seen:?}");
 }
 
-/// A key whose plan panics is set aside for a pause, and the others go on.
+/// A key whose plan panics is retried with backoff while the others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_sets_its_key_aside() {
+async fn panic_delays_only_its_key() {
     let begun = Timestamp::now();
     let (seen, maps) = run("map-3").await;
     assert_eq!(maps, KEYS);
@@ -138,9 +139,9 @@ async fn a_panic_sets_its_key_aside() {
     assert!(Timestamp::now().duration_since(begun).as_millis() >= 50, "it was set aside");
 }
 
-/// The view does not hold Secrets, settings and pods whole; what is written of them leaves the rest as it is.
+/// The view holds only parts of Secrets, ConfigMaps and pods. Writes must preserve the other fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_controller_does_not_know_stays() {
+async fn preserves_fields_missing_from_the_view() {
     let since = Timestamp::UNIX_EPOCH;
     let nodes =
         [("n1", NodeLiveness::Lost { since, lapsed: false }), ("n2", NodeLiveness::Live), ("n3", NodeLiveness::Live)];
@@ -162,7 +163,7 @@ async fn what_a_controller_does_not_know_stays() {
     let of = json!({"annotations": {"kubernetes.io/service-account.name": "robot"}});
     let kept = json!({"type": "kubernetes.io/service-account-token", "metadata": of, "data": {"more": "ZGF0YQ=="}});
     make("secrets", "default", "kept", kept).await;
-    // It stays where it is, so that nothing else is said of it.
+    // The pod tolerates everything, so no other write touches it.
     let stays = json!([{"operator": "Exists"}]);
     let spec = json!({"nodeName": "n1", "tolerations": stays, "containers": [{"name": "c", "image": "x"}]});
     make("pods", "default", "p", json!({"spec": spec})).await;
@@ -190,9 +191,9 @@ async fn what_a_controller_does_not_know_stays() {
     tasks.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// A policy forbids to delete what a namespace has: who looks at it finds why it stays.
+/// A policy forbids deleting the namespace's content, and the namespace must report why it is stuck.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deletion_that_is_refused_is_told() {
+async fn reports_denied_deletion() {
     let leading = lead("", Liveness::default()).await;
     let client = leading.api.client(UserInfo::apiserver());
     let kind = |group: &str, plural: &str| skiff_api::kinds::by_resource(group, "v1", plural).unwrap();
@@ -208,7 +209,7 @@ async fn a_deletion_that_is_refused_is_told() {
     let binding = json!({"spec": {"policyName": "stay", "validationActions": ["Deny"]}});
     make(policies, "validatingadmissionpolicybindings", "", "stay", binding).await;
     make("", "namespaces", "", "red", json!({})).await;
-    // It is in force when somebody has been refused.
+    // The policy is active once a request has been denied.
     for n in 0.. {
         let name = format!("map-{n}");
         make("", "configmaps", "red", &name, json!({})).await;

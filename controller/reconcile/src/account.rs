@@ -1,14 +1,16 @@
-//! Whose hand writes: each controller acts as the service account that Kubernetes has for that work, with that account's role and no other right. A controller that
-//! does the work of two acts as each for its part.
+//! Maps each controller to the service account that it writes as. These are Kubernetes' own controller accounts, with
+//! their roles and no other permissions. A controller that combines two upstream controllers uses each account for its
+//! part.
 //!
-//! Source of the names and roles: Kubernetes documentation, "Using RBAC Authorization", "Roles for built-in controllers". All are in kube-system.
+//! Source of the names and roles: Kubernetes documentation, "Using RBAC Authorization", "Roles for built-in
+//! controllers". All are in kube-system.
 
 use crate::action::Action;
 
-/// The user that is no account: the controller manager as a whole.
+/// The controller manager's own user, which is not a service account.
 pub const MANAGER: &str = "system:kube-controller-manager";
 
-/// The account (or [`MANAGER`]) as which `controller` carries out `action`.
+/// The service account (or [`MANAGER`]) that `controller` uses for `action`.
 pub fn account(controller: &str, action: &Action) -> &'static str {
     let plural = match action {
         Action::Create { resource, .. }
@@ -18,7 +20,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         Action::Change { object, .. } | Action::Conditions { object, .. } => object.resource.plural.as_str(),
         Action::Finalize { .. } => "namespaces",
         Action::Sign { .. } => "secrets",
-        Action::Event(_) | Action::Standing(_) => "events",
+        Action::Event(_) | Action::UniqueEvent(_) => "events",
     };
     match (controller, plural) {
         ("deployment", _) => "deployment-controller",
@@ -26,7 +28,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("replicationcontroller", _) => "replication-controller",
         ("statefulset", _) => "statefulset-controller",
         ("daemonset", _) => "daemon-set-controller",
-        // A Job that is over goes by another's hand.
+        // Finished Jobs are deleted by a different controller upstream.
         ("job", "jobs") if matches!(action, Action::Delete { .. }) => "ttl-after-finished-controller",
         ("job" | "jobstrays", _) => "job-controller",
         ("protection", "persistentvolumes") => "pv-protection-controller",
@@ -43,7 +45,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         // Upstream has no such controller, and its node controller may not annotate pods.
         ("fencing", _) => "statefulset-controller",
         ("balancers", _) => "service-controller",
-        // Upstream has none: who serves Ingresses there comes from elsewhere.
+        // Upstream has no built-in ingress controller.
         ("ingresses" | "gateways" | "networkpolicies", _) => "ingress-controller",
         ("pods" | "finishedpods", _) => "pod-garbage-collector",
         ("namespaces", _) => "namespace-controller",
@@ -53,11 +55,11 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("quota", _) => "resourcequota-controller",
         ("disruption", _) => "disruption-controller",
         ("tokens", _) => "token-cleaner",
-        // No account may write tokens of accounts: upstream does this one as the controller manager itself.
+        // No service account may write token Secrets. Upstream also uses the controller manager's user here.
         ("credentials", _) => MANAGER,
-        // Events end by a lease of the store elsewhere; whoever collects garbage may delete anything.
+        // Upstream expires events with an etcd lease. The garbage collector may delete anything.
         ("garbage" | "events", _) => "generic-garbage-collector",
-        // A controller without a line here has no rights, and its first write says so.
+        // An unlisted controller has no permissions, so its first write fails.
         _ => "nobody",
     }
 }

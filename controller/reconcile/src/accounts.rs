@@ -1,4 +1,4 @@
-//! What every namespace has from the start: the ServiceAccount `default`, and the cluster's CA for the pods to trust.
+//! Creates the `default` ServiceAccount and the root CA ConfigMap in every namespace.
 
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
@@ -68,7 +68,7 @@ mod tests {
     use crate::testing::{World, check, object};
 
     #[test]
-    fn a_namespace_has_its_account_and_the_authority() {
+    fn creates_default_account_and_ca_config_map() {
         let namespace = || object("v1", "Namespace", "d", json!({}));
         let account = || object("v1", "ServiceAccount", "default", json!({}));
         let map = |ca: &str| object("v1", "ConfigMap", CA_MAP, json!({"data": {"ca.crt": ca}}));
@@ -77,7 +77,7 @@ mod tests {
         check("it has both", &World::of([namespace(), account(), map("authority")]), &Accounts, "d", &[]);
         check("its account was deleted", &World::of([namespace(), map("authority")]), &Accounts, "d", &[make_account]);
         check(
-            "another authority",
+            "a different CA",
             &World::of([namespace(), account(), map("old")]),
             &Accounts,
             "d",
@@ -89,11 +89,11 @@ mod tests {
     }
 
     #[test]
-    fn its_own_objects_wake_it() {
+    fn changes_to_its_objects_enqueue_the_namespace() {
         let mut world = World::of([]);
         let mut told = |kind: &str, name: &str| {
             let change = world.put(object("v1", kind, name, json!({})));
-            world.concerned(&Accounts, &change)
+            world.affected_keys(&Accounts, &change)
         };
         assert_eq!(told("Namespace", "d"), "d");
         assert_eq!(told("ServiceAccount", "default"), "d");

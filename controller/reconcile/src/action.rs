@@ -1,27 +1,27 @@
-//! What a plan is made of, and what it is made from.
+//! The inputs and outputs of a reconcile: `Context`, `Plan` and `Action`.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 use serde_json::Value;
 use skiff_api::fencing::Failover;
-use skiff_api::usage::Usage;
+use skiff_api::usage::ClusterUsage;
 use skiff_view::{Identity, Key, Resource, View};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// One write. Each goes through the API like anybody's.
+/// One write. It goes through the API like any client request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// `announce`: an event once it is there; a `*` in its message stands for the name that it got.
+    /// `announce` is an event to record after creation. A `*` in its message is replaced with the generated name.
     Create {
         resource: Resource,
         object: Value,
         announce: Option<EventNote>,
     },
-    /// The whole object with its resourceVersion: refused if somebody was faster, and then planned anew.
+    /// Replaces the object. On a resourceVersion conflict the key is planned again.
     Update {
         resource: Resource,
         object: Value,
@@ -34,12 +34,13 @@ pub enum Action {
         subresource: Option<&'static str>,
         patch: Value,
     },
-    /// Fields of an object that the view has not whole, as a merge patch: they are written with all that the store has beside them. Refused if somebody was faster.
+    /// A merge patch for an object that the view holds only in part. It is applied to the stored object and fails on a
+    /// resourceVersion conflict.
     Change {
         object: Arc<Identity>,
         patch: Value,
     },
-    /// Conditions of an object's status, each in the place of the one of its type, as the API has them. Refused if somebody was faster.
+    /// Sets status conditions by type on the stored object. Fails on a resourceVersion conflict.
     Conditions {
         object: Arc<Identity>,
         conditions: Vec<Value>,
@@ -48,12 +49,13 @@ pub enum Action {
         resource: Resource,
         key: Key,
         uid: String,
-        /// Where the decision rests on what the object says: it fails if somebody has written meanwhile.
+        /// A precondition, for decisions that depend on the object's content.
         resource_version: Option<String>,
         propagation: Option<&'static str>,
         grace_seconds: Option<i64>,
     },
-    /// A Secret that gets a token of an account, good for as long as both are there; else as [`Action::Change`].
+    /// Like [`Action::Change`], and also issues a ServiceAccount token into the Secret. The token is valid while both
+    /// objects exist.
     Sign {
         object: Arc<Identity>,
         patch: Value,
@@ -65,8 +67,8 @@ pub enum Action {
         object: Value,
     },
     Event(EventNote),
-    /// News that stand as long as they are so: told once, and again when they were forgotten ([`EventNote::once`]).
-    Standing(EventNote),
+    /// An event about a persistent state. It is recorded once, and again after it expires ([`EventNote::once`]).
+    UniqueEvent(EventNote),
 }
 
 /// An event about an object.
@@ -88,22 +90,22 @@ impl EventNote {
         EventNote { resource, kind: kind.into(), key, uid, warning: true, reason, message }
     }
 
-    /// The name of the event that stands for these words about this object.
-    pub fn standing_name(&self) -> String {
+    /// A stable event name derived from the object, reason and message.
+    pub fn unique_name(&self) -> String {
         let mut hasher = std::hash::DefaultHasher::new();
         (&self.uid, self.reason, &self.message).hash(&mut hasher);
         format!("{}.{:016x}", self.key.name, hasher.finish())
     }
 
-    /// Tells it, unless it stands already.
+    /// Returns an action to record the event, unless it already exists.
     pub(crate) fn once(self, view: &View) -> Option<Action> {
         let namespace = if self.key.namespace.is_empty() { "default" } else { &self.key.namespace };
-        let key = Key::new(namespace, self.standing_name());
-        view.events.get(&key).is_none().then_some(Action::Standing(self))
+        let key = Key::new(namespace, self.unique_name());
+        view.events.get(&key).is_none().then_some(Action::UniqueEvent(self))
     }
 }
 
-/// The next writes for a key, and when to look again though nothing has changed.
+/// The next writes for a key, and an optional requeue time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub actions: Vec<Action>,
@@ -114,74 +116,75 @@ impl Plan {
     pub fn push(&mut self, action: Action) {
         self.actions.push(action);
     }
-    /// Looks again at `at`, or sooner.
-    pub fn again(&mut self, at: Timestamp) {
+    /// Requeues the key at `at`, unless an earlier time is set.
+    pub fn requeue_at(&mut self, at: Timestamp) {
         self.again_at = Some(self.again_at.map_or(at, |t| t.min(at)));
     }
 }
 
-/// What every plan may read.
+/// The inputs of a plan.
 pub struct Context<'a> {
     pub view: &'a View,
     pub now: Timestamp,
     pub settings: &'a Settings,
     pub liveness: &'a Liveness,
-    /// What pods use, as nodes told this server.
-    pub usage: &'a Usage,
-    pub reached: &'a Reached,
+    /// Pod resource usage, as reported by nodes to this server.
+    pub usage: &'a ClusterUsage,
+    pub reached: &'a EndpointProgrammed,
 }
 
-/// Says of a pod, by its uid, whether every live node has taken in that it is an endpoint.
-pub type Reached = dyn Fn(&str) -> bool + Send + Sync;
+/// Given a pod UID, returns whether every live node has programmed it as an endpoint.
+pub type EndpointProgrammed = dyn Fn(&str) -> bool + Send + Sync;
 
-/// What the operator sets.
+/// Operator settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The cluster's CA, PEM: goes into every namespace's `kube-root-ca.crt`.
+    /// The cluster CA in PEM, published in every namespace's `kube-root-ca.crt`.
     pub ca: String,
-    /// How long after a node is lost its replicas get spares, milliseconds.
+    /// Delay in milliseconds after a node is lost before its replicas get replacement pods.
     pub eviction_grace_ms: i64,
-    /// The policy of stateful pods that have none of their own or of their namespace.
+    /// Default failover policy for stateful pods, used if neither the pod nor its namespace sets one.
     pub stateful_failover: Failover,
-    /// Where pods' addresses come from: one for each family.
+    /// The cluster CIDRs, one per IP family.
     pub pod_ranges: Vec<PodRange>,
-    /// The addresses that load balancers may have for themselves, in order.
+    /// Addresses available to load balancers, in allocation order.
     pub balancer_pool: Vec<std::net::IpAddr>,
-    /// How long events are kept, seconds.
+    /// Event retention in seconds.
     pub event_ttl_seconds: i64,
 }
 
-/// The pods' addresses of one family.
+/// The cluster CIDR of one IP family.
 #[derive(Clone, Copy, Debug)]
 pub struct PodRange {
     pub base: std::net::IpAddr,
     pub prefix: u8,
-    /// The prefix of each node's part.
+    /// Prefix length of each node's pod CIDR.
     pub node_prefix: u8,
 }
 
 impl PodRange {
-    /// Of IPv4, with a /24 for each node.
+    /// An IPv4 range with a /24 per node.
     pub fn of(base: [u8; 4], prefix: u8) -> PodRange {
         PodRange { base: base.into(), prefix, node_prefix: 24 }
     }
 }
 
-/// Whether a node has been heard of, as the leader counts it.
+/// A node's heartbeat state, as seen by the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NodeLiveness {
     Live,
-    /// Silent for longer than heartbeats are apart, and not for long enough to be suspected: nodes whose rhythm differs are lost at different times.
+    /// A heartbeat is overdue, but the node is not yet suspected. Nodes with different heartbeat histories are declared
+    /// lost at different times.
     Late,
-    /// Silent, and suspected, since then.
+    /// Suspected to have failed since the given time.
     Lost {
         since: Timestamp,
-        /// For so long that the node has ended what must not run twice (`skiff_api::fencing`).
+        /// The node's fencing lease has expired, so it has stopped its fenced pods (`skiff_api::fencing`).
         lapsed: bool,
     },
 }
 
-/// What the leader knows of all nodes' heartbeats. A node that is not listed has never been heard of by this leader.
+/// The leader's view of node heartbeats. An unlisted node has sent no heartbeat to this leader.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Liveness(pub BTreeMap<String, NodeLiveness>);
 
@@ -193,16 +196,16 @@ impl Liveness {
         }
     }
 
-    /// Whether a lost node has ended what must not run twice.
+    /// Whether a lost node's fencing lease has expired.
     pub fn has_lapsed(&self, node: &str) -> bool {
         matches!(self.0.get(node), Some(NodeLiveness::Lost { lapsed: true, .. }))
     }
 
-    /// What is known next, after this: `heard` says of every node how it is now, a lost one as lost since now.
+    /// Computes the next state from the current `observed` states, in which lost nodes are lost since now.
     ///
-    /// A silence keeps the time at which it was noticed. When so many nodes were silent that nothing was moved, and no longer are, those that still are count
-    /// from now: the fault was elsewhere, and they get their whole grace to come back too.
-    pub fn next(&self, heard: impl IntoIterator<Item = (String, NodeLiveness)>, now: Timestamp) -> Liveness {
+    /// A lost node retains the time at which it was first detected. When a partition ends, nodes that are still lost
+    /// restart their grace period, because the fault was probably elsewhere.
+    pub fn next(&self, observed: impl IntoIterator<Item = (String, NodeLiveness)>, now: Timestamp) -> Liveness {
         let state = |(name, state): (String, NodeLiveness)| {
             let state = match (state, self.0.get(&name)) {
                 (NodeLiveness::Lost { lapsed, .. }, Some(NodeLiveness::Lost { since, .. })) => {
@@ -212,7 +215,7 @@ impl Liveness {
             };
             (name, state)
         };
-        let mut next = Liveness(heard.into_iter().map(state).collect());
+        let mut next = Liveness(observed.into_iter().map(state).collect());
         if self.is_partitioned() && !next.is_partitioned() {
             for state in next.0.values_mut() {
                 if let NodeLiveness::Lost { since, .. } = state {
@@ -223,8 +226,8 @@ impl Liveness {
         next
     }
 
-    /// More than half of the nodes are silent: then it is more likely that this server is cut off than that they are all dead, and
-    /// nothing is moved. Who is late counts: it may have fallen silent together with those that are lost already.
+    /// Whether more than half of the nodes are missing heartbeats. This server is then probably the one cut off, so no
+    /// pods are moved. Late nodes count, because they may have failed together with the lost ones.
     pub fn is_partitioned(&self) -> bool {
         let silent = self.0.values().filter(|l| !matches!(l, NodeLiveness::Live)).count();
         silent * 2 > self.0.len()
@@ -232,7 +235,7 @@ impl Liveness {
 }
 
 pub(crate) fn value(object: &impl Serialize) -> Value {
-    // Kubernetes' types serialize to JSON without fail: they hold no maps with other keys than strings.
+    // Kubernetes types always serialize to JSON, because all their map keys are strings.
     serde_json::to_value(object).unwrap_or(Value::Null)
 }
 
@@ -244,7 +247,7 @@ pub(crate) fn time(at: Timestamp) -> Time {
 mod tests {
     use super::*;
 
-    /// A letter for each node: `.` live, `~` late, `x` lost, `X` for long.
+    /// One letter per node: `.` live, `~` late, `x` lost, `X` lease expired.
     fn step(known: &Liveness, nodes: &str, second: i64) -> Liveness {
         let now = Timestamp::from_second(second).unwrap();
         let state = |letter| match letter {
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_counts_from_when_it_was_noticed_and_anew_after_a_partition() {
+    fn lost_time_is_kept_and_resets_after_partition() {
         let since = |liveness: &Liveness, n: usize| liveness.lost_since(&format!("n{n}")).map(|t| t.as_second());
         let one = step(&Liveness::default(), "x..", 10);
         assert_eq!(since(&step(&one, "x..", 11), 0), Some(10));
@@ -270,9 +273,9 @@ mod tests {
         assert_eq!((since(&long, 0), long.has_lapsed("n0"), one.has_lapsed("n0")), (Some(10), true, false));
     }
 
-    /// Nodes that fall silent together are lost one after the other, each by its own rhythm: the first must not be emptied meanwhile.
+    /// Nodes that fail together are detected at different times. The first must not be evacuated in the meantime.
     #[test]
-    fn who_is_late_counts_as_silent() {
+    fn late_nodes_count_toward_partition() {
         let check = |nodes: &str, expect: bool| {
             assert_eq!(step(&Liveness::default(), nodes, 10).is_partitioned(), expect, "{nodes}");
         };

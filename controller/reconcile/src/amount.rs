@@ -1,8 +1,8 @@
-//! Amounts that users give as a number or as a share.
+//! Resolves an `IntOrString` that holds a count or a percentage.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// A number, or a share of `total`, which is rounded up or down. Nothing, where nothing is said.
+/// Returns the count, or the percentage of `total` rounded up or down. An unset value is zero.
 pub fn resolve(amount: Option<&IntOrString>, total: i32, up: bool) -> i32 {
     match amount {
         None => 0,
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_rounded_as_asked() {
+    fn rounds_percentages_up_or_down() {
         let check = |amount: IntOrString, total: i32, up: i32, down: i32| {
             let both = [true, false].map(|up| resolve(Some(&amount), total, up));
             assert_eq!(both, [up, down], "{amount:?} of {total}");

@@ -1,7 +1,7 @@
-//! Pods that fail one after the other in the same place are made again later and later.
+//! Exponential backoff for recreating ReplicaSet, StatefulSet and DaemonSet pods that fail repeatedly.
 //!
-//! A node may refuse a pod as soon as it hears of it, and the next one as well: without a pause there would be as many of them as can be written. Each pod carries how many
-//! have failed before it, so a new leader goes on where the last one was.
+//! A node may reject each new pod immediately, so without backoff pods would be created as fast as the API allows. Each
+//! pod records how many failed before it, so the backoff survives a leader change.
 
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
@@ -10,48 +10,48 @@ use skiff_view::Pod;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// On a pod, how many have failed before it.
+/// Pod annotation with the number of consecutive earlier failures.
 const FAILURES: &str = "skiff.dev/failures";
 
-/// The longest pause (kube-controller-manager's for DaemonSets).
-const PAUSE_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// Maximum backoff, the same as kube-controller-manager's for DaemonSets.
+const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(15);
 
-/// How long after a pod the next one is made, where so many have failed before it.
-fn pause(failures: i32) -> SignedDuration {
+/// Minimum time between the creation of a pod and of its successor, after this many failures.
+fn delay(failures: i32) -> SignedDuration {
     let doubled = 1_i64.checked_shl(failures.clamp(0, 32).unsigned_abs()).unwrap_or(i64::MAX);
-    SignedDuration::from_secs(doubled).min(PAUSE_MAX)
+    SignedDuration::from_secs(doubled).min(BACKOFF_MAX)
 }
 
-/// Until when nothing comes in the place of a pod that has ended; None where something may come now, as for one that lasted for longer than the pause.
+/// The earliest time to replace a terminated pod. None means now, as for a pod that outlived its backoff.
 pub fn waits_until(ended: &Pod, now: Timestamp) -> Option<Timestamp> {
-    // One from a clock that was ahead says nothing.
-    let made = ended.created.filter(|made| *made <= now)?;
-    Some(after(made, pause(ended.failures_before))).filter(|until| *until > now)
+    // Ignore a creation time in the future.
+    let created_at = ended.created.filter(|created_at| *created_at <= now)?;
+    Some(after(created_at, delay(ended.failures_before))).filter(|until| *until > now)
 }
 
-/// How many have failed one after the other, when another comes in the place of this one.
+/// The consecutive failure count for this pod's replacement.
 pub fn failures(ended: &Pod, now: Timestamp) -> i32 {
-    // What lasted for long, or is long ago, is no reason to wait.
-    let is_recent = ended.created.is_some_and(|made| now < after(made, PAUSE_MAX * 2));
+    // An old or long-lived pod resets the backoff.
+    let is_recent = ended.created.is_some_and(|created_at| now < after(created_at, BACKOFF_MAX * 2));
     if is_recent { ended.failures_before.saturating_add(1) } else { 0 }
 }
 
-/// Of equal pods, the failures of each place that nobody has come to since the last of them, the most first: whoever comes to one of these goes on counting, and others
-/// begin anew.
+/// For interchangeable pods, the failure counts of slots that have no replacement yet, highest first. New pods inherit
+/// these counts, and any others start at zero.
 pub fn open(ended: &[Arc<Pod>], active: &[Arc<Pod>], now: Timestamp) -> Vec<i32> {
-    let mut places = BTreeMap::<i32, usize>::new();
-    ended.iter().for_each(|pod| *places.entry(failures(pod, now)).or_default() += 1);
+    let mut slots = BTreeMap::<i32, usize>::new();
+    ended.iter().for_each(|pod| *slots.entry(failures(pod, now)).or_default() += 1);
     for pod in ended.iter().chain(active) {
-        if let Some(count) = places.get_mut(&pod.failures_before) {
+        if let Some(count) = slots.get_mut(&pod.failures_before) {
             *count = count.saturating_sub(1);
         }
     }
-    let open = places.into_iter().rev().filter(|(failures, _)| *failures > 0);
+    let open = slots.into_iter().rev().filter(|(failures, _)| *failures > 0);
     open.flat_map(|(failures, count)| std::iter::repeat_n(failures, count)).collect()
 }
 
-/// Notes on a pod that is to be made how many have failed before it.
-pub fn note(pod: &mut Value, failures: i32) {
+/// Annotates a new pod with the number of earlier failures.
+pub fn annotate(pod: &mut Value, failures: i32) {
     if failures > 0 {
         pod["metadata"]["annotations"][FAILURES] = json!(failures.to_string());
     }
@@ -64,12 +64,12 @@ mod tests {
     use skiff_view::Key;
 
     #[test]
-    fn each_place_has_its_own_failures() {
+    fn counts_failures_per_slot() {
         let check = |ended: &[i32], active: &[i32], expect: &[i32]| {
             let pods = |of: &[i32]| -> Vec<_> {
-                let made = skiff_api::meta::format_time(now());
+                let created_at = skiff_api::meta::format_time(now());
                 let pod = |before: &i32| {
-                    let meta = json!({"creationTimestamp": made, "annotations": {FAILURES: before.to_string()}});
+                    let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
                     let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta}))]);
                     world.view.pods.get(&Key::new("d", "p")).unwrap().clone()
                 };
@@ -85,10 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn a_place_gets_pods_later_and_later_until_one_lasts() {
+    fn backoff_grows_until_a_pod_survives() {
         let check = |age: i64, before: i32, waits: Option<i64>, expect: i32| {
-            let made = skiff_api::meta::format_time(now() - SignedDuration::from_secs(age));
-            let meta = json!({"creationTimestamp": made, "annotations": {FAILURES: before.to_string()}});
+            let created_at = skiff_api::meta::format_time(now() - SignedDuration::from_secs(age));
+            let meta = json!({"creationTimestamp": created_at, "annotations": {FAILURES: before.to_string()}});
             let world = World::of([object("v1", "Pod", "p", json!({"metadata": meta, "status": {"phase": "Failed"}}))]);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
             let until = waits_until(pod, now()).map(|at| at.duration_since(now()).as_secs());

@@ -1,9 +1,9 @@
-//! Times that cannot overflow: what users write into objects (`tolerationSeconds`, an event's `lastTimestamp`, a condition's times) reaches up to the
-//! end of time, and a plan must not end with it.
+//! Saturating timestamp arithmetic. User-supplied values (`tolerationSeconds`, an event's `lastTimestamp`, condition
+//! times) can be extreme and must not make a plan panic.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// `at` and a while later, at most the last instant there is.
+/// Returns `at + wait`, saturating at the limits of `Timestamp`.
 pub fn after(at: Timestamp, wait: SignedDuration) -> Timestamp {
     at.checked_add(wait).unwrap_or(if wait.is_negative() { Timestamp::MIN } else { Timestamp::MAX })
 }
@@ -13,7 +13,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_later_than_the_end_of_time() {
+    fn saturates_at_timestamp_limits() {
         let check = |at: Timestamp, seconds: i64, expect: Timestamp| {
             assert_eq!(after(at, SignedDuration::from_secs(seconds)), expect, "{at} and {seconds} s");
         };

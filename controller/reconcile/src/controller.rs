@@ -1,18 +1,18 @@
-//! What a controller is.
+//! The `Controller` trait, which every reconciler implements.
 
 use crate::action::{Action, Context, Plan};
 use skiff_view::{Change, Key, Resource, View};
 
-/// Which resources' changes concern a controller: of the others it hears nothing.
+/// The resources that a controller watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
     Everything,
-    /// Group and plural of each, whatever the version.
+    /// Group and plural of each resource, in any version.
     Only(&'static [(&'static str, &'static str)]),
 }
 
 impl Reads {
-    pub fn concerns(self, resource: &Resource) -> bool {
+    pub fn matches(self, resource: &Resource) -> bool {
         match self {
             Reads::Everything => true,
             Reads::Only(list) => list.contains(&(resource.group.as_str(), resource.plural.as_str())),
@@ -20,32 +20,34 @@ impl Reads {
     }
 }
 
-/// One controller: decisions without a state. A file (or a folder) of this crate holds what one decides, and its tests.
+/// A stateless controller. Each one has its own module in this crate, with its tests.
 pub trait Controller: Send + Sync {
-    /// Lower case, unique: in metrics, in the log, and where its account is looked up.
+    /// A unique lowercase name, used in metrics, logs and the service account lookup.
     fn name(&self) -> &'static str;
 
     fn reads(&self) -> Reads;
 
-    /// The keys that a change concerns; it is asked of what it [reads](Controller::reads) only. For most, a key names the controller's own object; what it
-    /// names is the controller's business: what is taken from one stock, such as addresses, is planned for under one key, since equal keys never run at the same time.
+    /// The keys affected by a change to a resource that it [reads](Controller::reads). A key usually names the
+    /// controller's own object. Allocations from a shared pool, such as addresses, use a single key, because a key is
+    /// never reconciled concurrently.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key>;
 
-    /// All keys there are: planned for at the start, and every so often, in case something was missed.
+    /// All keys. They are reconciled at startup and on each resync.
     fn all(&self, view: &View) -> Vec<Key>;
 
-    /// The next writes for a key. What is there is read anew each time: nothing is remembered from one plan to the next.
+    /// The next writes for a key, computed from the view alone. No state is carried between plans.
     fn plan(&self, context: &Context<'_>, key: &Key) -> Plan;
 
-    /// Whether a write that the API refused is something that users must hear of, by [`Controller::refused`].
-    fn hears_of(&self, refused: &Action) -> bool {
-        matches!(refused, Action::Create { .. })
+    /// Whether a rejection of this write should be reported to users through [`Controller::on_rejected`].
+    fn reports_rejection(&self, on_rejected: &Action) -> bool {
+        matches!(on_rejected, Action::Create { .. })
     }
 
-    /// What is written when the API refused a write of the key's plan that it [hears of](Controller::hears_of), or to let a namespace end, with its words: whoever looks at
-    /// the owner must find why nothing comes.
-    /// It is asked at every refusal, and says nothing that is said already. Nothing, for controllers whose creations nobody forbids.
-    fn refused(&self, _context: &Context<'_>, _key: &Key, _why: &str) -> Vec<Action> {
+    /// The writes that show a rejection on the owner, so users can see why it makes no progress. Called when the API
+    /// rejects a write selected by [`Controller::reports_rejection`], or a namespace finalization.
+    ///
+    /// It is called on every rejection and must not repeat what is already reported. The default reports nothing.
+    fn on_rejected(&self, _context: &Context<'_>, _key: &Key, _reason: &str) -> Vec<Action> {
         Vec::new()
     }
 }

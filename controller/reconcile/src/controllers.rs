@@ -5,14 +5,14 @@ use crate::{
     accounts, autoscaler, credentials, cronjob, daemonset, deployment, devices, disruption, endpoints, ephemeral,
     events, garbage, job,
 };
-use crate::{namespaces, nodes, outside, podgc, protection, quota, replicaset, roles, statefulset, tokens, volumes};
+use crate::{external, namespaces, nodes, podgc, protection, quota, replicaset, roles, statefulset, tokens, volumes};
 
-/// Every controller there is.
+/// All built-in controllers.
 pub const CONTROLLERS: &[&dyn Controller] = &[
     &nodes::Nodes,
     &nodes::Subnets,
     &nodes::Leases,
-    &endpoints::EndpointsOfServices,
+    &endpoints::ServiceEndpoints,
     &endpoints::Mirrors,
     &replicaset::ReplicaSets,
     &replicaset::ReplicationControllers,
@@ -26,13 +26,13 @@ pub const CONTROLLERS: &[&dyn Controller] = &[
     &volumes::Volumes,
     &ephemeral::Ephemeral,
     &protection::Protection,
-    &outside::Balancers,
-    &outside::Ingresses,
-    &outside::Gateways,
+    &external::LoadBalancers,
+    &external::Ingresses,
+    &external::Gateways,
     &crate::network_policies::NetworkPolicies,
     &podgc::OrphanedPods,
     &podgc::FinishedPods,
-    &garbage::Garbage,
+    &garbage::GarbageCollector,
     &namespaces::Namespaces,
     &accounts::Accounts,
     &roles::Roles,

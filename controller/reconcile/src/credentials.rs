@@ -1,5 +1,5 @@
-//! Secrets of the type `kubernetes.io/service-account-token`: whoever makes one, for an account that is there, finds the account's token in it. It goes with its
-//! account, and its token ends with it.
+//! Token controller: populates Secrets of type `kubernetes.io/service-account-token`. The Secret is deleted with its
+//! ServiceAccount, and the token is valid only while the Secret exists.
 //!
 //! Source: Kubernetes documentation, "Managing Service Accounts", "Manual Secret management for ServiceAccounts".
 
@@ -43,9 +43,9 @@ impl Controller for Credentials {
         let accounts = Resource::new("", "v1", "serviceaccounts");
         let account = c.view.identity_at(&accounts, &Key::new(&key.namespace, &written.account));
         let uid = account.map(|a| a.uid.clone()).unwrap_or_default();
-        let meant = &written.account_uid;
-        // Another account of the same name is not the one that this was for.
-        if uid.is_empty() || !meant.is_empty() && *meant != uid {
+        let expected_uid = &written.account_uid;
+        // A recreated ServiceAccount with the same name does not inherit the Secret.
+        if uid.is_empty() || !expected_uid.is_empty() && *expected_uid != uid {
             plan.push(Action::Delete {
                 resource: resource(),
                 key: key.clone(),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_filled_once_and_goes_with_its_account() {
+    fn populates_secret_once_and_deletes_it_with_account() {
         let check = |what: &str, account: Option<&str>, secret: Value, expect: &str| {
             let actions = planned(account, secret);
             let seen: Vec<&str> = actions
@@ -161,16 +161,16 @@ mod tests {
             assert_eq!(seen.join(","), expect, "{what}");
         };
         check("a new one", Some("a1"), secret(TYPE, "", ""), "sign");
-        check("its account was made anew", Some("a2"), secret(TYPE, "a1", "t"), "delete");
+        check("its service account was recreated", Some("a2"), secret(TYPE, "a1", "t"), "delete");
         check("its account is gone", None, secret(TYPE, "a1", "t"), "delete");
         check("no such account", None, secret(TYPE, "", ""), "delete");
         check("whole", Some("a1"), secret(TYPE, "a1", "t"), "");
         check("its token was taken out", Some("a1"), secret(TYPE, "a1", ""), "sign");
-        check("a token that somebody put there", Some("a1"), secret(TYPE, "", "t"), "update");
+        check("a user-supplied token", Some("a1"), secret(TYPE, "", "t"), "update");
         check("another type", None, secret("Opaque", "", ""), "");
         let mut old = secret(TYPE, "a1", "t");
         old["data"]["ca.crt"] = json!(ByteString("another".into()));
-        check("another authority", Some("a1"), old, "update");
+        check("a different CA", Some("a1"), old, "update");
         let mut going = secret(TYPE, "a1", "t");
         going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         check("one that is being deleted", None, going, "");

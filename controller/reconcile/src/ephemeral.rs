@@ -1,4 +1,4 @@
-//! Claims that are made for one pod, and go with it: its `ephemeral` volumes.
+//! Creates the pod-owned PVCs of generic ephemeral volumes.
 //!
 //! Source of the rules: Kubernetes documentation, "Ephemeral Volumes".
 
@@ -23,7 +23,7 @@ impl Controller for Ephemeral {
             let has_any = view.pods.get(&change.key).is_some_and(|pod| !pod.ephemeral.is_empty());
             return has_any.then(|| change.key.clone()).into_iter().collect();
         }
-        let pods = change.gone.then(|| view.pods_with(&change.key)).into_iter().flatten();
+        let pods = change.gone.then(|| view.pods_with_claim(&change.key)).into_iter().flatten();
         pods.filter(|(_, pod)| !pod.ephemeral.is_empty()).map(|(key, _)| key.clone()).collect()
     }
 
@@ -58,9 +58,9 @@ impl Controller for Ephemeral {
                 None => {
                     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": pod.identity.uid,
                         "controller": true, "blockOwnerDeletion": true});
-                    let said = template.metadata.clone().unwrap_or_default();
-                    let metadata = json!({"name": name, "namespace": key.namespace, "labels": said.labels,
-                        "annotations": said.annotations, "ownerReferences": [owner]});
+                    let template_meta = template.metadata.clone().unwrap_or_default();
+                    let metadata = json!({"name": name, "namespace": key.namespace, "labels": template_meta.labels,
+                        "annotations": template_meta.annotations, "ownerReferences": [owner]});
                     let object = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": template.spec});
                     plan.push(Action::Create { resource: resource.clone(), object, announce: None });
                 }
@@ -77,7 +77,7 @@ mod tests {
     use serde_json::Value;
 
     #[test]
-    fn a_pod_gets_the_claims_that_are_for_it_alone() {
+    fn creates_claims_owned_by_the_pod() {
         let template =
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {}}});
         let volumes =
@@ -94,12 +94,12 @@ mod tests {
             check(what, &World::of(objects), &Ephemeral, "d/p", expect)
         };
         check("it is made", vec![pod(json!({}))], &["create persistentvolumeclaims d/p-v"]);
-        check("it is there", vec![pod(json!({})), claim(owned_by("v1", "Pod", "p"))], &[]);
+        check("the PVC exists", vec![pod(json!({})), claim(owned_by("v1", "Pod", "p"))], &[]);
         let another = "warning Pod d/p FailedBinding: PVC d/p-v was not created for pod d/p (pod is not owner)";
-        check("somebody else's has the name", vec![pod(json!({})), claim(json!([]))], &[another]);
+        check("an unrelated PVC has the name", vec![pod(json!({})), claim(json!([]))], &[another]);
         check("the pod has ended", vec![pod(json!({"status": {"phase": "Failed"}}))], &[]);
         let mut world = World::of([pod(json!({}))]);
         let gone = world.remove(&claim(json!([])));
-        assert_eq!(world.concerned(&Ephemeral, &gone), "d/p");
+        assert_eq!(world.affected_keys(&Ephemeral, &gone), "d/p");
     }
 }

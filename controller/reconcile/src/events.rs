@@ -1,4 +1,4 @@
-//! Events are news, not state: each goes some time after it last happened.
+//! Deletes events once their TTL has passed since their last occurrence.
 
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
@@ -29,9 +29,9 @@ impl Controller for Events {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(event) = c.view.events.get(key) else { return plan };
-        let ends = after(event.last.unwrap_or(c.now), SignedDuration::from_secs(c.settings.event_ttl_seconds));
-        if c.now < ends {
-            plan.again(ends);
+        let expires_at = after(event.last.unwrap_or(c.now), SignedDuration::from_secs(c.settings.event_ttl_seconds));
+        if c.now < expires_at {
+            plan.requeue_at(expires_at);
             return plan;
         }
         plan.push(Action::Delete {
@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_event_goes_an_hour_after_it_last_happened() {
+    fn deletes_event_an_hour_after_last_occurrence() {
         let event = |last: &str, made: &str| {
             World::of([object(
                 "v1",
@@ -73,15 +73,15 @@ mod tests {
         );
         check("in the year 9999", event("9999-12-30T00:00:00Z", zero), &["again +253402130600s"]);
         let silent = object("v1", "Event", "e", json!({"metadata": {"creationTimestamp": "1969-12-31T00:00:00Z"}}));
-        check("it does not say when it happened", World::of([silent]), &["delete events d/e"]);
+        check("no timestamp", World::of([silent]), &["delete events d/e"]);
     }
 
     #[test]
-    fn events_of_other_groups_are_other_things() {
+    fn ignores_events_of_other_groups() {
         let mut change = World::of([]).put(object("v1", "Event", "e", json!({})));
         let world = World::of([]);
-        assert_eq!(world.concerned(&Events, &change), "d/e");
+        assert_eq!(world.affected_keys(&Events, &change), "d/e");
         change.resource.group = "example.com".into();
-        assert_eq!(world.concerned(&Events, &change), "(it does not read that)");
+        assert_eq!(world.affected_keys(&Events, &change), "(it does not read that)");
     }
 }

@@ -1,6 +1,7 @@
-//! The failover policy: how each pod is replaced when its node is lost (`docs/failover.md`).
+//! The failover policy: how each pod is replaced when its node is lost (`docs/reference/failover.md`).
 //!
-//! A replica that may run twice gets a spare. Any other pod waits for its node unless it has opted in to fencing.
+//! A replica that may run twice gets a replacement pod. Any other pod waits for its node unless it has opted in to
+//! fencing.
 
 use crate::pods;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -12,7 +13,7 @@ use skiff_view::{Key, Labels, Pod, View};
 /// How a pod is replaced.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Policy {
-    /// Its controller starts a spare elsewhere and leaves it running.
+    /// Its controller starts a replacement on another node and leaves the original running.
     Spare,
     /// It runs under a lease and moves when that has expired.
     Fence,
@@ -63,7 +64,7 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
     let is_stateful = kind == "StatefulSet" || has_exclusive_claim(view, pod) || is_recreated(view, pod);
     let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
         Some(own) => own,
-        None if is_replica && !is_stateful && tolerates_for_ever(pod, "NoSchedule") => {
+        None if is_replica && !is_stateful && tolerates_forever(pod, "NoSchedule") => {
             return Policy::Wait(Wait::Stays);
         }
         None if is_replica && !is_stateful => return Policy::Spare,
@@ -73,12 +74,12 @@ pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
             Failover::Wait
         }),
     };
-    if let Some(volume) = view.volume_that_holds(pod) {
+    if let Some(volume) = view.pinning_volume(pod) {
         return Policy::Wait(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
     }
     match chosen {
         Failover::Wait => Policy::Wait(Wait::NotOptedIn),
-        Failover::Fence if tolerates_for_ever(pod, "NoExecute") => Policy::Wait(Wait::Stays),
+        Failover::Fence if tolerates_forever(pod, "NoExecute") => Policy::Wait(Wait::Stays),
         Failover::Fence if !view.nodes.values().any(|node| could_move_to(pod, node)) => Policy::Wait(Wait::NoOtherNode),
         Failover::Fence => Policy::Fence,
     }
@@ -90,7 +91,7 @@ pub(crate) fn namespace_annotation<'a>(view: &'a View, pod: &Pod) -> Option<&'a 
     namespace.metadata.annotations.as_ref()?.get(FAILOVER).map(String::as_str)
 }
 
-/// Whether the pod shares a claim with its replacement that only one of them may write. An ephemeral claim is each pod's own.
+/// Whether the pod and its replacement would share a single-writer PVC. Ephemeral PVCs are not shared.
 fn has_exclusive_claim(view: &View, pod: &Pod) -> bool {
     let mut shared = pod.claims.iter().filter(|name| pod.ephemeral.iter().all(|(own, _)| own != *name));
     shared.any(|name| {
@@ -105,7 +106,7 @@ fn is_recreated(view: &View, pod: &Pod) -> bool {
     let key = |name: &str| Key::new(&pod.identity.key.namespace, name);
     let strategy = || {
         let set = pod.identity.controller().filter(|owner| owner.kind == "ReplicaSet")?;
-        let owner = view.replica_sets.get(&key(&set.name))?.whole.identity.controller()?;
+        let owner = view.replica_sets.get(&key(&set.name))?.packed.identity.controller()?;
         let deployment = view.deployments.get(&key(&owner.name)).filter(|_| owner.kind == "Deployment")?;
         deployment.spec.as_ref()?.strategy.as_ref()?.type_.as_deref()
     };
@@ -113,13 +114,13 @@ fn is_recreated(view: &View, pod: &Pod) -> bool {
 }
 
 /// Whether the pod tolerates the taint of a lost node with this effect, without a time limit.
-fn tolerates_for_ever(pod: &Pod, effect: &str) -> bool {
+fn tolerates_forever(pod: &Pod, effect: &str) -> bool {
     let taint = Taint { key: UNREACHABLE.into(), effect: effect.into(), ..Taint::default() };
     pods::toleration(pod, &taint).is_some_and(|toleration| toleration.toleration_seconds.is_none())
 }
 
-/// Whether a node other than the pod's own matches its selectors and tolerations. Capacity and the taints of a node's state are ignored: they change too often
-/// to start and stop leases by.
+/// Whether a node other than the pod's own matches its selectors and tolerations. Capacity and node condition taints
+/// are ignored, because they change too often to drive fencing leases.
 fn could_move_to(pod: &Pod, node: &Node) -> bool {
     let (name, none) = (node.metadata.name.as_deref().unwrap_or_default(), Labels::new());
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
@@ -143,7 +144,7 @@ mod tests {
     use crate::testing::{World, merge, object, owned_by};
     use serde_json::{Value, json};
 
-    /// The policy of a pod on the node `a`, beside the node `b`; `others` are added to the cluster or replace its objects.
+    /// The policy of a pod on node `a` in a cluster that also has node `b`. `others` add or replace objects.
     fn of(kind: &str, rest: Value, others: &[Value], cluster: Failover) -> Policy {
         let owners = if kind.is_empty() { json!([]) } else { owned_by("apps/v1", kind, "owner") };
         let mut pod =
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_overrides_its_namespace_and_that_the_cluster() {
+    fn pod_overrides_namespace_which_overrides_cluster() {
         let check = |kind, own: &str, namespace: &str, cluster, expect| {
             let namespace = object("v1", "Namespace", "d", annotated(namespace));
             assert_eq!(of(kind, annotated(own), &[namespace], cluster), expect, "{kind} {own}");

@@ -1,37 +1,37 @@
-//! The controllers' decisions: what is, what should be, and the next writes that bring them together.
+//! Reconciliation logic of the built-in controllers, as pure functions.
 //!
-//! A controller here is a value without state: [`Controller::keys`] says which objects a change concerns, and [`Controller::plan`] reads the
-//! whole view and gives the next actions for one of them. Nothing here acts, waits or looks at a clock; the control plane's loop
-//! carries plans out, and does not plan for a key again before the view has caught up with what it wrote for it.
+//! Controllers are stateless. [`Controller::keys`] maps a change to the affected keys, and [`Controller::plan`] reads
+//! the view and returns the next actions for one key. This crate does no I/O and reads no clock. The controller manager
+//! executes plans, and does not plan a key again until the view includes its writes.
 //!
-//! | controller | keeps |
+//! | controller | responsibility |
 //! |---|---|
-//! | `deployment` | a ReplicaSet for each template, rolling from old to new |
-//! | `replicaset`, `replicationcontroller` | as many pods as asked for |
-//! | `statefulset` | numbered pods with claims of their own, in order |
-//! | `daemonset` | a pod on each node that takes it |
-//! | `job`, `jobstrays` | pods until so many have succeeded; each counts once |
-//! | `cronjob` | Jobs by the clock |
-//! | `autoscaler` | as many pods as their load asks for |
+//! | `deployment` | one ReplicaSet per template, and rollouts |
+//! | `replicaset`, `replicationcontroller` | the desired number of pods |
+//! | `statefulset` | ordered pods with their own PVCs |
+//! | `daemonset` | one pod on each eligible node |
+//! | `job`, `jobstrays` | runs pods to completion and counts each once |
+//! | `cronjob` | creates Jobs on a schedule |
+//! | `autoscaler` | HPA scaling |
 //! | `endpoints` | EndpointSlices and Endpoints of Services |
-//! | `nodes` | conditions and taints of silent nodes; moves their pods |
-//! | `subnets` | a part of the pods' addresses for each node |
-//! | `garbage` | owner references: deletes dependents, holds owners |
-//! | `namespaces` | empties a namespace that is being deleted |
-//! | `balancers`, `ingresses` | at which nodes Services and Ingresses are reached from outside |
-//! | `accounts` | the default ServiceAccount and the CA's ConfigMap in each namespace |
-//! | `pods` | removes pods that nobody else ends: of nodes that are gone, or said to be dead |
-//! | `finishedpods` | removes the oldest pods that have ended, where there are very many |
-//! | `volumes` | claims and volumes bound to each other; makes and ends local volumes |
-//! | `ephemeral` | the claims that are made for one pod |
-//! | `claimtemplates`, `resourceclaims` | claims of devices for each pod; takes back the devices that no pod uses |
-//! | `protection` | claims and volumes as long as they are in use |
-//! | `quota` | what namespaces use of their quotas |
-//! | `disruption` | how many pods budgets let go |
+//! | `nodes` | conditions and taints of unreachable nodes, and pod failover |
+//! | `subnets` | pod CIDR allocation |
+//! | `garbage` | garbage collection by owner reference |
+//! | `namespaces` | deletes the content of terminating namespaces |
+//! | `balancers`, `ingresses` | external addresses of Services and Ingresses |
+//! | `accounts` | the default ServiceAccount and the CA ConfigMap in each namespace |
+//! | `pods` | deletes pods of deleted or out-of-service nodes |
+//! | `finishedpods` | deletes the oldest terminated pods above a threshold |
+//! | `volumes` | binds PVCs to PVs, and provisions and deletes local volumes |
+//! | `ephemeral` | PVCs of generic ephemeral volumes |
+//! | `claimtemplates`, `resourceclaims` | creates ResourceClaims for pods and deallocates unused devices |
+//! | `protection` | protects PVCs and PVs that are in use |
+//! | `quota` | ResourceQuota usage |
+//! | `disruption` | PDB status |
 //! | `roles` | aggregated ClusterRoles |
-//! | `events` | forgets old events |
-//! | `tokens` | removes join tokens whose time is over |
-//! | `credentials` | fills Secrets that are for the tokens of ServiceAccounts |
+//! | `events` | deletes expired events |
+//! | `tokens` | deletes expired join tokens |
+//! | `credentials` | populates ServiceAccount token Secrets |
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -53,6 +53,7 @@ mod disruption;
 mod endpoints;
 mod ephemeral;
 mod events;
+mod external;
 pub mod failover;
 mod garbage;
 mod job;
@@ -60,15 +61,14 @@ mod namespaces;
 mod network_policies;
 mod nodes;
 mod order;
-mod outside;
 mod owned;
 mod parent;
 mod podgc;
 mod pods;
 mod protection;
-mod questions;
+mod queries;
 mod quota;
-mod refusal;
+mod replica_failure;
 mod replicaset;
 mod revisions;
 mod roles;
@@ -79,10 +79,10 @@ mod tokens;
 mod volumes;
 
 pub use account::{MANAGER, account};
-pub use action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, PodRange, Reached, Settings};
+pub use action::{Action, Context, EndpointProgrammed, EventNote, Liveness, NodeLiveness, Plan, PodRange, Settings};
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
+pub use external::{acme, gateway};
 pub use nodes::NODE_LOST;
-pub use order::lines;
-pub use outside::{acme, gateway};
-pub use questions::questions;
+pub use order::chains;
+pub use queries::queries;

@@ -1,5 +1,6 @@
-//! A namespace that is being deleted: its pods go first, while what they need to end well (their settings, their accounts, their names) is still there;
-//! then the rest, then its finalizer, then itself. Its conditions say what is left and what holds it.
+//! Namespace controller: deletes the content of a terminating namespace. Pods go first, while the ConfigMaps,
+//! ServiceAccounts and Services that they need for a graceful shutdown still exist. The remaining objects follow, then
+//! the finalizer. Conditions report the remaining content and finalizers.
 //!
 //! Source of the order: Kubernetes documentation, "Namespaces" (ordered namespace deletion).
 
@@ -60,12 +61,12 @@ impl Controller for Namespaces {
             }
         }
         if !content.is_empty() && !bug!("namespace_ends_early") {
-            // What is told is about what does not go at once: that is known when everything was asked to, or when it takes its time.
-            let asked = namespace.metadata.deletion_timestamp.as_ref().map_or(c.now, |time| time.0);
-            if plan.actions.is_empty() || c.now > after(asked, SOON) {
-                tell(c, namespace, &content, &mut plan);
+            // Report remaining content only once every deletion has been issued, or when deletion is slow.
+            let deleted_at = namespace.metadata.deletion_timestamp.as_ref().map_or(c.now, |time| time.0);
+            if plan.actions.is_empty() || c.now > after(deleted_at, REPORT_AFTER) {
+                report_remaining(c, namespace, &content, &mut plan);
             }
-            plan.again(after(c.now, SignedDuration::from_secs(2)));
+            plan.requeue_at(after(c.now, SignedDuration::from_secs(2)));
             return plan;
         }
         let mut finalized = (**namespace).clone();
@@ -80,34 +81,36 @@ impl Controller for Namespaces {
         plan
     }
 
-    fn hears_of(&self, refused: &Action) -> bool {
+    fn reports_rejection(&self, refused: &Action) -> bool {
         matches!(refused, Action::Delete { .. })
     }
 
-    /// Something may not be deleted; or, where nothing is left, other servers keep something in it still, or do not tell.
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    /// Either a deletion was denied or, if no local content remains, an aggregated API server still has content or does
+    /// not respond.
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
         let Some(namespace) = c.view.namespaces.get(key) else { return Vec::new() };
-        let told = match c.view.identities_in(&key.name).next() {
-            Some(_) => {
-                (UNDELETED, ("True", "ContentDeletionFailed", format!("Failed to delete all resource types: {why}")))
-            }
-            None => ("NamespaceDeletionDiscoveryFailure", ("True", "DiscoveryFailed", why.to_owned())),
+        let updates = match c.view.identities_in(&key.name).next() {
+            Some(_) => (
+                CONTENT_FAILURE,
+                ("True", "ContentDeletionFailed", format!("Failed to delete all resource types: {cause}")),
+            ),
+            None => ("NamespaceDeletionDiscoveryFailure", ("True", "DiscoveryFailed", cause.to_owned())),
         };
-        say(c, namespace, [told]).into_iter().collect()
+        set_conditions(c, namespace, [updates]).into_iter().collect()
     }
 }
 
-/// Whether something could not be deleted.
-const UNDELETED: &str = "NamespaceDeletionContentFailure";
+/// The condition type for failed content deletion.
+const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
 
-/// What does not go within this time is told of.
-const SOON: SignedDuration = SignedDuration::from_secs(5);
+/// Content that remains after this long is reported in the status.
+const REPORT_AFTER: SignedDuration = SignedDuration::from_secs(5);
 
-/// What a condition says: its type, status, reason and message.
-type Told = (&'static str, (&'static str, &'static str, String));
+/// A condition's type, status, reason and message.
+type ConditionUpdate = (&'static str, (&'static str, &'static str, String));
 
-/// Says in the namespace's status what is left, and what holds it.
-fn tell(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>], plan: &mut Plan) {
+/// Reports the remaining content and finalizers in the namespace's status.
+fn report_remaining(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>], plan: &mut Plan) {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
     for object in content {
@@ -126,7 +129,7 @@ fn tell(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>],
             ("True", "SomeFinalizersRemain", message)
         }
     };
-    let told = [
+    let updates = [
         (
             "NamespaceDeletionDiscoveryFailure",
             ("False", "ResourcesDiscovered", "All resources successfully discovered".to_string()),
@@ -136,7 +139,7 @@ fn tell(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>],
             ("False", "ParsedGroupVersions", "All legacy kube types successfully parsed".to_string()),
         ),
         (
-            UNDELETED,
+            CONTENT_FAILURE,
             ("False", "ContentDeleted", "All content successfully deleted, may be waiting on finalization".to_string()),
         ),
         (
@@ -145,17 +148,21 @@ fn tell(c: &Context<'_>, namespace: &Arc<Namespace>, content: &[&Arc<Identity>],
         ),
         ("NamespaceFinalizersRemaining", held),
     ];
-    // Of what is still asked to go, only who is asked can say whether it may.
-    let is_asked = !plan.actions.is_empty();
-    let told = told.into_iter().filter(|(kind, _)| !is_asked || *kind != UNDELETED);
-    plan.actions.extend(say(c, namespace, told));
+    // While deletions are still being issued, only their results can set the deletion failure condition.
+    let has_pending_deletes = !plan.actions.is_empty();
+    let updates = updates.into_iter().filter(|(kind, _)| !has_pending_deletes || *kind != CONTENT_FAILURE);
+    plan.actions.extend(set_conditions(c, namespace, updates));
 }
 
-/// The write that puts conditions into the namespace's status; None where they stand there already.
-fn say(c: &Context<'_>, namespace: &Arc<Namespace>, told: impl IntoIterator<Item = Told>) -> Option<Action> {
+/// The status update that sets these conditions, or None if they are already set.
+fn set_conditions(
+    c: &Context<'_>,
+    namespace: &Arc<Namespace>,
+    updates: impl IntoIterator<Item = ConditionUpdate>,
+) -> Option<Action> {
     let mut changed = (**namespace).clone();
     let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
-    for (type_, (status, reason, message)) in told {
+    for (type_, (status, reason, message)) in updates {
         let old = conditions.iter_mut().find(|o| o.type_ == type_);
         let since = old.as_ref().filter(|o| o.status == status).and_then(|o| o.last_transition_time.clone());
         let new = NamespaceCondition {
@@ -182,7 +189,7 @@ mod tests {
     use crate::testing::{World, object};
     use jiff::Timestamp;
     use serde_json::json;
-    use skiff_api::usage::Usage;
+    use skiff_api::usage::ClusterUsage;
     use std::sync::LazyLock;
 
     fn context(view: &View) -> Context<'_> {
@@ -194,12 +201,12 @@ mod tests {
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         });
-        static OTHERS: LazyLock<(Liveness, Usage)> = LazyLock::new(Default::default);
+        static OTHERS: LazyLock<(Liveness, ClusterUsage)> = LazyLock::new(Default::default);
         let (liveness, usage) = &*OTHERS;
         Context { view, now: Timestamp::UNIX_EPOCH, settings: &SETTINGS, liveness, usage, reached: &|_| true }
     }
 
-    /// A namespace that is being deleted and holds these (resource, being deleted), and what is done next.
+    /// Checks the next actions for a terminating namespace with the given (resource, terminating) content.
     fn check(content: &[(&str, bool)], expect: &[&str]) {
         let mut view = View::default();
         let mut put = |plural: &str, key: Key, deleting: bool| {
@@ -232,27 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn it_says_who_keeps_something_in_it() {
+    fn reports_remaining_content_and_finalizers() {
         let (namespaces, key) = (Resource::new("", "v1", "namespaces"), Key::new("", "d"));
         let mut object = json!({"metadata": {"name": "d", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
         let mut said = Vec::new();
         for _ in 0..2 {
             let mut view = View::default();
             view.apply(&namespaces, &key, Some(object.to_string().as_bytes())).unwrap();
-            for action in Namespaces.refused(&context(&view), &key, "not yet") {
-                let Action::Update { object: told, .. } = action else { panic!("{action:?}") };
-                said.push(told["status"]["conditions"][0]["message"].clone());
-                object = told;
+            for action in Namespaces.on_rejected(&context(&view), &key, "not yet") {
+                let Action::Update { object: updates, .. } = action else { panic!("{action:?}") };
+                said.push(updates["status"]["conditions"][0]["message"].clone());
+                object = updates;
             }
         }
         assert_eq!(said, ["not yet"], "once");
     }
 
-    /// A policy forbids it, or a webhook that is not there any more.
+    /// A policy or a missing webhook blocks the deletion.
     #[test]
-    fn it_says_what_may_not_be_deleted() {
-        let (asked, key) = ("1970-01-01T00:16:30Z", Key::new("", "d"));
-        let namespace = object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": asked}}));
+    fn reports_denied_deletions() {
+        let (deleted_at, key) = ("1970-01-01T00:16:30Z", Key::new("", "d"));
+        let namespace = object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": deleted_at}}));
         let mut world = World::of([namespace, object("v1", "ConfigMap", "a", json!({}))]);
         let conditions = |actions: &[Action]| {
             let object = actions.iter().find_map(|action| match action {
@@ -265,14 +272,14 @@ mod tests {
             (failed.collect::<Vec<_>>().join(" "), object)
         };
         let plan = world.plan(&Namespaces, "d").actions;
-        assert!(matches!(&plan[0], Action::Delete { .. }) && Namespaces.hears_of(&plan[0]), "{plan:?}");
-        let (told, object) = conditions(&plan);
-        assert_eq!(told, "SomeResourcesRemain");
+        assert!(matches!(&plan[0], Action::Delete { .. }) && Namespaces.reports_rejection(&plan[0]), "{plan:?}");
+        let (updates, object) = conditions(&plan);
+        assert_eq!(updates, "SomeResourcesRemain");
         world.put(object.unwrap());
-        let (told, object) = conditions(&Namespaces.refused(&world.context(), &key, "not allowed"));
-        assert_eq!(told, "SomeResourcesRemain ContentDeletionFailed");
+        let (updates, object) = conditions(&Namespaces.on_rejected(&world.context(), &key, "not allowed"));
+        assert_eq!(updates, "SomeResourcesRemain ContentDeletionFailed");
         world.put(object.unwrap());
-        assert_eq!(Namespaces.refused(&world.context(), &key, "not allowed"), [], "once");
+        assert_eq!(Namespaces.on_rejected(&world.context(), &key, "not allowed"), [], "once");
         assert_eq!(conditions(&world.plan(&Namespaces, "d").actions).0, "", "and it stays so while it is tried again");
     }
 

@@ -1,4 +1,5 @@
-//! Reports NetworkPolicies that are over the size limit. The API server rejects new ones, so these were stored before the limit existed.
+//! Reports NetworkPolicies that are over the size limit. The API server rejects new ones, so these were stored before
+//! the limit existed.
 
 use crate::action::{Context, EventNote, Plan};
 use crate::{Controller, Reads};
@@ -25,8 +26,8 @@ impl Controller for NetworkPolicies {
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let event = c.view.network_policies.get(key).and_then(|policy| {
-            let message = format!("this policy isolates its pods and allows nothing: {}", policy.means.excess()?);
-            EventNote::warning(&policy.whole.identity, "NetworkPolicy", "TooLarge", message).once(c.view)
+            let message = format!("this policy isolates its pods and allows nothing: {}", policy.compiled.excess()?);
+            EventNote::warning(&policy.packed.identity, "NetworkPolicy", "TooLarge", message).once(c.view)
         });
         Plan { actions: event.into_iter().collect(), again_at: None }
     }
@@ -47,7 +48,7 @@ mod tests {
             let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": to, "ports": ports}]});
             let world = World::of([object("networking.k8s.io/v1", "NetworkPolicy", "p", json!({"spec": spec}))]);
             let is_reported = world.lines(&world.plan(&NetworkPolicies, "d/p")).concat().contains("d/p TooLarge");
-            let policy = &world.view.network_policies.get(&Key::new("d", "p")).unwrap().means;
+            let policy = &world.view.network_policies.get(&Key::new("d", "p")).unwrap().compiled;
             assert_eq!((is_reported, policy.selections().len()), expect);
             assert!(policy.egress.is_some());
         }

@@ -1,16 +1,16 @@
-//! Which writes of a plan must wait for which: those that concern the same object come in the plan's order, the others need not.
+//! Orders the API writes of one reconciliation: writes to the same object run in sequence, and others run concurrently.
 //!
-//! A pod that is told why it ends and then deleted must be told first: what is written after the deletion, or refused because of it, is told to nobody.
+//! For example, a pod's disruption condition must be written before the pod is deleted, or it would be lost.
 
 use crate::action::Action;
 use skiff_view::{Key, Resource};
 use std::collections::BTreeMap;
 
-/// The object that an action changes; None where nothing can wait for it: news, and an object that gets its name when it is made.
+/// The object that an action changes. None for events and for objects with a generated name.
 fn object(action: &Action) -> Option<(Resource, Key)> {
     let named = |object: &serde_json::Value| {
-        let word = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-        Some(Key::new(word("namespace"), word("name"))).filter(|key| !key.name.is_empty())
+        let text_of = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+        Some(Key::new(text_of("namespace"), text_of("name"))).filter(|key| !key.name.is_empty())
     };
     match action {
         Action::Create { resource, object, .. } | Action::Update { resource, object, .. } => {
@@ -23,34 +23,34 @@ fn object(action: &Action) -> Option<(Resource, Key)> {
             Some((Resource::clone(&object.resource), Key::clone(&object.key)))
         }
         Action::Finalize { object } => Some((Resource::new("", "v1", "namespaces"), named(object)?)),
-        Action::Event(_) | Action::Standing(_) => None,
+        Action::Event(_) | Action::UniqueEvent(_) => None,
     }
 }
 
-/// Whether all that is planned after an action rests on it: who asks for another size by `scale` then notes that it did.
-fn is_rested_on(action: &Action) -> bool {
+/// Whether all later actions depend on this one. After a `scale` update, the controller records that it scaled.
+fn is_barrier(action: &Action) -> bool {
     matches!(action, Action::Update { subresource: Some("scale"), .. })
 }
 
-/// The actions in lines, by the first of each: a line's actions run one after the other, and none after one that failed; lines need not wait for each
-/// other. An event is told of the write before it.
-pub fn lines(actions: &[Action]) -> Vec<Vec<&Action>> {
-    let mut lines: Vec<Vec<&Action>> = Vec::new();
+/// Splits the actions into independent chains, ordered by their first action. A chain runs sequentially and stops at
+/// the first failure. An event joins the chain of the preceding write.
+pub fn chains(actions: &[Action]) -> Vec<Vec<&Action>> {
+    let mut chains: Vec<Vec<&Action>> = Vec::new();
     let (mut known, mut last, mut rest) = (BTreeMap::new(), None, None);
     for action in actions {
         let own = || match action {
             Action::Event(_) => last,
-            _ => object(action).map(|object| *known.entry(object).or_insert(lines.len())),
+            _ => object(action).map(|object| *known.entry(object).or_insert(chains.len())),
         };
-        let line = rest.or_else(own).unwrap_or(lines.len());
-        match lines.get_mut(line) {
-            Some(line) => line.push(action),
-            None => lines.push(vec![action]),
+        let chain = rest.or_else(own).unwrap_or(chains.len());
+        match chains.get_mut(chain) {
+            Some(chain) => chain.push(action),
+            None => chains.push(vec![action]),
         }
-        last = Some(line);
-        rest = rest.or_else(|| last.filter(|_| is_rested_on(action)));
+        last = Some(chain);
+        rest = rest.or_else(|| last.filter(|_| is_barrier(action)));
     }
-    lines
+    chains
 }
 
 #[cfg(test)]
@@ -85,13 +85,13 @@ mod tests {
     }
 
     fn check(plan: &[Action], expect: &[&[Action]]) {
-        let lines: Vec<Vec<_>> = lines(plan).into_iter().map(|l| l.into_iter().cloned().collect()).collect();
+        let lines: Vec<Vec<_>> = chains(plan).into_iter().map(|l| l.into_iter().cloned().collect()).collect();
         assert_eq!(lines, expect);
     }
 
-    /// Nothing is said to be done that was refused.
+    /// No event reports a write that was rejected.
     #[test]
-    fn events_wait_for_what_they_tell() {
+    fn events_follow_the_write_they_report() {
         let event = |message: &str| {
             Action::Event(EventNote {
                 resource: pods(),

@@ -1,4 +1,4 @@
-//! Owners and their pods or ReplicaSets: who controls what, what may be adopted, what must be let go.
+//! Controller references: ownership, adoption and release of pods and ReplicaSets.
 
 use crate::action::{Action, value};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector as TypedSelector, ObjectMeta, OwnerReference};
@@ -7,12 +7,12 @@ use skiff_api::bug;
 use skiff_api::selector::LabelSelector;
 use skiff_view::{Identity, Key, Labels, Owner, Resource};
 
-/// The reference by which an object is controlled.
+/// The object's controller reference.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|o| o.controller == Some(true))
 }
 
-/// A selector ready to match. A selector that cannot be read matches nothing: validation has refused it long before.
+/// Compiles a selector. An invalid one matches nothing; validation rejects those earlier.
 pub fn selector(typed: &TypedSelector) -> LabelSelector {
     LabelSelector::from_json(&value(typed)).unwrap_or_else(|_| LabelSelector::nothing())
 }
@@ -21,13 +21,13 @@ pub fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
     selector.matches_with(|key| labels.and_then(|l| l.get(key)).map(String::as_str))
 }
 
-/// What an owner should do about one candidate.
+/// The action that an owner should take for one candidate.
 #[derive(Debug, PartialEq)]
 pub enum Claim {
     Ours,
-    /// An orphan that fits: take it.
+    /// A matching orphan to adopt.
     Adopt,
-    /// Ours no longer fits: let it go.
+    /// An owned object that no longer matches.
     Release,
     NotOurs,
 }
@@ -44,17 +44,18 @@ pub fn claim(owner_uid: &str, owner_deleting: bool, candidate: &Identity, fits: 
     }
 }
 
-/// The write that adopts.
+/// The patch that adopts the candidate.
 pub fn adopt(candidate: &Identity, owner: &OwnerReference) -> Action {
     set_owners(candidate, candidate.owners.iter().cloned().chain([Owner::from(owner)]).collect())
 }
 
-/// The write that lets go.
+/// The patch that releases the candidate.
 pub fn release(candidate: &Identity, owner_uid: &str) -> Action {
     set_owners(candidate, candidate.owners.iter().filter(|o| o.uid != owner_uid).cloned().collect())
 }
 
-/// Neither a namesake made meanwhile is adopted, nor one that another owner was faster to adopt: owners act at the same time.
+/// The UID and resourceVersion preconditions prevent adopting a recreated object, or one that another owner adopted
+/// concurrently.
 fn set_owners(object: &Identity, owners: Vec<Owner>) -> Action {
     let Identity { resource, key, uid, resource_version, .. } = object;
     let version = Some(resource_version).filter(|_| !bug!("owners_set_whatever_the_version"));

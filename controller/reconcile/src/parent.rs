@@ -1,4 +1,4 @@
-//! The object in whose name pods are made: it owns them, and it is where its user looks for news of them.
+//! Helpers for workload objects that own pods: adoption, pod creation and deletion, and events.
 
 use crate::action::{Action, EventNote, Plan, value};
 use crate::owned::{self, Claim, claim, owner_reference};
@@ -10,12 +10,13 @@ use skiff_api::fencing::{SPARE_FOR, runs_once};
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
-/// Pods made or removed in one plan; the rest follows once these are seen.
+/// Maximum pods created or deleted in one plan. The rest follow once these are observed.
 pub const BURST: usize = 500;
-/// The templates that one plan copies, as JSON.
+/// Maximum total JSON size of the templates that one plan copies.
 const BURST_BYTES_MAX: usize = 4 << 20;
 
-/// How many pods one plan may create from this template: fewer than [`BURST`] if it is large, because the plan holds them all.
+/// How many pods one plan may create from this template: fewer than [`BURST`] if it is large, because the plan holds
+/// them all.
 pub fn create_burst(template: &impl serde::Serialize) -> usize {
     let bytes = serde_json::to_vec(template).map_or(0, |json| json.len());
     (BURST_BYTES_MAX / bytes.max(1)).clamp(1, BURST)
@@ -38,8 +39,9 @@ impl Workload {
         if self.group.is_empty() { "v1".into() } else { format!("{}/v1", self.group) }
     }
 
-    /// The objects that a change of something concerns: those that control it, or did. Of a pod that nobody controls, those that `fit` names by its labels.
-    pub fn concerned(&self, view: &View, change: &Change, fit: impl Fn(&Labels) -> Vec<Key>) -> Vec<Key> {
+    /// The keys affected by a change: the object's current and former controllers. For an orphaned pod, the keys that
+    /// `fit` returns for its labels.
+    pub fn affected_keys(&self, view: &View, change: &Change, fit: impl Fn(&Labels) -> Vec<Key>) -> Vec<Key> {
         let owners = [&change.before, &change.after].into_iter().flatten().flat_map(|i| i.owners.iter());
         let ours = owners.filter(|o| o.controller && o.kind == self.kind);
         let mut keys: Vec<_> = ours.map(|o| Key::new(&change.key.namespace, &o.name)).collect();
@@ -55,7 +57,7 @@ impl Workload {
     }
 }
 
-/// See the module.
+/// A workload object that owns pods.
 #[derive(Clone, Copy, Debug)]
 pub struct Parent<'a> {
     pub workload: &'static Workload,
@@ -107,19 +109,19 @@ impl<'a> Parent<'a> {
         Action::Event(EventNote { warning: true, ..self.note(reason, message) })
     }
 
-    /// A warning that stands as long as it is so.
-    pub fn standing(self, view: &View, reason: &'static str, message: String) -> Option<Action> {
+    /// A warning that is recorded once while its cause persists.
+    pub fn warning_once(self, view: &View, reason: &'static str, message: String) -> Option<Action> {
         EventNote { warning: true, ..self.note(reason, message) }.once(view)
     }
 
-    /// The pods that it controls and that fit, with those that it takes in now; of the others it lets go.
+    /// Returns the matching pods that it controls or adopts now, and releases those that no longer match.
     pub fn claim(self, view: &View, fits: impl Fn(&Pod) -> bool, plan: &mut Plan) -> Vec<Arc<Pod>> {
         let controlled = view.pods_of(self.uid()).filter(|(pod, _)| pod.namespace == self.namespace());
         let mut ours = Vec::new();
         for (_, pod) in controlled.chain(view.orphans(self.namespace())) {
             match claim(self.uid(), self.is_deleting(), &pod.identity, fits(pod)) {
                 Claim::Ours => ours.push(pod.clone()),
-                // One that has ended is of no use, but it may stand in the way of another of its name.
+                // A terminated pod is useless, but it may block another pod with the same name.
                 Claim::Adopt if !pod.is_finished() || runs_once(self.workload.kind) => {
                     plan.push(owned::adopt(&pod.identity, &self.reference()));
                     ours.push(pod.clone());
@@ -131,10 +133,10 @@ impl<'a> Parent<'a> {
         ours
     }
 
-    /// A pod of a template, which gets its name when it is made.
+    /// Builds a pod from a template, with a generated name.
     pub fn pod(self, template: &PodTemplateSpec) -> Value {
         let mut meta = template.metadata.clone().unwrap_or_default();
-        // A template that was copied from a spare must not make all its pods count as one replica.
+        // A template copied from a replacement pod must not make all its pods count as one replica.
         meta.annotations.iter_mut().for_each(|annotations| drop(annotations.remove(SPARE_FOR)));
         let mut pod = json!({
             "apiVersion": "v1",
@@ -158,20 +160,20 @@ impl<'a> Parent<'a> {
         pod
     }
 
-    /// Makes a pod that is to get a name, and tells it.
+    /// Creates a pod with a generated name and records an event.
     pub fn create(self, pod: Value, plan: &mut Plan) {
         let announce = Some(self.note("SuccessfulCreate", "Created pod: *".into()));
         plan.push(Action::Create { resource: pods::resource(), object: pod, announce });
     }
 
-    /// Removes a pod, and tells it.
+    /// Deletes a pod and records an event.
     pub fn delete(self, pod: &Pod, plan: &mut Plan) {
         plan.push(delete(pod));
         plan.push(self.event("SuccessfulDelete", format!("Deleted pod: {}", pod.identity.key.name)));
     }
 }
 
-/// The deletion of a pod, in the time that it has for its end.
+/// Deletes a pod with its default grace period.
 pub fn delete(pod: &Pod) -> Action {
     let Identity { key, uid, .. } = &*pod.identity;
     Action::Delete {

@@ -1,4 +1,4 @@
-//! What several controllers ask of pods, or say of them.
+//! Pod predicates and status writes shared by several controllers.
 
 use crate::action::{Action, Context, EventNote, time};
 use crate::clock::after;
@@ -8,16 +8,16 @@ use serde_json::json;
 use skiff_api::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, Resource};
 
-/// A node that lives and acknowledges nothing holds up each step of a rollout for so long.
-const UNREACHED_MAX: SignedDuration = SignedDuration::from_secs(5);
-/// Acknowledgements are no news of the view: while one is awaited, it is asked for this often.
-const REACHED_LOOK: SignedDuration = SignedDuration::from_millis(20);
+/// A live node that acknowledges no endpoints delays each rollout step by at most this long.
+const ENDPOINT_ACK_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
+/// Poll interval for endpoint acknowledgements, which do not appear as view changes.
+const ENDPOINT_ACK_POLL: SignedDuration = SignedDuration::from_millis(20);
 
 pub fn resource() -> Resource {
     Resource::new("", "v1", "pods")
 }
 
-/// Counts towards what its owner wants.
+/// Whether the pod counts toward its owner's replicas.
 pub fn is_active(pod: &Pod) -> bool {
     !pod.is_deleting() && !pod.is_finished()
 }
@@ -33,25 +33,26 @@ pub fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) ->
     EventNote { resource: resource(), kind: "Pod".into(), key, uid, warning, reason, message }
 }
 
-/// Since when the pod is Ready.
+/// The time at which the pod became Ready.
 pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let ready = pod.ready.as_ref().filter(|ready| ready.holds)?;
     Some(ready.since.unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
-/// Why the pod is not ready, as its Ready condition says.
+/// The reason in the pod's Ready condition, if it is not ready.
 pub fn unready_reason(pod: &Pod) -> Option<&str> {
     pod.ready.as_ref().filter(|ready| !ready.holds)?.reason.as_deref()
 }
 
-/// Ready for at least `min_seconds`, and reached from every node; if not yet, when it may be.
+/// Ok if the pod has been ready for `min_seconds` and every node routes to it. Otherwise, when to check again.
 pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
     let since = ready_since(pod).ok_or(None)?;
     let at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
     if min_seconds > 0 && at > c.now {
         return Err(Some(at));
     }
-    // A Service that came later takes nothing back. Times are whole seconds; within one, revisions tell.
+    // A Service created later does not make the pod unavailable again. Times have one-second resolution, so revisions
+    // break ties.
     let revision = |version: &str| version.parse::<u64>().ok();
     let awaits = |service: &Service| {
         let (made, version) = (&service.metadata.creation_timestamp, service.metadata.resource_version.as_deref());
@@ -59,13 +60,13 @@ pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), 
             && (made.as_ref().map(|made| made.0), version.and_then(revision))
                 < (Some(since), revision(&pod.identity.resource_version))
     };
-    let is_awaited = c.now.duration_since(since).abs() < UNREACHED_MAX
+    let is_awaited = c.now.duration_since(since).abs() < ENDPOINT_ACK_TIMEOUT
         && c.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
         && !(c.reached)(&pod.identity.uid);
-    if is_awaited { Err(Some(after(c.now, REACHED_LOOK))) } else { Ok(()) }
+    if is_awaited { Err(Some(after(c.now, ENDPOINT_ACK_POLL))) } else { Ok(()) }
 }
 
-/// Whether pods with these labels stand behind a Service.
+/// Whether the Service selects pods with these labels.
 pub fn selects(service: &Service, labels: Option<&Labels>) -> bool {
     let Some(selector) = service.spec.as_ref().and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty()) else {
         return false;
@@ -73,11 +74,11 @@ pub fn selects(service: &Service, labels: Option<&Labels>) -> bool {
     selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
-/// Says why a pod ends. A Job's failure policy asks for it.
+/// Sets the `DisruptionTarget` condition, which Job pod failure policies match on.
 ///
 /// Source: Kubernetes documentation, "Disruptions", "Pod disruption conditions".
-pub fn disrupted(pod: &Pod, now: Timestamp, reason: &str, message: &str) -> Action {
-    let mut why = json!({
+pub fn mark_disrupted(pod: &Pod, now: Timestamp, reason: &str, message: &str) -> Action {
+    let mut condition = json!({
         "type": "DisruptionTarget",
         "status": "True",
         "reason": reason,
@@ -85,13 +86,13 @@ pub fn disrupted(pod: &Pod, now: Timestamp, reason: &str, message: &str) -> Acti
         "lastTransitionTime": time(now),
     });
     if let Some(generation) = pod.generation {
-        why["observedGeneration"] = generation.into();
+        condition["observedGeneration"] = generation.into();
     }
-    Action::Conditions { object: pod.identity.clone(), conditions: vec![why] }
+    Action::Conditions { object: pod.identity.clone(), conditions: vec![condition] }
 }
 
-/// Takes back that a pod ends.
-pub fn spared(pod: &Pod, now: Timestamp) -> Action {
+/// Clears the `DisruptionTarget` condition.
+pub fn clear_disrupted(pod: &Pod, now: Timestamp) -> Action {
     let none = json!({
         "type": "DisruptionTarget",
         "status": "False",
@@ -102,8 +103,9 @@ pub fn spared(pod: &Pod, now: Timestamp) -> Action {
     Action::Conditions { object: pod.identity.clone(), conditions: vec![none] }
 }
 
-/// Says that a pod has ended, in the place of a node that cannot. Whoever waits for its end, as a Job may, goes on.
-pub fn failed(key: &Key, pod: &Pod) -> Action {
+/// Marks a pod as Failed on behalf of a node that cannot, so that controllers waiting for it (such as a Job) can
+/// proceed.
+pub fn mark_failed(key: &Key, pod: &Pod) -> Action {
     Action::Patch {
         resource: resource(),
         key: key.clone(),
@@ -118,7 +120,7 @@ mod tests {
     use crate::testing::{World, object};
 
     #[test]
-    fn available_is_ready_for_long_enough() {
+    fn available_after_min_ready_seconds() {
         let check = |status: &str, since: &str, min_seconds: i32, expect: Result<(), Option<i64>>| {
             let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
             let world = World::of([object("v1", "Pod", "p", json!({"status": {"conditions": [ready]}}))]);
@@ -139,7 +141,7 @@ mod tests {
 
     /// The pod is Ready since second 100.
     #[test]
-    fn an_endpoint_is_available_when_all_nodes_know_it() {
+    fn endpoint_is_available_once_all_nodes_acknowledge() {
         let check = |what: &str, (app, made): (&str, i64), reached: bool, now: i64, expect: bool| {
             let second = |second| Timestamp::from_second(second).unwrap();
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(second(100))});
@@ -150,13 +152,13 @@ mod tests {
             world.reached = Box::new(move |_| reached);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
             let seen = availability(&Context { now: second(now), ..world.context() }, pod, 0);
-            assert_eq!(seen, if expect { Ok(()) } else { Err(Some(second(now) + REACHED_LOOK)) }, "{what}");
+            assert_eq!(seen, if expect { Ok(()) } else { Err(Some(second(now) + ENDPOINT_ACK_POLL)) }, "{what}");
         };
         check("all know", ("a", 90), true, 101, true);
         check("one does not", ("a", 90), false, 101, false);
         check("one never will", ("a", 90), false, 105, true);
         check("its node's clock is far ahead", ("a", 0), false, 10, true);
         check("it is no endpoint", ("b", 90), false, 101, true);
-        check("it was available before its Service came", ("a", 101), false, 101, true);
+        check("it was available before its Service was created", ("a", 101), false, 101, true);
     }
 }

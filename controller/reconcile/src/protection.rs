@@ -1,4 +1,4 @@
-//! Claims and volumes that are in use are not taken away under those who use them: a finalizer holds each, and goes when nobody does.
+//! PVC and PV protection: removes the protection finalizer once the object is no longer in use.
 //!
 //! Source: Kubernetes documentation, "Persistent Volumes", "Storage Object in Use Protection".
 
@@ -22,7 +22,7 @@ impl Controller for Protection {
         Reads::Only(&[("", "persistentvolumeclaims"), ("", "persistentvolumes"), ("", "pods")])
     }
 
-    /// A claim, or a volume, which is in no namespace.
+    /// A key names a PVC, or a PV if it has no namespace.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         if change.resource.plural != "pods" {
             return vec![change.key.clone()];
@@ -55,7 +55,7 @@ fn is_bound(view: &View, volume: &Key) -> bool {
     status.and_then(|status| status.phase.as_deref()) == Some("Bound")
 }
 
-/// A pod that is on no node yet does not count: none starts with a claim that is about to go.
+/// Unscheduled pods do not count, because no pod starts with a terminating PVC.
 fn has_pod(view: &View, claim: &Key) -> bool {
     let counts = |pod: &Pod| pod.node.is_some() && !skiff_api::bug!("claims_in_use_go");
     let mut pods = view.pods.namespace(&claim.namespace).filter(|(_, pod)| counts(pod));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_use_stays() {
+    fn keeps_finalizer_while_in_use() {
         let claim = || held("PersistentVolumeClaim", "c", CLAIM, json!({}));
         let pod = |node: &str| {
             let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
@@ -91,7 +91,7 @@ mod tests {
             check(what, &World::of(objects), &Protection, "d/c", expect);
         };
         let goes = ["update persistentvolumeclaims d/c metadata.finalizers=[\"x\"]"];
-        claims("nobody uses it", vec![claim()], &goes);
+        claims("unused", vec![claim()], &goes);
         claims("a pod does", vec![claim(), pod("n")], &[]);
         claims("a pod would like to", vec![claim(), pod("")], &goes);
         claims("it is not deleted", vec![object("v1", "PersistentVolumeClaim", "c", json!({}))], &[]);
@@ -101,6 +101,6 @@ mod tests {
         check("and one that is not", &World::of([volume("Released")]), &Protection, "v", &goes);
         let mut world = World::of([claim(), pod("n")]);
         let gone = world.remove(&pod("n"));
-        assert_eq!(world.concerned(&Protection, &gone), "d/c");
+        assert_eq!(world.affected_keys(&Protection, &gone), "d/c");
     }
 }

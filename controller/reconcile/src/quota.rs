@@ -1,7 +1,7 @@
-//! Quotas: what their namespace uses, counted from what there is.
+//! ResourceQuota controller: recomputes each namespace's usage.
 //!
-//! The API server charges a quota in the transaction that creates an object; here the count is made from the start, so that what
-//! went is given back and a changed limit takes hold. Both count by the same rules (`skiff_api::admission::quota`).
+//! The API server charges a quota in the transaction that creates an object. This controller recounts from scratch, to
+//! release the usage of deleted objects and apply changed limits. Both use the rules in `skiff_api::admission::quota`.
 
 use crate::action::{Action, Context, Plan, value};
 use crate::{Controller, Reads};
@@ -26,7 +26,7 @@ impl Controller for Quota {
         Reads::Everything
     }
 
-    /// What happens in a busy namespace is mostly events, and statuses of things that are counted by their number.
+    /// Skips most changes in a busy namespace: events, and status updates of objects that are only counted.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let forgotten = change.gone && skiff_api::bug!("quota_not_given_back");
         if change.key.namespace.is_empty() || view.resource_quotas.is_empty() || forgotten {
@@ -49,12 +49,13 @@ impl Controller for Quota {
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(held) = c.view.resource_quotas.get(key).filter(|q| q.metadata.deletion_timestamp.is_none()) else {
+        let Some(stored_quota) = c.view.resource_quotas.get(key).filter(|q| q.metadata.deletion_timestamp.is_none())
+        else {
             return plan;
         };
-        let mut object = value(&**held);
+        let mut object = value(&**stored_quota);
         let hard = object.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({}));
-        let used = count(c.view, held, &object);
+        let used = count(c.view, stored_quota, &object);
         let zero = || Quantity::from_units(0, Format::Decimal);
         let names = hard.as_object().into_iter().flatten().map(|(name, _)| name.clone());
         let shown: Usage = names.map(|name| (name.clone(), used.get(&name).cloned().unwrap_or_else(zero))).collect();
@@ -75,20 +76,20 @@ fn kind_of(view: &View, resource: &Resource) -> Option<Arc<Kind>> {
     view.kinds().by_resource(&resource.group, &resource.version, &resource.plural)
 }
 
-/// Whether objects of a kind count by what they ask for, and not each as one.
+/// Whether objects of this kind are charged by their requests and not only by count.
 fn has_amounts(kind: &Kind) -> bool {
     kind.group.is_empty() && ["pods", "services", "persistentvolumeclaims"].contains(&&*kind.plural)
 }
 
-/// Whether somebody limits how many objects of a kind there are.
+/// Whether the quota limits the object count of this kind.
 fn limits(hard: Option<&BTreeMap<String, Typed>>, kind: &Kind) -> bool {
     hard.is_some_and(|hard| quota::usage(kind, &Value::Null).keys().any(|name| hard.contains_key(name)))
 }
 
-/// An object, as far as a quota counts it.
+/// The fields of an object that quota evaluation needs.
 fn counted(view: &View, identity: &Identity) -> Value {
     let known = match (&*identity.resource.group, &*identity.resource.plural) {
-        // The template and the phase say it all.
+        // The spec and the phase are sufficient.
         ("", "pods") => {
             view.pods.get(&identity.key).map(|pod| json!({"spec": &*pod.spec, "status": {"phase": &*pod.phase}}))
         }
@@ -99,9 +100,9 @@ fn counted(view: &View, identity: &Identity) -> Value {
     known.unwrap_or(Value::Null)
 }
 
-/// What the quota's namespace uses of what it limits. `object`: the quota as JSON.
-fn count(view: &View, held: &ResourceQuota, object: &Value) -> Usage {
-    let hard = held.spec.as_ref().and_then(|spec| spec.hard.as_ref());
+/// The namespace's usage of the resources that the quota limits. `object` is the quota as JSON.
+fn count(view: &View, stored_quota: &ResourceQuota, object: &Value) -> Usage {
+    let hard = stored_quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let is_limited = |name: &String| hard.is_some_and(|hard| hard.contains_key(name));
     let amounts = |kind: &Kind, counted: &Value| {
         let mut used = if quota::in_scope(object, kind, counted) { quota::usage(kind, counted) } else { Usage::new() };
@@ -109,14 +110,14 @@ fn count(view: &View, held: &ResourceQuota, object: &Value) -> Usage {
         used
     };
     let (mut sum, mut kinds, mut templates) = (Usage::new(), BTreeMap::new(), BTreeMap::new());
-    for identity in view.identities_in(held.metadata.namespace.as_deref().unwrap_or_default()) {
+    for identity in view.identities_in(stored_quota.metadata.namespace.as_deref().unwrap_or_default()) {
         let kind = kinds.entry(&*identity.resource).or_insert_with(|| {
             kind_of(view, &identity.resource).filter(|kind| has_amounts(kind) || limits(hard, kind))
         });
         let Some(kind) = kind else { continue };
         let pod = view.pods.get(&identity.key).filter(|pod| Arc::ptr_eq(&pod.identity, identity));
         let used = match pod {
-            // Those of one template, of which there may be thousands, share it and count the same.
+            // Pods of one template share their spec and usage, and there may be thousands of them.
             Some(pod) => &*templates
                 .entry((Arc::as_ptr(&pod.spec).addr(), &*pod.phase))
                 .or_insert_with(|| amounts(kind, &counted(view, identity))),
@@ -140,12 +141,12 @@ mod tests {
     use jiff::Timestamp;
 
     #[test]
-    fn it_counts_again_when_that_can_be_another_number() {
+    fn recounts_only_when_usage_can_change() {
         let hard = json!({"pods": "3", "count/deployments.apps": "1"});
         let mut world = World::of([object("v1", "ResourceQuota", "q", json!({"spec": {"hard": hard}}))]);
         let mut check = |what: &str, object: Value, expect: &str| {
             let change = world.put(object);
-            assert_eq!(world.concerned(&Quota, &change), expect, "{what}");
+            assert_eq!(world.affected_keys(&Quota, &change), expect, "{what}");
         };
         let pod =
             |phase: &str| object("v1", "Pod", "p", json!({"spec": {"containers": []}, "status": {"phase": phase}}));
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_is_counted() {
+    fn counts_existing_objects() {
         let mut view = View::default();
         let mut put = |plural: &str, name: &str, object: Value| {
             let resource = Resource::new("", "v1", plural);

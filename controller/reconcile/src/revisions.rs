@@ -1,6 +1,7 @@
-//! The templates that a StatefulSet or a DaemonSet has had, as ControllerRevisions: pods are told apart by them, and `kubectl rollout undo` goes back to one.
+//! ControllerRevision history of StatefulSets and DaemonSets. Revisions identify a pod's template and support `kubectl
+//! rollout undo`.
 //!
-//! A revision's number says when its template was wanted last: going back to an old one gives it the highest.
+//! Revision numbers order templates by last use, so rolling back gives the old template the highest number.
 
 use crate::action::{Action, Plan, value};
 use crate::owned::{self, matches};
@@ -13,7 +14,7 @@ use skiff_types::read::Decode as _;
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
 
-/// A template that was wanted once.
+/// One revision of the pod template.
 #[derive(Clone, Debug)]
 pub struct Revision {
     /// `PARENT-HASH`.
@@ -33,19 +34,19 @@ fn resource() -> Resource {
 }
 
 impl Revision {
-    /// The part of the name that the template gave it.
+    /// The template hash in the name.
     pub fn hash(&self) -> &str {
         self.name.rsplit('-').next().unwrap_or_default()
     }
 
-    /// The template; an empty one, where what stands there is none.
+    /// The template, or an empty one if the stored data is invalid.
     pub fn template(&self) -> PodTemplateSpec {
         PodTemplateSpec::decode_exact(self.template.to_string().as_bytes()).unwrap_or_default()
     }
 }
 
 impl<'a> Revisions<'a> {
-    /// What the parent has. One without any takes in those that a namesake left behind.
+    /// Reads the parent's revisions. A parent with none adopts the orphans of an earlier object with its name.
     pub fn read(view: &View, parent: Parent<'a>, selector: &LabelSelector, plan: &mut Plan) -> Revisions<'a> {
         let ours = |key: &Key| {
             let revision = view.controller_revisions.get(key)?.read();
@@ -75,13 +76,20 @@ impl<'a> Revisions<'a> {
         self.all.iter().find(|one| one.name == name)
     }
 
-    /// The revision of the template that is wanted now; it is made, or becomes the newest again. `label` is the one under which its hash stands.
-    pub fn wanted(&mut self, view: &View, template: &PodTemplateSpec, label: &str, plan: &mut Plan) -> Revision {
+    /// Returns the revision of the current template, creating it or making it the newest. `label` is the label key for
+    /// its hash.
+    pub fn ensure_current(
+        &mut self,
+        view: &View,
+        template: &PodTemplateSpec,
+        label: &str,
+        plan: &mut Plan,
+    ) -> Revision {
         let written = value(template);
         let newest = self.all.last().map_or(0, |one| one.number);
-        if let Some(place) = self.all.iter().rposition(|one| one.template == written) {
-            let mut known = self.all.remove(place);
-            if place < self.all.len() {
+        if let Some(index) = self.all.iter().rposition(|one| one.template == written) {
+            let mut known = self.all.remove(index);
+            if index < self.all.len() {
                 known.number = newest.saturating_add(1);
                 let patch = json!({"revision": known.number});
                 let key = Key::new(self.parent.namespace(), &known.name);
@@ -127,8 +135,8 @@ impl<'a> Revisions<'a> {
         object
     }
 
-    /// Of those that no pod is of, more than `keep` go, the oldest first.
-    pub fn forget(&self, view: &View, in_use: &BTreeSet<&str>, keep: Option<i32>, plan: &mut Plan) {
+    /// Deletes unused revisions beyond `keep`, oldest first.
+    pub fn prune(&self, view: &View, in_use: &BTreeSet<&str>, keep: Option<i32>, plan: &mut Plan) {
         let unused: Vec<_> = self.all.iter().filter(|one| !in_use.contains(&*one.name)).collect();
         let excess = unused.len().saturating_sub(keep.unwrap_or(10).max(0) as usize);
         for one in unused.into_iter().take(excess) {
@@ -146,9 +154,9 @@ impl<'a> Revisions<'a> {
     }
 }
 
-/// Ten characters that name a template. `collisions` gives another name where one is taken.
+/// A ten-character hash of a template. Increment `collisions` if the name is taken.
 pub fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
-    // Letters and digits that form no words.
+    // Characters that cannot spell words.
     const SAFE: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
     let mut hasher = Sha256::new();
     hasher.update(value(template).to_string());

@@ -1,4 +1,4 @@
-//! Aggregated ClusterRoles: a role whose rules are those of all roles that its selectors name.
+//! ClusterRole aggregation: sets a role's rules to the union of the roles that its selectors match.
 
 use crate::action::{Action, Context, Plan};
 use crate::owned::{matches, selector};
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_of_roles() {
+    fn aggregates_rules_of_selected_roles() {
         let (a, b) =
             (role("a", json!({"to": "sum"}), &["pods"]), role("b", json!({"also": "sum"}), &["pods", "nodes"]));
         let other = role("other", json!({"to": "nobody"}), &["secrets"]);
@@ -97,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn any_role_may_be_a_part() {
+    fn any_role_change_enqueues_aggregated_roles() {
         let mut world = World::of([sum(&[])]);
         let change = world.put(role("a", json!({}), &[]));
-        assert_eq!(world.concerned(&Roles, &change), "sum");
+        assert_eq!(world.affected_keys(&Roles, &change), "sum");
     }
 }

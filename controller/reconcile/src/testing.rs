@@ -1,46 +1,46 @@
-//! The form of this crate's tables: objects in, a controller and a key, and the plan out as lines of text.
+//! Table test support for this crate: given objects, a controller and a key, it renders the plan as lines of text.
 //!
-//! | line | is |
+//! | line | meaning |
 //! |---|---|
-//! | `create pods d/web-*` | a creation; `*` stands for what the API server makes up |
-//! | `update pods d/a spec.x=1 metadata.y-` | what differs from the object that is there; `-` for what goes |
+//! | `create pods d/web-*` | a creation; `*` is the generated suffix |
+//! | `update pods d/a spec.x=1 metadata.y-` | the difference from the existing object; `-` marks a removal |
 //! | `update pods d/a/status ...` | the same for a subresource |
-//! | `update pods d/a/status status.conditions.Ready=False` | conditions, each by its type and status |
-//! | `patch pods d/a spec.x=1` | a merge patch, but for the uid and version that guard it |
-//! | `delete pods d/a Background 0s` | with propagation and grace, where they are said |
-//! | `sign secrets d/a`, `finalize d` | a token for an account, the end of a namespace |
-//! | `event Pod d/a Reason: words` | `warning` in place of `event` for a warning |
-//! | `again +5s` | looked at again that long after now |
+//! | `update pods d/a/status status.conditions.Ready=False` | conditions, by type and status |
+//! | `patch pods d/a spec.x=1` | a merge patch, without its UID and version preconditions |
+//! | `delete pods d/a Background 0s` | with propagation policy and grace period, if set |
+//! | `sign secrets d/a`, `finalize d` | a ServiceAccount token, a namespace finalization |
+//! | `event Pod d/a Reason: message` | `warning` replaces `event` for a warning |
+//! | `again +5s` | requeued after this long |
 //!
-//! Objects are JSON as users write it; what they leave out is filled in: namespace `d`, a uid that is the name, version 7.
+//! Objects are JSON as users write it, with these defaults: namespace `d`, the name as UID, and resourceVersion 7.
 
-use crate::action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, Reached, Settings};
+use crate::action::{Action, Context, EndpointProgrammed, EventNote, Liveness, NodeLiveness, Plan, Settings};
 use crate::controller::Controller;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::kinds;
-use skiff_api::usage::Usage;
+use skiff_api::usage::ClusterUsage;
 use skiff_view::{Change, Key, Resource, View};
 use std::collections::BTreeMap;
 
-mod rights;
+mod rbac;
 
-/// What is there when a plan is made. It is 1970-01-01T00:16:40Z, second 1000.
+/// The cluster state for a plan. The time is 1970-01-01T00:16:40Z, second 1000.
 pub struct World {
     pub view: View,
     pub liveness: Liveness,
     pub settings: Settings,
-    pub usage: Usage,
-    pub reached: Box<Reached>,
+    pub usage: ClusterUsage,
+    pub reached: Box<EndpointProgrammed>,
     objects: BTreeMap<(String, Key), Value>,
 }
 
-/// Now, in every table.
+/// The current time in every test.
 pub fn now() -> Timestamp {
     Timestamp::from_second(1000).unwrap()
 }
 
-/// An object of a kind, of which only what matters is said. `name` is `NAME` or `NAMESPACE/NAME`.
+/// Builds an object from only the relevant fields. `name` is `NAME` or `NAMESPACE/NAME`.
 pub fn object(api_version: &str, kind: &str, name: &str, rest: Value) -> Value {
     let (group, version) = kinds::split_api_version(api_version);
     let namespaced = kinds::by_kind(group, version, kind).unwrap().namespaced;
@@ -54,7 +54,7 @@ pub fn object(api_version: &str, kind: &str, name: &str, rest: Value) -> Value {
     object
 }
 
-/// Puts one document into another, field by field.
+/// Deep-merges `from` into `into`.
 pub fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
@@ -64,12 +64,12 @@ pub fn merge(into: &mut Value, from: Value) {
     }
 }
 
-/// A reference to the owner that controls, by kind and by name, which is the uid too.
+/// A controller owner reference. The name is also the UID.
 pub fn owned_by(api_version: &str, kind: &str, name: &str) -> Value {
     json!([{"apiVersion": api_version, "blockOwnerDeletion": true, "controller": true, "kind": kind, "name": name, "uid": name}])
 }
 
-fn place(object: &Value) -> (Resource, Key) {
+fn resource_and_key(object: &Value) -> (Resource, Key) {
     let word = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     let (group, version) = kinds::split_api_version(object["apiVersion"].as_str().unwrap());
     let kind = kinds::by_kind(group, version, object["kind"].as_str().unwrap()).unwrap();
@@ -90,7 +90,7 @@ impl World {
             view: View::default(),
             liveness: Liveness::default(),
             settings,
-            usage: Usage::default(),
+            usage: ClusterUsage::default(),
             reached: Box::new(|_| true),
             objects: BTreeMap::new(),
         };
@@ -98,8 +98,8 @@ impl World {
         world
     }
 
-    /// These nodes are silent since five seconds ago, the others of the view are heard of.
-    pub fn silent(mut self, nodes: &[&str]) -> World {
+    /// Marks these nodes as lost for five seconds, and all others as live.
+    pub fn with_lost_nodes(mut self, nodes: &[&str]) -> World {
         let since = Timestamp::from_second(995).unwrap();
         let state = |name: &String| match nodes.contains(&name.as_str()) {
             true => NodeLiveness::Lost { since, lapsed: false },
@@ -110,7 +110,7 @@ impl World {
         self
     }
 
-    /// They have been silent for so long that they have ended what must not run twice.
+    /// Marks the fencing leases of lost nodes as expired.
     pub fn lapsed(mut self) -> World {
         for state in self.liveness.0.values_mut() {
             if let NodeLiveness::Lost { lapsed, .. } = state {
@@ -121,14 +121,14 @@ impl World {
     }
 
     pub fn put(&mut self, object: Value) -> Change {
-        let (resource, key) = place(&object);
+        let (resource, key) = resource_and_key(&object);
         let change = self.view.apply(&resource, &key, Some(object.to_string().as_bytes())).unwrap();
         self.objects.insert((resource.plural, key), object);
         change
     }
 
     pub fn remove(&mut self, object: &Value) -> Change {
-        let (resource, key) = place(object);
+        let (resource, key) = resource_and_key(object);
         self.objects.remove(&(resource.plural.clone(), key.clone()));
         self.view.apply(&resource, &key, None).unwrap()
     }
@@ -147,7 +147,7 @@ impl World {
     pub fn plan(&self, controller: &dyn Controller, name: &str) -> Plan {
         let (namespace, name) = name.split_once('/').unwrap_or(("", name));
         let plan = controller.plan(&self.context(), &Key::new(namespace, name));
-        plan.actions.iter().for_each(|action| rights::require(controller.name(), action));
+        plan.actions.iter().for_each(|action| rbac::require(controller.name(), action));
         plan
     }
 
@@ -157,9 +157,9 @@ impl World {
         lines
     }
 
-    /// The keys that a change concerns, with a blank between.
-    pub fn concerned(&self, controller: &dyn Controller, change: &Change) -> String {
-        if !controller.reads().concerns(&change.resource) {
+    /// The keys affected by a change, separated by spaces.
+    pub fn affected_keys(&self, controller: &dyn Controller, change: &Change) -> String {
+        if !controller.reads().matches(&change.resource) {
             return "(it does not read that)".into();
         }
         let keys = controller.keys(&self.view, change);
@@ -180,7 +180,10 @@ impl World {
                 let key = name_of(object);
                 let sub = subresource.map(|sub| format!("/{sub}")).unwrap_or_default();
                 let known = self.objects.get(&(resource.plural.clone(), key.clone())).unwrap_or(&Value::Null);
-                assert_eq!(object["metadata"]["resourceVersion"], "7", "an update holds for what was read: {object}");
+                assert_eq!(
+                    object["metadata"]["resourceVersion"], "7",
+                    "an update is conditional on the version read: {object}"
+                );
                 format!("update {} {key}{sub} {}", resource.plural, differences(known, object).join(" "))
             }
             Action::Patch { resource, key, subresource, patch } => {
@@ -207,7 +210,7 @@ impl World {
             }
             Action::Sign { object, .. } => format!("sign secrets {}", object.key),
             Action::Finalize { object } => format!("finalize {}", name_of(object)),
-            Action::Event(note) | Action::Standing(note) => {
+            Action::Event(note) | Action::UniqueEvent(note) => {
                 let EventNote { kind, key, warning, reason, message, .. } = note;
                 let word = if *warning { "warning" } else { "event" };
                 format!("{word} {kind} {key} {reason}: {message}")
@@ -216,7 +219,7 @@ impl World {
     }
 }
 
-/// `path=value` for what is new or changed, `path-` for what goes, in order of the paths. What is empty counts as absent.
+/// `path=value` for added or changed fields and `path-` for removed ones, sorted by path. Empty values count as absent.
 fn differences(before: &Value, after: &Value) -> Vec<String> {
     fn is_empty(value: &Value) -> bool {
         match value {
@@ -252,7 +255,7 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
     out
 }
 
-/// The fields that a merge patch sets, or takes away.
+/// The fields that a merge patch sets or removes.
 fn fields(patch: &Value) -> Vec<String> {
     fn walk(path: &str, patch: &Value, out: &mut Vec<String>) {
         match patch {
@@ -269,7 +272,7 @@ fn fields(patch: &Value) -> Vec<String> {
     out
 }
 
-/// What is there, whose key is looked at, and what is done.
+/// Asserts the plan for `key` in `world`.
 pub fn check(what: &str, world: &World, controller: &dyn Controller, key: &str, expect: &[&str]) {
     assert_eq!(world.lines(&world.plan(controller, key)), expect, "{what}");
 }

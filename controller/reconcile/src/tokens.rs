@@ -1,7 +1,7 @@
-//! Join tokens are Secrets with an end; this removes those whose end has come some time ago. They count as expired before that already: this only keeps the
-//! store tidy. For a while they stay, so that who shows one hears that it has expired, and not that nobody knows it.
+//! Deletes expired join token Secrets. This is only cleanup, because authentication checks expiry itself. Expired
+//! tokens are retained for a while, so that a client gets an "expired" error instead of "unknown token".
 //!
-//! Source of the form: Kubernetes documentation, "Authenticating with Bootstrap Tokens".
+//! Source of the format: Kubernetes documentation, "Authenticating with Bootstrap Tokens".
 
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
@@ -37,11 +37,12 @@ impl Controller for Tokens {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let Some(secret) = c.view.secrets.get(key) else { return plan };
-        // One without an end stays; one whose end cannot be read is left for a person to look at, though nobody may use it.
+        // A token without an expiry stays. One with an invalid expiry is unusable, but is left for an operator to
+        // inspect.
         let Purpose::Join { expires: Some(end) } = secret.purpose else { return plan };
-        let goes = after(end, KEPT);
-        if c.now < goes {
-            plan.again(goes);
+        let delete_at = after(end, RETENTION);
+        if c.now < delete_at {
+            plan.requeue_at(delete_at);
             return plan;
         }
         plan.push(Action::Delete {
@@ -57,8 +58,8 @@ impl Controller for Tokens {
 }
 
 const NAMESPACE: &str = "kube-system";
-/// How long an expired token is remembered.
-const KEPT: SignedDuration = SignedDuration::from_hours(1);
+/// How long an expired token is retained.
+const RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
 #[cfg(test)]
 mod tests {
@@ -69,7 +70,7 @@ mod tests {
     const TYPE: &str = "bootstrap.kubernetes.io/token";
 
     #[test]
-    fn tokens_go_when_their_time_is_over() {
+    fn deletes_expired_tokens() {
         let check = |kind: &str, end: Option<&str>, deleted: bool, again: bool| {
             let mut view = View::default();
             let mut secret =

@@ -1,4 +1,4 @@
-//! No controller falls over what the API server takes, however odd its values are.
+//! Checks that no controller panics on unusual objects that the API server accepts.
 
 #[path = "../../view/tests/odd/mod.rs"]
 mod odd;
@@ -25,7 +25,7 @@ fn every_controller_plans_for_odd_objects() {
         let mut changes = Vec::new();
         for n in 0..60 {
             let kind = KINDS[odd.below(KINDS.len())];
-            // Names that meet: a pod's owner, its node, a Service's endpoints.
+            // Use colliding names, so that owners, nodes and endpoints resolve.
             let (namespace, name) = (["", "a", "True"][odd.below(3)], ["a", "Ready", "ReplicaSet", "10.42.0.7"][n % 4]);
             let object = odd.object(kind, namespace, name);
             let resource = Resource::new(kind.0, kind.1, kind.3);
@@ -43,11 +43,11 @@ fn every_controller_plans_for_odd_objects() {
             usage: &Default::default(),
         };
         for controller in CONTROLLERS {
-            let concerned = changes.iter().filter(|change| controller.reads().concerns(&change.resource));
+            let concerned = changes.iter().filter(|change| controller.reads().matches(&change.resource));
             let keys = concerned.flat_map(|change| controller.keys(&view, change)).chain(controller.all(&view));
             for key in keys {
                 planned += controller.plan(&context, &key).actions.len();
-                controller.refused(&context, &key, "why");
+                controller.on_rejected(&context, &key, "why");
             }
         }
     }

@@ -1,9 +1,10 @@
-//! How many decisions a second: `cargo run --release -p skiff-scheduler --example place -- [NODES [PODS [MIX]]]`, by default 5,000 nodes, 100,000 pods
-//! and every mix in turn.
+//! Scheduler throughput benchmark: `cargo run --release -p skiff-scheduler --example place -- [NODES [PODS [MIX]]]`.
+//! The default is 5,000 nodes, 100,000 pods and every mix in turn.
 //!
-//! All pods wait at once and are placed in rounds of 256, as the server does; then each is seen bound, one batch of news after each round's worth.
-//! One thread, whose time on a CPU is what counts, so that a machine that is busy otherwise gives the same figures. Memory is the growth of the resident set over what the view takes, in this process; with several mixes in turn it can be too low,
-//! since memory that an earlier one gave back is used again.
+//! All pods are pending at once and are placed in rounds of 256, as in the server. Each round is followed by one batch
+//! of changes that shows the pods bound. It measures the CPU time of one thread, so other load on the machine does not
+//! affect the result. Memory is the RSS growth beyond the view. With several mixes it can read too low, because freed
+//! memory is reused.
 
 use serde_json::{Value, json};
 use skiff_scheduler::{Decision, Scheduler};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const ROUND: usize = 256;
 
-/// Makes the pod of a number.
+/// Builds the pod with the given index.
 type Mix = fn(usize) -> Value;
 
 const MIXES: [(&str, Mix); 7] = [
@@ -101,7 +102,7 @@ fn measure(name: &str, make: Mix, nodes: usize, pods: usize) {
     );
 }
 
-/// The 99th percentile of one decision, each a round of its own: milliseconds on the wall.
+/// The 99th percentile latency of one decision in its own round, in wall-clock milliseconds.
 fn one_by_one(view: &View) -> f64 {
     let mut scheduler = Scheduler::default();
     scheduler.reset(view);
@@ -120,13 +121,13 @@ fn apply(view: &mut View, resource: &Resource, key: &Key, object: &Value) {
     }
 }
 
-/// This thread's time on a CPU (`schedstat` of proc(5), in nanoseconds).
+/// This thread's CPU time (`schedstat` of proc(5), in nanoseconds).
 fn on_cpu() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(text.split_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0))
 }
 
-/// Megabytes of this process that are in memory (`VmRSS` of proc(5)).
+/// This process's resident memory in megabytes (`VmRSS` of proc(5)).
 fn resident_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or("0 kB");
@@ -167,14 +168,14 @@ fn spread(i: usize) -> Value {
     pod(&app, json!({"topologySpreadConstraints": both}))
 }
 
-/// 25 Deployments, none with two pods on a host.
+/// 25 Deployments with required anti-affinity per host.
 fn apart(i: usize) -> Value {
     let app = format!("a{}", i % 25);
     let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}});
     pod(&app, json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}))
 }
 
-/// A hundred Deployments, each wanting its own zone and wishing for its own rack.
+/// 100 Deployments with required affinity by zone and preferred affinity by rack.
 fn near(i: usize) -> Value {
     let app = format!("a{}", i % 100);
     let term = |key: &str| json!({"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}});
@@ -186,12 +187,12 @@ fn near(i: usize) -> Value {
     )
 }
 
-/// A thousand Deployments whose pods come in turn.
+/// 1,000 Deployments with interleaved pods.
 fn many(i: usize) -> Value {
     pod(&format!("a{}", i % 1000), json!({}))
 }
 
-/// No two alike.
+/// Every pod is different.
 fn different(i: usize) -> Value {
     let mut pod = pod(&format!("a{i}"), json!({}));
     let requests = json!({"cpu": format!("{}m", 50 + i % 499), "memory": format!("{}Mi", 64 + i % 997)});
@@ -199,7 +200,7 @@ fn different(i: usize) -> Value {
     pod
 }
 
-/// No two alike, and each wants none of its kind beside it.
+/// Every pod is different and has anti-affinity to its own app.
 fn alone(i: usize) -> Value {
     let app = format!("a{i}");
     let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}});

@@ -1,7 +1,8 @@
-//! Amounts of resources, in whole numbers as kube-scheduler counts them: CPU in thousandths of a core, everything else in units (bytes, devices),
-//! what is finer rounded up.
+//! Resource amounts as integers, as kube-scheduler counts them: CPU in millicores and everything else in units (bytes,
+//! devices), rounded up.
 //!
-//! CPU, memory and ephemeral storage have places of their own, since nearly every pod and node speaks of them; the others go by name.
+//! CPU, memory and ephemeral storage have fixed slots, because nearly every pod and node uses them. Other resources are
+//! stored by name.
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -9,12 +10,12 @@ use skiff_api::quantity;
 use skiff_view::{Container, PodSpec};
 use std::collections::BTreeMap;
 
-/// The resources with a place of their own.
+/// The resources with a fixed slot.
 pub const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 pub const CPU: usize = 0;
 pub const MEMORY: usize = 1;
 
-/// What a pod asks for, or a node has. No entry of `more` is zero; they are in order of name.
+/// A pod's requests or a node's allocatable resources. `more` is sorted by name and has no zero entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Amounts {
     pub first: [i64; 3],
@@ -22,7 +23,7 @@ pub struct Amounts {
 }
 
 impl Amounts {
-    /// From a map of the API. What cannot be read is nothing: the API server has checked it.
+    /// Converts an API resource list. Invalid quantities are skipped, because the API server has validated them.
     pub fn of<'a>(quantities: impl IntoIterator<Item = (&'a String, &'a Quantity)>) -> Self {
         let mut amounts = Amounts::default();
         for (name, quantity) in quantities {
@@ -76,26 +77,27 @@ impl Amounts {
         self.merge(other, i64::max);
     }
 
-    /// What a pod asks of its node: containers and sidecars together, or the largest init container beside the sidecars before it where that is
-    /// more; then the pod's overhead. Source: Kubernetes documentation, "Sidecar Containers", resource sharing within containers.
+    /// A pod's effective requests: the sum of containers and sidecars, or the largest init container plus the sidecars
+    /// before it if that is more, plus the pod overhead. Source: Kubernetes documentation, "Sidecar Containers",
+    /// resource sharing within containers.
     pub fn requested_by(spec: &PodSpec) -> Amounts {
         let mut sum = Amounts::default();
         spec.containers.iter().for_each(|c| sum.add(&container(c)));
         let (mut sidecars, mut peak) = (Amounts::default(), Amounts::default());
         for one in &spec.init_containers {
-            let asked = container(one);
+            let requests = container(one);
             if one.restart_policy.as_deref() == Some("Always") {
-                sidecars.add(&asked);
+                sidecars.add(&requests);
                 peak.max(&sidecars);
             } else {
                 let mut together = sidecars.clone();
-                together.add(&asked);
+                together.add(&requests);
                 peak.max(&together);
             }
         }
         sum.add(&sidecars);
         sum.max(&peak);
-        // What is said for the pod as a whole stands in place of the sum (Kubernetes documentation, "Pod-level resource specification").
+        // Pod-level resources override the sum (Kubernetes documentation, "Pod-level resource specification").
         for (name, amount) in spec.resources.as_ref().map(requirements).iter().flat_map(Amounts::iter) {
             sum.set(name, amount);
         }
@@ -113,13 +115,13 @@ fn container(container: &Container) -> Amounts {
     container.resources.as_ref().map(requirements).unwrap_or_default()
 }
 
-/// A limit without a request is a request.
+/// A missing request defaults to the limit.
 fn requirements(resources: &ResourceRequirements) -> Amounts {
     let both: BTreeMap<_, _> = resources.limits.iter().chain(&resources.requests).flatten().collect();
     Amounts::of(both)
 }
 
-/// The sum of what many pods ask for. Wide enough that no number of pods overflows it, so that what was added can be taken off again.
+/// The total requests of many pods. It is wide enough never to overflow, so additions can be reversed exactly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     pub first: [i128; 3],
@@ -127,7 +129,7 @@ pub struct Sums {
 }
 
 impl Sums {
-    /// Adds `times` (which may be negative) the amounts.
+    /// Adds the amounts multiplied by `times`, which may be negative.
     pub fn add(&mut self, amounts: &Amounts, times: i128) {
         for (i, amount) in amounts.first.iter().enumerate() {
             self.first[i] += i128::from(*amount) * times;
@@ -160,7 +162,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_pod_asks_for_the_most_it_will_have_at_once() {
+    fn pod_requests_are_its_peak_usage() {
         let check = |spec: Value, expect: Value| {
             let spec: PodSpec = serde_json::from_value(spec).unwrap();
             let found: BTreeMap<_, _> = Amounts::requested_by(&spec).iter().map(|(k, v)| (k.to_owned(), v)).collect();
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_off_again_leaves_nothing() {
+    fn subtraction_reverses_addition_exactly() {
         let huge = Amounts { first: [i64::MAX; 3], more: vec![("g".into(), i64::MAX)] };
         let mut sums = Sums::default();
         sums.add(&huge, 1000);

@@ -1,55 +1,56 @@
-//! What changed, in order (nodes, or the domains of a counter): whoever has looked at everything before looks only at this again.
+//! A bounded log of changed nodes or topology domains, from which the scheduler's cached node rankings update
+//! incrementally.
 
 use std::collections::VecDeque;
 
-/// What happened at a node.
+/// A change on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A pod took room.
+    /// A pod was added.
     Taken,
-    /// A pod went, or the node itself changed: who did not fit may fit now.
+    /// A pod was removed or the node changed, so more pods may fit.
     Freed,
 }
 
-/// The last changes. A reader keeps the position up to which it has read.
+/// The most recent changes. Each reader tracks its own position.
 #[derive(Debug)]
 pub struct Changelog<T> {
-    /// The position of the first that is kept.
+    /// The position of the oldest retained entry.
     first: u64,
-    kept: VecDeque<T>,
+    entries: VecDeque<T>,
 }
 
 impl<T> Default for Changelog<T> {
     fn default() -> Self {
-        Changelog { first: 0, kept: VecDeque::new() }
+        Changelog { first: 0, entries: VecDeque::new() }
     }
 }
 
 impl<T: Copy> Changelog<T> {
     /// The position after the last change.
     pub fn end(&self) -> u64 {
-        self.first + self.kept.len() as u64
+        self.first + self.entries.len() as u64
     }
 
-    /// `keep` is how many changes are worth keeping: to read more is slower than to look at everything.
+    /// Retains at most `keep` changes, because reading more would be slower than a full scan.
     pub fn push(&mut self, change: T, keep: usize) {
-        self.kept.push_back(change);
-        while self.kept.len() > keep {
-            self.kept.pop_front();
+        self.entries.push_back(change);
+        while self.entries.len() > keep {
+            self.entries.pop_front();
             self.first += 1;
         }
     }
 
-    /// Everything may have changed.
+    /// Invalidates all readers' positions.
     pub fn push_everything(&mut self) {
         self.first = self.end() + 1;
-        self.kept.clear();
+        self.entries.clear();
     }
 
-    /// The changes from a position on; None where some are no longer kept.
+    /// The changes since a position, or None if some were dropped.
     pub fn since(&self, position: u64) -> Option<impl Iterator<Item = T>> {
         let skip = usize::try_from(position.checked_sub(self.first)?).ok()?;
-        Some(self.kept.iter().skip(skip).copied())
+        Some(self.entries.iter().skip(skip).copied())
     }
 }
 
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_go_on_where_they_were_or_begin_anew() {
+    fn readers_resume_or_must_rescan() {
         let mut log = Changelog::default();
         let read = |log: &Changelog<i32>, from| log.since(from).map(Iterator::collect::<Vec<_>>);
         (0..4).for_each(|n| log.push(n, 3));

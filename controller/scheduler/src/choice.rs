@@ -1,14 +1,16 @@
-//! Which node a pod of a class goes to, by looking at every node. [`crate::order`] finds the same one with less work for pods that have equals.
+//! Selects the best node for a pod by filtering and scoring all nodes. [`crate::order`] finds the same node faster for
+//! classes with many pods.
 
 use crate::classes::Class;
 use crate::fit;
 use crate::ids::NodeId;
 use crate::node::Node;
-use crate::reading::Part;
 use crate::score::{Score, score};
 use crate::state::State;
+use crate::topology_rules::Part;
 
-/// The node's score for the class, as far as it depends on the node itself and on `part` of the counts; None where it does not fit.
+/// The node's score for the class, from the node itself and `part` of the topology counts. None if the class does not
+/// fit.
 pub fn evaluate(state: &State, class: &Class, id: NodeId, node: &Node, part: Part) -> Option<Score> {
     if !fit::check(node, &class.facts, |_| {}) {
         return None;
@@ -22,7 +24,7 @@ pub fn fits(state: &State, class: &Class, node: &Node) -> bool {
     fit::check(node, &class.facts, |_| {}) && state.topology.read(&class.links, node, Part::All).is_ok()
 }
 
-/// The best of all nodes.
+/// The best node, by full scan.
 pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
     let scored = |(id, node)| Some((evaluate(state, class, id, node, Part::All)?, id));
     if let Some(names) = class.facts.selection.names() {
@@ -33,29 +35,30 @@ pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
     match state.topology.zones(&class.links, state.nodes.present.len()) {
         Some(zones) => zones
             .into_iter()
-            .for_each(|(neighbours, nodes)| better(state, class, nodes.iter().copied(), neighbours, &mut best)),
-        None => better(state, class, (0..state.nodes.outlines.len() as u32).map(NodeId::new), 0, &mut best),
+            .for_each(|(neighbours, nodes)| improve_best(state, class, nodes.iter().copied(), neighbours, &mut best)),
+        None => improve_best(state, class, (0..state.nodes.outlines.len() as u32).map(NodeId::new), 0, &mut best),
     }
     best.map(|(_, id)| id)
 }
 
-/// Looks for a better node than `best` among these, which have at least so many `neighbours` in their zone.
-fn better(
+/// Updates `best` from these nodes, whose zone has at least `neighbours` sibling pods.
+fn improve_best(
     state: &State,
     class: &Class,
     nodes: impl Iterator<Item = NodeId>,
     neighbours: i64,
     best: &mut Option<(Score, NodeId)>,
 ) {
-    // Wishes and pods elsewhere can make a node better than its outline says; without them, what is no better at best is not looked at.
+    // Preferences can raise a node's score above what its outline suggests. Without them, skip nodes whose best case
+    // cannot win.
     let by_outline = class.facts.preferred.is_empty() && !class.links.can_pull();
     for id in nodes {
         let outline = &state.nodes.outlines[id.index()];
-        if !outline.has_room(&class.facts.requests) {
+        if !outline.has_capacity(&class.facts.requests) {
             continue;
         }
         if by_outline
-            && best.is_some_and(|(best, _)| best <= Score { neighbours, ..Score::at_best(outline, &class.facts) })
+            && best.is_some_and(|(best, _)| best <= Score { neighbours, ..Score::best_case(outline, &class.facts) })
         {
             continue;
         }
@@ -67,7 +70,7 @@ fn better(
     }
 }
 
-/// The first fitting node after the last one chosen, by name, around the ring.
+/// The first fitting node by name after the last one chosen, wrapping around.
 pub fn next(state: &State, class: &Class, last: Option<&str>) -> Option<NodeId> {
     let all = &state.nodes.present;
     let start = last.map_or(0, |last| all.partition_point(|id| *state.nodes.slab[*id].name <= *last));
@@ -75,7 +78,7 @@ pub fn next(state: &State, class: &Class, last: Option<&str>) -> Option<NodeId> 
     ring.into_iter().find(|id| fits(state, class, &state.nodes.slab[*id]))
 }
 
-/// Any fitting node.
+/// A random fitting node.
 pub fn any(state: &State, class: &Class, random: &mut dyn FnMut() -> u64) -> Option<NodeId> {
     let fitting: Vec<_> = state.nodes.iter().filter(|(_, n)| fits(state, class, n)).map(|(id, _)| id).collect();
     let number = random();

@@ -1,9 +1,9 @@
-//! What scheduling reads of a pod, apart from its name and its place: pods that are equal in all of it are one class, and what is found out for one
-//! of them holds for all.
+//! Definition of a scheduler equivalence class: the scheduling constraints of a pod, without its name and node. A
+//! result for one pod holds for its entire class.
 
 use crate::amounts::Amounts;
 use crate::images::Images;
-use crate::storage::{Lack, Storage};
+use crate::storage::{Storage, Unmet};
 use k8s_openapi::api::core::v1::{NodeAffinity, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
@@ -12,7 +12,7 @@ use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
-/// The label by which nodes are of a zone.
+/// The zone label of nodes.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 pub const DEFAULT: &str = "default-scheduler";
@@ -28,7 +28,7 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// None for the name of somebody else's scheduler.
+    /// None if the pod names another scheduler.
     pub fn of(spec: &PodSpec) -> Option<Strategy> {
         match spec.scheduler_name.as_deref().unwrap_or(DEFAULT) {
             DEFAULT => Some(Strategy::Best),
@@ -39,7 +39,7 @@ impl Strategy {
     }
 }
 
-/// A port that is taken on a node.
+/// A host port in use on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
     pub address: String,
@@ -48,14 +48,14 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    pub fn clashes(&self, other: &HostPort) -> bool {
+    pub fn conflicts_with(&self, other: &HostPort) -> bool {
         let any = |address: &str| address == "0.0.0.0" || address == "::";
         let same = self.address == other.address || any(&self.address) || any(&other.address);
         self.protocol == other.protocol && self.number == other.number && same
     }
 }
 
-/// Which nodes a pod may be on by their labels and name: `nodeSelector` and the required node affinity.
+/// A pod's `nodeSelector` and required node affinity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeSelection {
     pairs: Vec<(String, String)>,
@@ -69,14 +69,14 @@ impl NodeSelection {
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|t| t.matches(name, labels)))
     }
 
-    /// The only nodes that can match, where every term names its own.
+    /// The only nodes that can match, if every term selects nodes by name.
     pub fn names(&self) -> Option<BTreeSet<&str>> {
         let lists = self.terms.as_ref()?.iter().map(NodeTerm::names).collect::<Option<Vec<_>>>()?;
         Some(lists.into_iter().flatten().map(String::as_str).collect())
     }
 }
 
-/// The taints that a pod bears.
+/// A pod's tolerations.
 #[derive(Clone, Debug, Default)]
 pub struct Tolerations {
     list: Vec<Toleration>,
@@ -92,7 +92,7 @@ impl Tolerations {
         Tolerations { list, cordon }
     }
 
-    pub fn bear(&self, taint: &Taint) -> bool {
+    pub fn tolerate(&self, taint: &Taint) -> bool {
         self.list.iter().any(|t| tolerates(t, taint))
     }
 }
@@ -111,20 +111,20 @@ impl Hash for Tolerations {
     }
 }
 
-/// Pods that a term of pod affinity or anti-affinity means, and how far it reaches.
+/// A pod affinity or anti-affinity term: the pods that it selects and its topology key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodTerm {
     namespaces: BTreeSet<String>,
     namespace_selector: Option<Selector>,
-    /// None means no pod.
+    /// None selects no pods.
     selector: Option<Selector>,
     pub key: String,
 }
 
 impl PodTerm {
-    /// The names and those that the selector finds count together; neither means the pod's own namespace (Kubernetes API reference,
-    /// `PodAffinityTerm`). The API server has put `matchLabelKeys` into the selector already; an object that came in another way has not, and
-    /// twice is as good as once.
+    /// The listed and the selected namespaces are combined, and neither means the pod's own (Kubernetes API reference,
+    /// `PodAffinityTerm`). The API server normally merges `matchLabelKeys` into the selector. Merging again is harmless
+    /// and covers objects that bypassed it.
     fn of(term: &PodAffinityTerm, own: &str, labels: &Labels) -> Self {
         let mut namespaces: BTreeSet<_> = term.namespaces.iter().flatten().cloned().collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
@@ -139,20 +139,21 @@ impl PodTerm {
         }
     }
 
-    /// Pairs of labels that every pod has which it means, for an index.
+    /// Label pairs that every selected pod has, for indexing.
     pub fn exact_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.selector.iter().flat_map(Selector::exact_pairs)
     }
 
-    /// Whether it means pods of this class, whose namespace has these labels.
-    pub fn means(&self, class: &PodClass, namespace: &Labels) -> bool {
+    /// Whether the term selects pods of this class, given its namespace's labels.
+    pub fn selects(&self, class: &PodClass, namespace: &Labels) -> bool {
         let here = self.namespaces.contains(&*class.namespace)
             || self.namespace_selector.as_ref().is_some_and(|s| s.matches(namespace));
         here && self.selector.as_ref().is_some_and(|s| s.matches(&class.labels))
     }
 }
 
-/// Which nodes count for a spread constraint: those that have the labels of all constraints of its sort, and that its policies let through.
+/// The nodes that count for a spread constraint: those that have the topology keys of all constraints of the same kind
+/// and pass its node policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Eligible {
     pub keys: Vec<String>,
@@ -170,7 +171,7 @@ pub struct Spread {
     pub min_domains: i64,
 }
 
-/// What scheduling reads of a pod.
+/// The scheduling-relevant fields of a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodClass {
     pub namespace: Box<str>,
@@ -182,20 +183,21 @@ pub struct PodClass {
     pub tolerations: Tolerations,
     pub near: Vec<PodTerm>,
     pub apart: Vec<PodTerm>,
-    /// Preferred affinity with its weights; anti-affinity has negative ones.
-    pub wishes: Vec<(i64, PodTerm)>,
+    /// Preferred affinity terms with their weights, which are negative for anti-affinity.
+    pub preferred_affinity: Vec<(i64, PodTerm)>,
     /// `DoNotSchedule`.
     pub hard_spread: Vec<Spread>,
     /// `ScheduleAnyway`.
     pub soft_spread: Vec<Spread>,
-    /// Pods of the same owner, known by their labels: where a pod does not say how it is spread, they are not all to be in one zone.
+    /// Default zone spreading among pods of the same owner, identified by their labels. Used if the pod has no spread
+    /// constraints.
     pub siblings: Option<Spread>,
     pub storage: Storage,
-    /// Its claims of devices, while it waits.
+    /// Its ResourceClaims, while it is pending.
     pub devices: Vec<Key>,
     pub images: Images,
     pub priority: i32,
-    /// Whether pods of lower priority may end for it.
+    /// Whether it may preempt lower-priority pods.
     pub preempts: bool,
     pub strategy: Strategy,
     /// The uid of the controlling owner.
@@ -226,14 +228,14 @@ impl PodClass {
             let keys: Vec<_> = all.iter().map(|c| c.topology_key.clone()).collect();
             all.iter().map(|c| spread(c, &keys, &labels, &selection, &tolerations)).collect::<Vec<_>>()
         };
-        let (mut storage, (devices, lack)) = (Storage::of(pod, view), crate::wanted::devices(pod, view));
-        storage.lacks = storage.lacks.or(lack.map(Lack::Devices));
+        let (mut storage, (devices, lack)) = (Storage::of(pod, view), crate::pod_claims::devices(pod, view));
+        storage.unmet = storage.unmet.or(lack.map(Unmet::Devices));
         PodClass {
             requests: Amounts::requested_by(spec),
             ports: ports(spec),
             near: required_near.into_iter().flatten().map(term).collect(),
             apart: required_apart.into_iter().flatten().map(term).collect(),
-            wishes: weighted.map(|(weight, t)| (weight, term(t))).collect(),
+            preferred_affinity: weighted.map(|(weight, t)| (weight, term(t))).collect(),
             hard_spread: spread(true),
             soft_spread: spread(false),
             siblings: siblings(pod).filter(|_| spec.topology_spread_constraints.is_empty()),
@@ -245,7 +247,7 @@ impl PodClass {
             images: Images::of_pod(spec),
             priority: spec.priority.unwrap_or(0),
             preempts: spec.preemption_policy.as_deref() != Some("Never"),
-            // A pod with a scheduler of its own is never chosen for; once it is somewhere, it counts as any other.
+            // A pod with another scheduler is never placed here, but counts like any other once it is bound.
             strategy: Strategy::of(spec).unwrap_or(Strategy::Best),
             owner: pod.identity.controller().map(|owner| owner.uid.as_str().into()),
             namespace: namespace.into(),
@@ -265,7 +267,8 @@ fn node_affinity(spec: &PodSpec, affinity: Option<&NodeAffinity>) -> (NodeSelect
     (selection, preferred.map(|p| (i64::from(p.weight), NodeTerm::of(&p.preference))).collect())
 }
 
-/// Source: Kubernetes documentation, "Pod Topology Spread Constraints"; the policies' defaults are to honor affinity and to ignore taints.
+/// Source: Kubernetes documentation, "Pod Topology Spread Constraints". By default the policies honor affinity and
+/// ignore taints.
 fn spread(
     constraint: &TopologySpreadConstraint,
     keys: &[String],
@@ -290,13 +293,13 @@ fn spread(
 }
 
 /// Labels that differ between pods of one owner.
-const OF_ONE_POD: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
+const PER_POD_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
 
 fn siblings(pod: &Pod) -> Option<Spread> {
-    // Whose pods are known by the labels of one template.
+    // Owners whose pods share the labels of one template.
     let of_a_kind = ["ReplicaSet", "ReplicationController", "StatefulSet"];
     pod.identity.controller().filter(|owner| of_a_kind.contains(&&*owner.kind))?;
-    let labels = pod.labels.iter().filter(|(key, _)| !OF_ONE_POD.contains(&key.as_str()));
+    let labels = pod.labels.iter().filter(|(key, _)| !PER_POD_LABELS.contains(&key.as_str()));
     let labels: Labels = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
     let selector = LabelSelector { match_labels: Some(labels), match_expressions: None };
     Some(Spread {

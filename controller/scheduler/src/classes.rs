@@ -1,28 +1,28 @@
-//! Equal pods as one: what they are, where they are, and what they ask; and whose they are.
+//! Scheduler equivalence classes (pods with identical constraints) and per-controller pod counts for spreading.
 
 use crate::class::PodClass;
 use crate::ids::{ClassId, IdMap, IdSet, NodeId, OwnerId};
 use crate::links::Links;
 use std::sync::Arc;
 
-/// Pods that are equal in all that scheduling reads.
+/// A set of pods that are equivalent for scheduling.
 #[derive(Debug)]
 pub struct Class {
     pub id: ClassId,
     pub facts: Arc<PodClass>,
     pub owner: Option<OwnerId>,
-    /// How many pods there are, waiting or placed.
+    /// The number of pods, pending or placed.
     pub members: u32,
-    /// Where they are.
+    /// The nodes that have its pods.
     pub on: IdSet<NodeId>,
     pub links: Links,
 }
 
-/// Whose pods shall be apart from each other.
+/// A controller whose pods should be spread across nodes.
 #[derive(Debug)]
 pub struct Owner {
     pub uid: Box<str>,
-    /// How many classes are its.
+    /// The number of its classes.
     pub classes: u32,
     /// Pods by node.
     pub pods: IdMap<NodeId, u32>,

@@ -1,56 +1,56 @@
-//! What is counted by topology: for each value of a node label, the pods there that somebody asks about.
+//! Pod counts per topology domain (node label value), for pod affinity, anti-affinity and spread constraints.
 //!
-//! Three questions are asked, and each is a sort of counter: how many pods are there that these terms mean (affinity and anti-affinity of the pod
-//! that comes), how many that carry this term (theirs, against or for the pod that comes), and how many that a spread constraint sees. Which
-//! classes a counter counts depends on the classes alone, so a pod that comes or goes is a few additions.
+//! There are three kinds of query: pods selected by the incoming pod's affinity or anti-affinity terms, existing pods
+//! that carry a given term, and pods matched by a spread constraint. Which classes a counter counts depends only on the
+//! classes, so adding or removing a pod costs a few additions.
 
 use crate::changelog::Changelog;
 use crate::class::{Eligible, PodClass, PodTerm};
 use crate::ids::{DomainId, IdMap, KeyId};
-use crate::node::{Here, Node};
+use crate::node::{Node, PodCount};
 use skiff_api::requirement::{Labels, Selector};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// As what a pod carries a term.
+/// How a pod uses a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Required anti-affinity: it keeps others away.
+    /// Required anti-affinity, which excludes other pods.
     Apart,
-    /// It draws others near with this weight, or away with a negative one.
+    /// Attracts other pods with this weight, or repels them if it is negative.
     Pull(i64),
 }
 
-/// Required affinity draws with this weight (kube-scheduler's `hardPodAffinityWeight`, by its default).
+/// The weight of required affinity (the default of kube-scheduler's `hardPodAffinityWeight`).
 pub const REQUIRED_WEIGHT: i64 = 1;
 
-/// A pair of labels, by its hash, that every class has which a counter may concern; None where there is no such pair.
+/// The hash of a label pair shared by every class that a counter can match. None if there is no such pair.
 pub type Address = Option<u64>;
 
 /// Which pods are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Counted {
-    /// Those that all the terms mean.
-    Meant(Vec<PodTerm>),
-    /// Those that carry the term.
+    /// Pods selected by all the terms.
+    Selected(Vec<PodTerm>),
+    /// Pods that carry the term.
     Carriers(PodTerm, Role),
-    /// Those that a spread constraint sees, on nodes that it sees.
+    /// Pods matched by a spread constraint, on its eligible nodes.
     Spread { namespace: Box<str>, selector: Option<Selector>, eligible: Eligible },
 }
 
-/// A question, by which counters are shared.
+/// A counter's query. Equal queries share one counter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Question {
+pub struct CounterQuery {
     pub key: String,
     pub counted: Counted,
 }
 
-impl Question {
-    /// Whether pods of the class are counted for what they are; `namespace` has the labels of the class's namespace. Carriers of a term are
-    /// counted for asking.
+impl CounterQuery {
+    /// Whether the query selects pods of the class, given its namespace's labels. Carriers are not selected: they are
+    /// counted because they hold the term.
     pub fn counts(&self, class: &PodClass, namespace: &Labels) -> bool {
         match &self.counted {
-            Counted::Meant(terms) => terms.iter().all(|t| t.means(class, namespace)),
+            Counted::Selected(terms) => terms.iter().all(|t| t.selects(class, namespace)),
             Counted::Carriers(..) => false,
             Counted::Spread { namespace, selector, .. } => {
                 class.namespace == *namespace && selector.as_ref().is_some_and(|s| s.matches(&class.labels))
@@ -58,50 +58,50 @@ impl Question {
         }
     }
 
-    /// Pairs of labels that every class has which it counts or which its term means.
+    /// Label pairs shared by every class that it counts or that its term selects.
     pub fn exact_pairs(&self) -> Vec<(&str, &str)> {
         match &self.counted {
-            Counted::Meant(terms) => terms.iter().flat_map(PodTerm::exact_pairs).collect(),
+            Counted::Selected(terms) => terms.iter().flat_map(PodTerm::exact_pairs).collect(),
             Counted::Carriers(term, _) => term.exact_pairs().collect(),
             Counted::Spread { selector, .. } => selector.iter().flat_map(Selector::exact_pairs).collect(),
         }
     }
 }
 
-/// The terms that a pod brings to where it is.
+/// The terms that a placed pod imposes on others.
 pub fn carried(class: &PodClass) -> impl Iterator<Item = (&PodTerm, Role)> {
     let apart = class.apart.iter().map(|t| (t, Role::Apart));
     let near = class.near.iter().map(|t| (t, Role::Pull(REQUIRED_WEIGHT)));
-    apart.chain(near).chain(class.wishes.iter().map(|(weight, t)| (t, Role::Pull(*weight))))
+    apart.chain(near).chain(class.preferred_affinity.iter().map(|(weight, t)| (t, Role::Pull(*weight))))
 }
 
-/// The pods of one question, by value of its label.
+/// The pod counts of one query, by topology domain.
 #[derive(Debug)]
 pub struct Counter {
-    pub question: Arc<Question>,
+    pub query: Arc<CounterQuery>,
     pub key: KeyId,
-    /// Where it stands in the [`crate::directory`].
+    /// Its key in the [`crate::directory`].
     pub address: Address,
-    /// Classes that ask.
+    /// The number of classes that use it.
     pub users: u32,
     pub counts: IdMap<DomainId, u32>,
     pub total: u64,
-    /// For spreading: the domains that have a node which counts.
+    /// For spreading: the domains with an eligible node.
     pub domains: Domains,
-    /// Where counts changed, for a fine key.
+    /// The domains whose counts changed, for a fine-grained key.
     pub log: Changelog<DomainId>,
 }
 
 impl Counter {
-    pub fn new(question: Arc<Question>, key: KeyId, address: Address) -> Self {
+    pub fn new(query: Arc<CounterQuery>, key: KeyId, address: Address) -> Self {
         let (counts, domains, log) = (IdMap::default(), Domains::default(), Changelog::default());
-        Counter { question, key, address, users: 0, counts, total: 0, domains, log }
+        Counter { query, key, address, users: 0, counts, total: 0, domains, log }
     }
 
     /// The domain in which a node counts.
     fn domain(&self, node: &Node) -> Option<DomainId> {
         let facts = node.facts.as_ref()?;
-        if let Counted::Spread { eligible, .. } = &self.question.counted
+        if let Counted::Spread { eligible, .. } = &self.query.counted
             && !is_eligible(eligible, node, &facts.labels)
         {
             return None;
@@ -109,18 +109,18 @@ impl Counter {
         node.value(self.key)
     }
 
-    /// A node with its labels came (or went): a spread counter has another node in its domain.
-    pub fn node(&mut self, node: &Node, came: bool) {
-        if matches!(self.question.counted, Counted::Spread { .. })
+    /// Adds or removes a node in its domain, for spread counters.
+    pub fn node(&mut self, node: &Node, added: bool) {
+        if matches!(self.query.counted, Counted::Spread { .. })
             && let Some(domain) = self.domain(node)
         {
-            self.domains.node(domain, came);
+            self.domains.node(domain, added);
         }
     }
 
-    /// Pods of a class that is counted came to a node, or went. True where the count changed.
-    pub fn pods(&mut self, node: &Node, pods: Here, came: bool) -> bool {
-        let spread = matches!(self.question.counted, Counted::Spread { .. });
+    /// Adds or removes pods of a counted class on a node. Returns true if the count changed.
+    pub fn pods(&mut self, node: &Node, pods: PodCount, added: bool) -> bool {
+        let spread = matches!(self.query.counted, Counted::Spread { .. });
         let number = if spread { pods.pods - pods.ending } else { pods.pods };
         if number == 0 {
             return false;
@@ -128,12 +128,12 @@ impl Counter {
         let Some(domain) = self.domain(node) else { return false };
         let count = self.counts.entry(domain).or_default();
         let before = *count;
-        *count = if came { before + number } else { before - number };
+        *count = if added { before + number } else { before - number };
         let after = *count;
         if after == 0 {
             self.counts.remove(&domain);
         }
-        self.total = if came { self.total + u64::from(number) } else { self.total - u64::from(number) };
+        self.total = if added { self.total + u64::from(number) } else { self.total - u64::from(number) };
         if spread {
             self.domains.pods(domain, before, after);
         }
@@ -145,23 +145,23 @@ impl Counter {
     }
 }
 
-/// Whether a node counts for a spread constraint. A cordon counts as the taint that it is.
+/// Whether a node is eligible for a spread constraint. A cordon is treated as its taint.
 fn is_eligible(eligible: &Eligible, node: &Node, labels: &Labels) -> bool {
     let Some(facts) = &node.facts else { return false };
     let by_taints = eligible.tolerations.as_ref().is_none_or(|tolerations| {
         (!facts.cordoned || tolerations.cordon)
-            && facts.taints.iter().all(|t| t.effect == "PreferNoSchedule" || tolerations.bear(t))
+            && facts.taints.iter().all(|t| t.effect == "PreferNoSchedule" || tolerations.tolerate(t))
     });
     by_taints
         && eligible.keys.iter().all(|key| labels.contains_key(key))
         && eligible.selection.as_ref().is_none_or(|s| s.matches(&node.name, labels))
 }
 
-/// The domains of a spread counter, and how many of them have each number of pods: the emptiest is found without a look at all.
+/// The domains of a spread counter, with a histogram of their pod counts for finding the minimum quickly.
 #[derive(Debug, Default, PartialEq)]
 pub struct Domains {
     nodes: IdMap<DomainId, u32>,
-    /// Where pods are counted while a node is taken in or out.
+    /// Pod counts, retained while a node is added or removed.
     pods: IdMap<DomainId, u32>,
     by_pods: BTreeMap<u32, u32>,
 }
@@ -185,10 +185,10 @@ impl Domains {
         }
     }
 
-    fn node(&mut self, domain: DomainId, came: bool) {
+    fn node(&mut self, domain: DomainId, added: bool) {
         let pods = self.pods.get(&domain).copied().unwrap_or(0);
         let nodes = self.nodes.entry(domain).or_default();
-        if came {
+        if added {
             *nodes += 1;
             if *nodes == 1 {
                 *self.by_pods.entry(pods).or_default() += 1;
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_emptiest_domain_is_known() {
+    fn tracks_the_emptiest_domain() {
         let (a, b) = (DomainId::new(0), DomainId::new(1));
         let mut domains = Domains::default();
         let mut check = |step: &dyn Fn(&mut Domains), expect: (usize, u32)| {

@@ -1,11 +1,12 @@
-//! Which classes a new counter may concern, and which counters a new class: found by one pair of labels, so that thousands of groups that each ask about
-//! themselves do not all ask each other.
+//! A label index that matches equivalence classes (pods with identical constraints) to the pod counters of affinity and
+//! spread selectors. Each is found by one label pair, so that thousands of groups that select only themselves are not
+//! all matched against each other.
 //!
-//! Pairs are kept by their hash alone. Two that share one cost a question that is answered with no.
+//! Pairs are stored only as hashes. A collision costs one extra match that fails.
 
 use crate::class::PodClass;
 use crate::classes::Class;
-use crate::counter::{Address, Question};
+use crate::counter::{Address, CounterQuery};
 use crate::ids::{ClassId, CounterId, IdSet, Slab};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,13 +24,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    pub fn enter_class(&mut self, id: ClassId, facts: &PodClass) {
+    pub fn add_class(&mut self, id: ClassId, facts: &PodClass) {
         for (key, value) in &facts.labels {
             self.classes.entry(address(key, value)).or_default().insert(id);
         }
     }
 
-    pub fn strike_class(&mut self, id: ClassId, facts: &PodClass) {
+    pub fn remove_class(&mut self, id: ClassId, facts: &PodClass) {
         for (key, value) in &facts.labels {
             let address = address(key, value);
             if let Some(classes) = self.classes.get_mut(&address) {
@@ -41,17 +42,17 @@ impl Directory {
         }
     }
 
-    /// The address for a question: of its pairs, the one that the fewest classes have.
-    pub fn address(&self, question: &Question) -> Address {
-        let pairs = question.exact_pairs().into_iter().map(|(key, value)| address(key, value));
+    /// The index key for a query: its label pair with the fewest classes.
+    pub fn address(&self, query: &CounterQuery) -> Address {
+        let pairs = query.exact_pairs().into_iter().map(|(key, value)| address(key, value));
         pairs.min_by_key(|address| self.classes.get(address).map_or(0, IdSet::len))
     }
 
-    pub fn enter_counter(&mut self, id: CounterId, address: Address) {
+    pub fn add_counter(&mut self, id: CounterId, address: Address) {
         self.counters.entry(address).or_default().push(id);
     }
 
-    pub fn strike_counter(&mut self, id: CounterId, address: Address) {
+    pub fn remove_counter(&mut self, id: CounterId, address: Address) {
         if let Some(counters) = self.counters.get_mut(&address) {
             counters.retain(|c| *c != id);
             if counters.is_empty() {
@@ -60,7 +61,7 @@ impl Directory {
         }
     }
 
-    /// The classes that a counter at this address may concern.
+    /// The classes that a counter at this address may match.
     pub fn classes(&self, at: Address, all: &Slab<ClassId, Class>) -> Vec<ClassId> {
         match at {
             Some(address) => self.classes.get(&address).into_iter().flatten().copied().collect(),
@@ -68,7 +69,7 @@ impl Directory {
         }
     }
 
-    /// The counters that may concern a class.
+    /// The counters that may match a class.
     pub fn counters(&self, facts: &PodClass) -> Vec<CounterId> {
         let own = facts.labels.iter().map(|(key, value)| Some(address(key, value)));
         let mut found: Vec<_> = own.chain([None]).filter_map(|at| self.counters.get(&at)).flatten().copied().collect();

@@ -1,40 +1,40 @@
-//! Why a pod goes where it does: for one that fits nowhere how many nodes have which reason, in kube-scheduler's words; and, for who asks, what is thought of each node.
+//! Explains scheduling: kube-scheduler's message for an unschedulable pod, and a per-node evaluation on request.
 
 use crate::classes::Class;
 use crate::devices::Search;
 use crate::fit::{self, Reason};
 use crate::ids::NodeId;
 use crate::node::Node;
-use crate::reading::Part;
 use crate::score::Score;
 use crate::state::State;
-use crate::storage::Lack;
+use crate::storage::Unmet;
+use crate::topology_rules::Part;
 use crate::{Key, Scheduler, choice};
 use std::collections::BTreeMap;
 
-/// Looks at every node, for a class that fits on none.
+/// Builds the message for a class that fits no node, by checking every node.
 pub fn explain(state: &State, class: &Class) -> String {
     let mut counts: BTreeMap<Reason, usize> = BTreeMap::new();
     let mut helpful = 0;
-    let home = state.home(class);
+    let home = state.pinned_node(class);
     for (id, node) in state.nodes.iter() {
         let mut reasons = against(state, class, home, (id, node));
         if reasons.is_empty() && !class.facts.devices.is_empty() {
             reasons.push(Reason::Devices);
         }
-        helpful += usize::from(reasons.iter().all(Reason::ends_with_other_pods));
+        helpful += usize::from(reasons.iter().all(Reason::is_resolvable_by_preemption));
         for reason in reasons {
             *counts.entry(reason).or_default() += 1;
         }
     }
-    // Some reasons differ for us and read the same.
-    let mut words: BTreeMap<String, usize> = BTreeMap::new();
-    counts.into_iter().for_each(|(reason, count)| *words.entry(reason.to_string()).or_default() += count);
-    let reasons = words.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    // Some distinct reasons have the same message.
+    let mut messages: BTreeMap<String, usize> = BTreeMap::new();
+    counts.into_iter().for_each(|(reason, count)| *messages.entry(reason.to_string()).or_default() += count);
+    let reasons = messages.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     message(state.nodes.present.len(), reasons, helpful)
 }
 
-/// What stands against a node. `home`: where the volumes of the class come to be, if that is known.
+/// The reasons that a node does not fit. `home` is the node where the class's volumes will be created, if known.
 fn against<'a>(state: &State, class: &'a Class, home: Option<NodeId>, (id, node): (NodeId, &Node)) -> Vec<Reason<'a>> {
     let mut reasons = Vec::new();
     if fit::check(node, &class.facts, |reason| reasons.push(reason)) {
@@ -46,44 +46,46 @@ fn against<'a>(state: &State, class: &'a Class, home: Option<NodeId>, (id, node)
     reasons
 }
 
-/// What is thought of a node for a pod.
+/// The evaluation of one node for a pod.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Outlook {
+pub struct NodeEvaluation {
     pub node: String,
-    /// None where the pod cannot go.
+    /// None if the pod does not fit.
     pub score: Option<Score>,
-    /// Why it cannot, in the words of the message for a pod that fits nowhere.
+    /// The reasons that it does not fit, as in the unschedulable message.
     pub against: Vec<String>,
 }
 
 impl Scheduler {
-    /// What is thought of each node for a pod that waits: those that can take it first, the best before the others. None for a pod that is not ours to place.
-    pub fn outlooks(&self, pod: &Key) -> Option<Vec<Outlook>> {
+    /// Evaluates every node for a pending pod, fitting nodes first and best first. None if this scheduler does not
+    /// handle the pod.
+    pub fn evaluate_nodes(&self, pod: &Key) -> Option<Vec<NodeEvaluation>> {
         let state = &self.state;
         let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
-        let home = state.home(class);
+        let home = state.pinned_node(class);
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
-        let outlook = |(id, node): (NodeId, &Node)| {
+        let evaluation = |(id, node): (NodeId, &Node)| {
             let mut against: Vec<_> = against(state, class, home, (id, node)).iter().map(Reason::to_string).collect();
-            let lacks = class.facts.storage.lacks.clone().or_else(|| state.is_taken(class).then_some(Lack::Taken));
+            let lacks =
+                class.facts.storage.unmet.clone().or_else(|| state.has_claim_conflict(class).then_some(Unmet::Taken));
             against.extend(lacks.map(|lack| lack.to_string()));
             if against.is_empty() && !has_devices(node) {
                 against.push(Reason::Devices.to_string());
             }
             let score = || choice::evaluate(state, class, id, node, Part::All);
-            Outlook { node: node.name.to_string(), score: against.is_empty().then(score).flatten(), against }
+            NodeEvaluation { node: node.name.to_string(), score: against.is_empty().then(score).flatten(), against }
         };
-        let mut all: Vec<_> = state.nodes.iter().map(outlook).collect();
+        let mut all: Vec<_> = state.nodes.iter().map(evaluation).collect();
         all.sort_by(|a, b| (a.score.is_none(), a.score, &a.node).cmp(&(b.score.is_none(), b.score, &b.node)));
         Some(all)
     }
 }
 
-/// The words for a pod that lacks what no node has.
-pub fn without(total: usize, lack: &Lack) -> String {
+/// The message for a pod with a requirement that no node can meet.
+pub fn unmet_message(total: usize, lack: &Unmet) -> String {
     let reason = match lack {
-        Lack::Volume | Lack::Taken => format!("{total} {lack}"),
-        Lack::Claim(_) | Lack::Binding | Lack::Devices(_) => lack.to_string(),
+        Unmet::Volume | Unmet::Taken => format!("{total} {lack}"),
+        Unmet::Claim(_) | Unmet::Binding | Unmet::Devices(_) => lack.to_string(),
     };
     message(total, vec![reason], 0)
 }
@@ -113,18 +115,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_node_has() {
+    fn message_for_unmet_requirement() {
         let rest = "no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.";
-        let check = |lack: Lack, expect: &str| {
-            assert_eq!(without(2, &lack), format!("0/2 nodes are available: {expect}. {rest}"));
+        let check = |lack: Unmet, expect: &str| {
+            assert_eq!(unmet_message(2, &lack), format!("0/2 nodes are available: {expect}. {rest}"));
         };
-        check(Lack::Claim("data".into()), "persistentvolumeclaim \"data\" not found");
-        check(Lack::Binding, "pod has unbound immediate PersistentVolumeClaims");
-        check(Lack::Volume, "2 node(s) didn't find available persistent volumes to bind");
+        check(Unmet::Claim("data".into()), "persistentvolumeclaim \"data\" not found");
+        check(Unmet::Binding, "pod has unbound immediate PersistentVolumeClaims");
+        check(Unmet::Volume, "2 node(s) didn't find available persistent volumes to bind");
     }
 
     #[test]
-    fn the_words() {
+    fn message_matches_kube_scheduler() {
         let check = |total, counts: &[(&str, usize)], helpful, expect: &str| {
             let counts = counts.iter().map(|(reason, n)| format!("{n} {reason}")).collect();
             assert_eq!(message(total, counts, helpful), expect);

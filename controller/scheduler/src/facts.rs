@@ -1,4 +1,4 @@
-//! The border to the API's objects: what is read of a pod and of a node. Nothing behind it knows their typed form.
+//! Converts API pods and nodes into the scheduler's own types. The rest of the crate does not use the API types.
 
 use crate::amounts::Amounts;
 use crate::class::{PodClass, Strategy};
@@ -8,31 +8,31 @@ use skiff_api::requirement::Labels;
 use skiff_view::{Pod, View};
 use std::collections::BTreeMap;
 
-/// Where the view has a pod.
+/// A pod's placement according to the view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stand {
-    /// It waits for us.
+pub enum Placement {
+    /// Pending for this scheduler.
     Waiting,
-    /// It is bound; one that is `ending` still takes its place, and counts no more for spreading.
+    /// Bound. An `ending` (terminating) pod still uses resources but no longer counts for spreading.
     On { node: String, ending: bool },
 }
 
-/// What is read of a pod.
+/// The scheduler's data about a pod.
 #[derive(Clone, Debug)]
 pub struct PodFacts {
     pub uid: String,
-    /// Seconds since 1970; older pods come first.
+    /// Unix seconds. Older pods are scheduled first.
     pub created_s: i64,
-    pub stand: Stand,
+    pub placement: Placement,
     pub class: PodClass,
 }
 
 impl PodFacts {
-    /// None for a pod that neither waits for us nor takes room on a node: it has finished, is gated, ends unbound, or waits for another
-    /// scheduler.
+    /// None for a pod that is neither pending here nor using a node: finished, gated, deleted before binding, or
+    /// pending for another scheduler.
     pub fn of(pod: &Pod, view: &View) -> Option<PodFacts> {
         Some(PodFacts {
-            stand: stand(pod)?,
+            placement: placement(pod)?,
             uid: pod.identity.uid.clone(),
             created_s: pod.created.map_or(i64::MIN, |t| t.as_second()),
             class: PodClass::of(pod, view),
@@ -40,17 +40,17 @@ impl PodFacts {
     }
 }
 
-fn stand(pod: &Pod) -> Option<Stand> {
+fn placement(pod: &Pod) -> Option<Placement> {
     let ending = pod.is_deleting();
     if let Some(node) = &pod.node {
-        return (!pod.is_finished()).then(|| Stand::On { node: node.to_string(), ending });
+        return (!pod.is_finished()).then(|| Placement::On { node: node.to_string(), ending });
     }
     let gated = !pod.spec.scheduling_gates.is_empty();
     let waits = Strategy::of(&pod.spec).is_some() && !gated && !ending && &*pod.phase == "Pending";
-    waits.then_some(Stand::Waiting)
+    waits.then_some(Placement::Waiting)
 }
 
-/// What is read of a node.
+/// The scheduler's data about a node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeFacts {
     pub labels: Labels,
@@ -59,12 +59,12 @@ pub struct NodeFacts {
     pub allocatable: Amounts,
     pub pods_max: i64,
     pub images: Images,
-    /// Its CSI drivers, and how many volumes each takes.
+    /// Its CSI drivers and their volume limits.
     pub drivers: BTreeMap<String, u64>,
 }
 
 impl NodeFacts {
-    /// None for a node that is going away.
+    /// None for a node that is being deleted.
     pub fn of(node: &Node) -> Option<NodeFacts> {
         if node.metadata.deletion_timestamp.is_some() {
             return None;
@@ -92,21 +92,21 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn where_a_pod_stands() {
-        let check = |change: Value, expect: Option<Stand>| {
+    fn derives_pod_placement() {
+        let check = |change: Value, expect: Option<Placement>| {
             let mut pod =
                 json!({"metadata": {"name": "p"}, "spec": {"containers": []}, "status": {"phase": "Pending"}});
             for (part, fields) in change.as_object().unwrap() {
                 fields.as_object().unwrap().iter().for_each(|(k, v)| pod[part][k] = v.clone());
             }
             let facts = PodFacts::of(&crate::tests::read(&pod), &View::default());
-            assert_eq!(facts.map(|f| f.stand), expect, "{change}");
+            assert_eq!(facts.map(|f| f.placement), expect, "{change}");
         };
-        let on = |ending| Some(Stand::On { node: "n".into(), ending });
+        let on = |ending| Some(Placement::On { node: "n".into(), ending });
         let ending = json!({"deletionTimestamp": "2020-01-01T00:00:00Z"});
-        check(json!({}), Some(Stand::Waiting));
-        check(json!({"spec": {"nodeName": ""}}), Some(Stand::Waiting));
-        check(json!({"spec": {"schedulerName": "skiff-random"}}), Some(Stand::Waiting));
+        check(json!({}), Some(Placement::Waiting));
+        check(json!({"spec": {"nodeName": ""}}), Some(Placement::Waiting));
+        check(json!({"spec": {"schedulerName": "skiff-random"}}), Some(Placement::Waiting));
         check(json!({"spec": {"schedulerName": "another"}}), None);
         check(json!({"spec": {"schedulingGates": [{"name": "g"}]}}), None);
         check(json!({"status": {"phase": "Failed"}}), None);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_offers() {
+    fn reads_node_allocatable() {
         let check = |node: Value, expect: Option<(i64, i64, bool)>| {
             let facts = NodeFacts::of(&serde_json::from_value(node.clone()).unwrap());
             assert_eq!(facts.map(|f| (f.allocatable.get("cpu"), f.pods_max, f.cordoned)), expect, "{node}");

@@ -1,4 +1,4 @@
-//! Whether a node can take a pod, by what the node itself says; and the words for why not.
+//! Node filters: whether a pod fits a node, ignoring topology, and the reasons if it does not.
 
 use crate::amounts::FIRST;
 use crate::class::PodClass;
@@ -9,7 +9,7 @@ use skiff_api::bug;
 use skiff_api::requirement::NodeTerm;
 use std::fmt;
 
-/// Why a node cannot take a pod. The display is kube-scheduler's wording: its users search for it.
+/// The reason that a pod does not fit a node. `Display` uses kube-scheduler's wording, which users search for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason<'a> {
     Cordoned,
@@ -17,9 +17,9 @@ pub enum Reason<'a> {
     NodeAffinity,
     Ports,
     TooManyPods,
-    /// Even the empty node has less.
+    /// The request exceeds the node's allocatable amount.
     NeverEnough(&'a str),
-    /// Other pods have taken it.
+    /// Other pods use too much of the resource.
     Insufficient(&'a str),
     PodAffinity,
     PodAntiAffinity,
@@ -34,7 +34,7 @@ pub enum Reason<'a> {
 
 impl Reason<'_> {
     /// Whether removing other pods could help.
-    pub fn ends_with_other_pods(&self) -> bool {
+    pub fn is_resolvable_by_preemption(&self) -> bool {
         match self {
             Reason::Ports
             | Reason::TooManyPods
@@ -80,68 +80,69 @@ impl fmt::Display for Reason<'_> {
     }
 }
 
-/// Whether the node by itself takes a pod of this class; each reason against it goes to `why`. The first filter that refuses gives the reasons, as in
-/// kube-scheduler; only missing resources are all named.
-pub fn check<'a>(node: &Node, class: &'a PodClass, mut why: impl FnMut(Reason<'a>)) -> bool {
+/// Whether a pod of this class fits the node, ignoring topology. Reasons are passed to `report`. As in kube-scheduler,
+/// only the first failing filter reports, but it lists every insufficient resource.
+pub fn check<'a>(node: &Node, class: &'a PodClass, mut report: impl FnMut(Reason<'a>)) -> bool {
     let Some(facts) = &node.facts else { return false };
-    let mut no = |reason| {
-        why(reason);
+    let mut reject = |reason| {
+        report(reason);
         false
     };
     if !node.plain && !bug!("cordon_ignored") {
         if facts.cordoned && !class.tolerations.cordon {
-            return no(Reason::Cordoned);
+            return reject(Reason::Cordoned);
         }
         let hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
-        if facts.taints.iter().any(|taint| hard(&taint.effect) && !class.tolerations.bear(taint))
+        if facts.taints.iter().any(|taint| hard(&taint.effect) && !class.tolerations.tolerate(taint))
             && !bug!("taints_ignored")
         {
-            return no(Reason::Taint);
+            return reject(Reason::Taint);
         }
     }
     if !class.selection.matches(&node.name, &facts.labels) && !bug!("selector_ignored") {
-        return no(Reason::NodeAffinity);
+        return reject(Reason::NodeAffinity);
     }
-    if class.ports.iter().any(|wanted| node.ports.keys().any(|taken| wanted.clashes(taken)))
+    if class.ports.iter().any(|wanted| node.ports.keys().any(|taken| wanted.conflicts_with(taken)))
         && !bug!("ports_given_twice")
     {
-        return no(Reason::Ports);
+        return reject(Reason::Ports);
     }
     let mut fits = true;
     if i64::from(node.pods) + i64::from(!bug!("one_pod_too_many")) > node.pods_max {
-        fits = no(Reason::TooManyPods);
+        fits = reject(Reason::TooManyPods);
     }
-    for (i, asked) in class.requests.first.iter().enumerate().filter(|(_, asked)| **asked > 0) {
+    for (i, requested) in class.requests.first.iter().enumerate().filter(|(_, requested)| **requested > 0) {
         let has = node.allocatable.first[i];
-        if *asked > has {
-            fits = no(Reason::NeverEnough(FIRST[i]));
-        } else if i128::from(*asked) > i128::from(has) - node.requested.first[i] && !bug!("requests_do_not_add_up") {
-            fits = no(Reason::Insufficient(FIRST[i]));
+        if *requested > has {
+            fits = reject(Reason::NeverEnough(FIRST[i]));
+        } else if i128::from(*requested) > i128::from(has) - node.requested.first[i] && !bug!("requests_do_not_add_up")
+        {
+            fits = reject(Reason::Insufficient(FIRST[i]));
         }
     }
-    for (name, asked) in class.requests.more.iter().filter(|(_, asked)| *asked > 0) {
+    for (name, requested) in class.requests.more.iter().filter(|(_, requested)| *requested > 0) {
         let has = node.allocatable.get(name);
-        if *asked > has {
-            fits = no(Reason::NeverEnough(name));
-        } else if i128::from(*asked) > i128::from(has) - node.requested.get(name) {
-            fits = no(Reason::Insufficient(name));
+        if *requested > has {
+            fits = reject(Reason::NeverEnough(name));
+        } else if i128::from(*requested) > i128::from(has) - node.requested.get(name) {
+            fits = reject(Reason::Insufficient(name));
         }
     }
     let is_reached = |terms: &Vec<NodeTerm>| terms.iter().any(|term| term.matches(&node.name, &facts.labels));
     if fits && !class.storage.reach.iter().all(is_reached) && !bug!("volumes_out_of_reach") {
-        return no(Reason::Volume);
+        return reject(Reason::Volume);
     }
-    fits && (class.storage.driven.is_empty() || by_drivers(node, facts, &class.storage).is_none_or(no))
+    fits && (class.storage.csi_volumes.is_empty() || check_csi(node, facts, &class.storage).is_none_or(reject))
 }
 
-/// What the node's CSI drivers have against a pod. A volume that is there already counts once.
-fn by_drivers<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option<Reason<'a>> {
-    if !storage.room.iter().all(|places| places.iter().any(|place| place.matches(&facts.labels))) {
+/// Checks the node's CSI drivers, volume limits and storage capacity. A volume that is already attached counts once.
+fn check_csi<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option<Reason<'a>> {
+    if !storage.capacity_topologies.iter().all(|places| places.iter().any(|place| place.matches(&facts.labels))) {
         return Some(Reason::NoStorage);
     }
-    storage.driven.iter().find_map(|(driver, _)| {
+    storage.csi_volumes.iter().find_map(|(driver, _)| {
         let Some(volumes_max) = facts.drivers.get(driver) else { return Some(Reason::NoDriver(driver)) };
-        let new = storage.driven.iter().filter(|one| one.0 == *driver && !node.volumes.contains_key(*one)).count();
+        let new = storage.csi_volumes.iter().filter(|one| one.0 == *driver && !node.volumes.contains_key(*one)).count();
         let there = node.volumes.keys().filter(|one| one.0 == *driver).count();
         (new > 0 && (new + there) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
     })
@@ -165,13 +166,13 @@ mod tests {
         json!({"containers": [{"name": "c", "resources": {"requests": requests}}]})
     }
 
-    /// A node of two cores and 1Gi, of which a pod has one core and port 80 of one address.
+    /// Uses a node with 2 cores and 1Gi, where a pod takes one core and port 80 on one address.
     fn reasons(spec: Value, pod: Value) -> Vec<String> {
         let node = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": spec, "status": {"allocatable":
             {"cpu": "2", "memory": "1Gi", "pods": "2", "a.example/gpu": "1"}}});
         let facts = NodeFacts::of(&serde_json::from_value(node).unwrap()).unwrap();
         let mut nodes = Nodes::default();
-        let id = nodes.name_or_new("n");
+        let id = nodes.find_or_insert("n");
         nodes.set(id, Some(Arc::new(facts)));
         let there =
             class(json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1", "a.example/gpu": "1"}},
@@ -184,12 +185,15 @@ mod tests {
         let fits = check(node, &class, |reason| found.push(format!("{reason:?}")));
         assert_eq!(fits, found.is_empty());
         nodes.outline(id);
-        assert!(nodes.outlines[id.index()].has_room(&class.requests) || !fits, "an outline refuses nobody who fits");
+        assert!(
+            nodes.outlines[id.index()].has_capacity(&class.requests) || !fits,
+            "an outline never rejects a pod that fits"
+        );
         found
     }
 
     #[test]
-    fn the_first_filter_that_refuses_gives_the_reasons() {
+    fn first_failing_filter_gives_the_reasons() {
         let check = |spec: Value, pod: Value, expect: &[&str]| {
             assert_eq!(reasons(spec.clone(), pod.clone()), expect, "{spec} {pod}");
         };

@@ -1,5 +1,5 @@
-//! Numbers that stand for nodes, pods, classes and counters, so that what refers to them is small and quick to compare. A [`Slab`] gives a number
-//! out again only after its owner has let it go.
+//! Typed integer IDs for the scheduler's nodes, pods, pod equivalence classes and topology counters, which are small
+//! and fast to compare. A [`Slab`] reuses an ID only after it is removed.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -7,7 +7,7 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
-/// What the numbers stand for, by name alone: who holds a number need not know the thing.
+/// Marker types, so that holders of an ID need not depend on the real type.
 pub mod thing {
     pub enum Pod {}
     pub enum Class {}
@@ -26,7 +26,7 @@ pub type KeyId = Id<thing::TopologyKey>;
 pub type DomainId = Id<thing::Domain>;
 pub type CounterId = Id<thing::Counter>;
 
-/// The number of a `T`: its place in a [`Slab`].
+/// The ID of a `T`: its index in a [`Slab`].
 pub struct Id<T>(u32, PhantomData<fn() -> T>);
 
 impl<T> Id<T> {
@@ -38,7 +38,7 @@ impl<T> Id<T> {
     }
 }
 
-// By hand: derived ones would ask the same of `T`.
+// Implemented manually, because derives would put the same bounds on `T`.
 impl<T> Clone for Id<T> {
     fn clone(&self) -> Self {
         *self
@@ -72,7 +72,7 @@ impl<T> fmt::Debug for Id<T> {
     }
 }
 
-/// Values by number. `K` is the sort of number.
+/// Values indexed by ID. `K` is the ID type.
 #[derive(Debug)]
 pub struct Slab<K, T> {
     items: Vec<Option<T>>,
@@ -120,27 +120,27 @@ impl<N, T> Slab<Id<N>, T> {
         self.items.len() - self.free.len()
     }
 
-    /// One more than the largest number in use or given back.
+    /// One more than the largest ID ever allocated.
     pub fn bound(&self) -> usize {
         self.items.len()
     }
 }
 
-/// An id that is held stands for something: that it does not is a fault of this crate, and ends one decision.
+/// A stale ID is a bug in this crate. The panic fails only one decision.
 impl<N, T> Index<Id<N>> for Slab<Id<N>, T> {
     type Output = T;
     fn index(&self, id: Id<N>) -> &T {
-        self.items[id.index()].as_ref().expect("an id is held only while what it stands for is there")
+        self.items[id.index()].as_ref().expect("an id is held only while its slab entry exists")
     }
 }
 
 impl<N, T> IndexMut<Id<N>> for Slab<Id<N>, T> {
     fn index_mut(&mut self, id: Id<N>) -> &mut T {
-        self.items[id.index()].as_mut().expect("an id is held only while what it stands for is there")
+        self.items[id.index()].as_mut().expect("an id is held only while its slab entry exists")
     }
 }
 
-/// Mixes one small number; ids are ours, so nobody can choose them to collide.
+/// A fast hasher for one small integer. IDs are assigned internally, so collisions cannot be forced.
 #[derive(Default)]
 pub struct IdHasher(u64);
 
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_given_out_again_when_it_is_free() {
+    fn reuses_freed_ids() {
         let mut slab = Slab::<PodId, _>::default();
         let (a, b) = (slab.insert("a"), slab.insert("b"));
         assert_eq!((slab.remove(a), slab.remove(a), slab.len()), (Some("a"), None, 1));

@@ -1,4 +1,4 @@
-//! The images that a node has and that a pod needs: of nodes that are equal otherwise, one that need not fetch them starts the pod sooner.
+//! Image locality scoring: among otherwise equal nodes, one that already has a pod's images starts it sooner.
 //!
 //! Source: Kubernetes documentation, "Scheduler Configuration", `ImageLocality`.
 
@@ -6,14 +6,14 @@ use k8s_openapi::api::core::v1::Node;
 use skiff_view::PodSpec;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// A smaller image is fetched too quickly to matter, as kube-scheduler has it.
+/// Smaller images pull too quickly to matter. This is kube-scheduler's threshold.
 const LARGE_BYTES: i64 = 23 << 20;
 
-/// Hashes of their names, sorted.
+/// Sorted hashes of image names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Images(Vec<u64>);
 
-/// A node's images in a few bytes: it lacks those whose bit is not set, and perhaps others.
+/// A 64-bit Bloom filter of a node's images. It can give false positives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sketch(u64);
 
@@ -21,7 +21,7 @@ fn bit(image: u64) -> u64 {
     1 << (image % 64)
 }
 
-/// The same for `nginx` and `docker.io/library/nginx:latest`.
+/// Hashes a normalized name, so `nginx` equals `docker.io/library/nginx:latest`.
 fn hash(name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest").hash(&mut hasher);
@@ -40,7 +40,7 @@ impl Images {
         Images::named(spec.containers.iter().chain(&spec.init_containers).map(|container| &container.image))
     }
 
-    /// The large ones of its `status.images`.
+    /// The large images in a node's `status.images`.
     pub fn of_node(node: &Node) -> Images {
         let all = node.status.iter().flat_map(|status| status.images.iter().flatten());
         let large = all.filter(|image| image.size_bytes >= Some(LARGE_BYTES));
@@ -48,7 +48,7 @@ impl Images {
     }
 
     /// How many of these a node has.
-    pub fn among(&self, there: &Images) -> u32 {
+    pub fn count_in(&self, there: &Images) -> u32 {
         self.0.iter().filter(|image| there.0.binary_search(image).is_ok()).count() as u32
     }
 
@@ -56,8 +56,8 @@ impl Images {
         Sketch(self.0.iter().fold(0, |bits, image| bits | bit(*image)))
     }
 
-    /// How many of these a node has at most.
-    pub fn perhaps_among(&self, there: Sketch) -> u32 {
+    /// An upper bound on how many of these a node has.
+    pub fn max_count_in(&self, there: Sketch) -> u32 {
         if there.0 == 0 { 0 } else { self.0.iter().filter(|image| there.0 & bit(**image) != 0).count() as u32 }
     }
 }

@@ -1,29 +1,31 @@
-//! Which node a pod runs on.
+//! The pod scheduler.
 //!
-//! A [`Scheduler`] keeps what it knows and is told what changes:
+//! A [`Scheduler`] holds an incremental model of the cluster and is fed changes:
 //!
 //! ```text
-//!  news ──► reset, update ─┐                        ┌─► Bind: carried out, or refused ─► forget
-//!                          ▼                        ├─► Preempt: others end for it, and its room is kept
-//!      state: nodes, classes, topology ──► place ───┼─► Unschedulable: the words of kube-scheduler
-//!                          ▲                 │      └─► Failed
-//!                          └──── assumed ────┘
+//!  changes ─► reset, update ─┐                       ┌─► Bind: applied, or rejected ─► forget
+//!                            ▼                       ├─► Preempt: victims are evicted, capacity is reserved
+//!       state: nodes, classes, topology ──► place ───┼─► Unschedulable: kube-scheduler's message
+//!                            ▲                │      └─► Failed
+//!                            └─── assumed ────┘
 //! ```
 //!
-//! What a round places counts for the next pod at once, and goes on counting until the view shows it (see [`pods`]). Equal pods are one class
-//! ([`class`]), for which the nodes are kept in order ([`order`]), so a burst of them costs a few comparisons each; a class that fits nowhere
-//! waits as a whole for news that could help it ([`queue`]), unless pods of lower priority can make room ([`preempt`]). Affinity and spreading read counts by topology ([`topology`], [`counter`]).
+//! A placed pod is assumed at once, and counts until the view shows it (see [`pods`]). Equivalent pods form one class
+//! ([`class`]) with a cached node ranking ([`order`]), so each pod in a burst costs a few comparisons. An unschedulable
+//! class waits as a unit for a change that could help it ([`queue`]), unless it can preempt lower-priority pods
+//! ([`preempt`]). Affinity and spreading read per-topology counts ([`topology`], [`counter`]).
 //!
-//! A pod names its strategy by `spec.schedulerName`; pods with another name are nobody's here:
+//! `spec.schedulerName` selects the strategy. Pods with any other name are ignored:
 //!
 //! | name | picks |
 //! |---|---|
-//! | `default-scheduler` | the best by [`score`] |
-//! | `skiff-round-robin` | the next one |
-//! | `skiff-random` | any one |
+//! | `default-scheduler` | the best node by [`score`] |
+//! | `skiff-round-robin` | the next node |
+//! | `skiff-random` | a random node |
 //!
-//! Rules come from the Kubernetes documentation: "Assigning Pods to Nodes", "Taints and Tolerations", "Pod Topology Spread Constraints", and the API
-//! reference. What claims of storage say is in [`storage`], which devices a pod gets in [`devices`]. No tokio, no clock, no files: time and randomness are parameters.
+//! Rules come from the Kubernetes documentation: "Assigning Pods to Nodes", "Taints and Tolerations", "Pod Topology
+//! Spread Constraints", and the API reference. See [`storage`] for PVC constraints and [`devices`] for device
+//! allocation. The crate uses no tokio, clock or files: time and randomness are parameters.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -44,26 +46,26 @@ mod links;
 mod node;
 mod order;
 mod place;
+mod pod_claims;
 mod pods;
 mod preempt;
 mod queue;
-mod reading;
 mod reserve;
 mod score;
 mod state;
 mod storage;
 mod topology;
-mod wanted;
+mod topology_rules;
 
 pub use class::{DEFAULT, RANDOM, ROUND_ROBIN};
 pub use devices::ClaimWrite;
-pub use explain::Outlook;
+pub use explain::NodeEvaluation;
 pub use score::Score;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// What was decided for one pod.
+/// The scheduling decision for one pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
     Bind {
@@ -71,7 +73,8 @@ pub enum Decision {
         uid: String,
         node: String,
     },
-    /// It gets room on this node when these pods of lower priority are gone, which are to end for it. The message says why it fits nowhere now.
+    /// The pod fits on this node once these lower-priority victims are gone. The message explains why it does not fit
+    /// now.
     Preempt {
         pod: Key,
         uid: String,
@@ -79,13 +82,13 @@ pub enum Decision {
         victims: Vec<(Key, String)>,
         message: String,
     },
-    /// No node can take it; the message counts the reasons. Said once for each message.
+    /// No node fits. The message counts the reasons, and each distinct message is reported once.
     Unschedulable {
         pod: Key,
         uid: String,
         message: String,
     },
-    /// Deciding failed in a way that is a bug; the others were decided all the same.
+    /// A bug made this decision fail. Other pods are unaffected.
     Failed {
         pod: Key,
         uid: String,
@@ -93,7 +96,7 @@ pub enum Decision {
     },
 }
 
-/// What is known, and who waits.
+/// The cluster model and the queue of pending pods.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     state: state::State,
@@ -102,7 +105,7 @@ pub struct Scheduler {
     devices: devices::Devices,
     queue: queue::Queue,
     orders: order::Orders,
-    /// Pods for which room is kept while others end.
+    /// Pods with capacity reserved while their victims terminate.
     kept: BTreeSet<ids::PodId>,
     budgets: HashMap<Key, preempt::Budget>,
     /// The node that `skiff-round-robin` chose last.
@@ -110,7 +113,7 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// How many pods wait, and how many different ones among them wait for news.
+    /// The number of pending pods, and of unschedulable classes waiting for a change.
     pub fn depth(&self) -> (usize, usize) {
         self.queue.depth()
     }

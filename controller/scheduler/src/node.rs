@@ -1,4 +1,4 @@
-//! The nodes, and what the pods on them take: a dense table, kept up to date as pods come and go.
+//! The scheduler's node table, with the resources that pods use on each node, updated incrementally.
 
 use crate::amounts::{Amounts, CPU, FIRST, MEMORY, Sums};
 use crate::class::HostPort;
@@ -8,34 +8,34 @@ use crate::images::Sketch;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// How many pods of a class are on a node, and how many of those are ending.
+/// The number of a class's pods on a node, and how many of them are terminating.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Here {
+pub struct PodCount {
     pub pods: u32,
     pub ending: u32,
 }
 
-/// A name under which pods are, whether or not there is a node of that name now: pods outlive their node's object.
+/// A node name that has a Node object or pods. Pods can outlive their Node.
 #[derive(Debug)]
 pub struct Node {
     pub name: Arc<str>,
-    /// Its place among all nodes by name.
+    /// Its index in name order.
     pub rank: u32,
-    /// Nothing refuses pods here but labels and room.
+    /// The node has no taints and is not cordoned.
     pub plain: bool,
     pub allocatable: Amounts,
     pub pods_max: i64,
     pub images: Sketch,
     pub requested: Sums,
     pub pods: u32,
-    /// The values of its labels for the topology keys that somebody counts by.
+    /// Its domains for the topology keys in use.
     pub values: Vec<(KeyId, DomainId)>,
-    /// None while there is no such node.
+    /// None if the Node does not exist.
     pub facts: Option<Arc<NodeFacts>>,
     pub ports: BTreeMap<HostPort, u32>,
-    /// Volumes of CSI drivers, by driver and claim: how many pods have each.
+    /// Pod counts of CSI volumes, by driver and claim.
     pub volumes: BTreeMap<(String, skiff_view::Key), u32>,
-    pub here: IdMap<ClassId, Here>,
+    pub here: IdMap<ClassId, PodCount>,
 }
 
 impl Node {
@@ -44,16 +44,16 @@ impl Node {
     }
 }
 
-/// What a look at all nodes needs of most of them, close together in memory: with thousands of nodes, fetching the rest is most of the work.
+/// A compact summary of a node for full scans. With thousands of nodes, memory access dominates the cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Outline {
-    /// Of the resources with a place of their own, what is not requested yet; negative where pods came that nobody asked about.
+    /// Unrequested amounts of the fixed-slot resources. Negative if pods bypassed the scheduler.
     pub free: [i64; FIRST.len()],
-    /// Of CPU and memory, what is requested and what there is.
+    /// Requested and allocatable CPU and memory.
     taken: [f64; 2],
     has: [f64; 2],
     pub pods: u32,
-    /// 0 where the node is not there.
+    /// 0 if the Node does not exist.
     pub pods_max: i64,
     pub rank: u32,
     pub images: Sketch,
@@ -74,15 +74,15 @@ impl Outline {
         }
     }
 
-    /// Whether there is room for what has a place of its own: a node that says no here is refused by [`crate::fit::check`] as well.
-    pub fn has_room(&self, requests: &Amounts) -> bool {
-        let enough = requests.first.iter().zip(self.free).all(|(asked, free)| *asked <= free || *asked <= 0);
+    /// A quick capacity check of the fixed-slot resources. If it fails, so does [`crate::fit::check`].
+    pub fn has_capacity(&self, requests: &Amounts) -> bool {
+        let enough = requests.first.iter().zip(self.free).all(|(wanted, free)| *wanted <= free || *wanted <= 0);
         enough && i64::from(self.pods) < self.pods_max
     }
 
-    /// The larger share of CPU or memory that would be taken with these requests, in thousandths.
+    /// The higher of CPU and memory utilization with these requests added, in thousandths.
     pub fn load(&self, requests: &Amounts) -> i64 {
-        // Exact up to 2^53, and the same everywhere beyond it.
+        // Exact up to 2^53, and deterministic beyond that.
         let share = |i: usize| (self.taken[i] + requests.first[i] as f64) * 1000.0 / self.has[i];
         share(CPU).max(share(MEMORY)) as i64
     }
@@ -91,12 +91,12 @@ impl Outline {
 #[derive(Debug, Default)]
 pub struct Nodes {
     pub slab: Slab<NodeId, Node>,
-    /// By the nodes' numbers.
+    /// Indexed by node ID.
     pub outlines: Vec<Outline>,
     by_name: HashMap<Arc<str>, NodeId>,
-    /// Those that are there, in order of name.
+    /// Existing nodes, sorted by name.
     pub present: Vec<NodeId>,
-    /// Rises when `present` changes, so that ranks are others.
+    /// Incremented when `present` changes, which changes ranks.
     pub epoch: u64,
 }
 
@@ -105,7 +105,7 @@ impl Nodes {
         self.by_name.get(name).copied()
     }
 
-    pub fn name_or_new(&mut self, name: &str) -> NodeId {
+    pub fn find_or_insert(&mut self, name: &str) -> NodeId {
         if let Some(id) = self.find(name) {
             return id;
         }
@@ -129,12 +129,12 @@ impl Nodes {
         id
     }
 
-    /// The nodes that are there, in order of name.
+    /// Existing nodes, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Node)> {
         self.present.iter().map(|id| (*id, &self.slab[*id]))
     }
 
-    /// Gives a node its facts, or takes them away. Counts by topology are the caller's.
+    /// Sets or clears a node's facts. The caller updates topology counts.
     pub fn set(&mut self, id: NodeId, facts: Option<Arc<NodeFacts>>) {
         let node = &mut self.slab[id];
         let (was, is) = (node.facts.is_some(), facts.is_some());
@@ -164,7 +164,7 @@ impl Nodes {
         self.epoch += 1;
     }
 
-    /// Draws a node's outline again, after it or its pods changed.
+    /// Recomputes a node's outline after it or its pods changed.
     pub fn outline(&mut self, id: NodeId) {
         if self.outlines.len() <= id.index() {
             self.outlines.resize(id.index() + 1, Outline::default());
@@ -172,8 +172,8 @@ impl Nodes {
         self.outlines[id.index()] = Outline::of(&self.slab[id]);
     }
 
-    /// Forgets a name that has neither a node nor pods.
-    pub fn tidy(&mut self, id: NodeId) {
+    /// Removes an entry that has neither a Node nor pods.
+    pub fn remove_if_unused(&mut self, id: NodeId) {
         let node = &self.slab[id];
         if node.facts.is_none() && node.here.is_empty() {
             self.by_name.remove(&node.name);

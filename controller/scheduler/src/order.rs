@@ -1,28 +1,29 @@
-//! The nodes in order of their score for one class: the next pod of the class goes to the first, and only nodes that changed are looked at again.
+//! Cached node ranking for each equivalence class (pods with identical scheduling constraints). The next pod takes the
+//! top node, and only changed nodes are re-evaluated.
 //!
-//! Nodes that are equal in all coarse topology (say, of one zone) are a group with a heap of its own. What is counted by coarse keys is the same for
-//! a whole group, so it is added to the best of each group at the moment of the decision; a heap holds the rest. An entry that a later look has
-//! overtaken stays in the heap until it comes up, and is then thrown away.
+//! Nodes with the same coarse topology (such as a zone) form a group with its own heap. Counts by coarse keys are equal
+//! across a group, so they are added to each group's best node at decision time, and the heap holds the rest of the
+//! score. Stale heap entries are dropped lazily when they reach the top.
 
 use crate::choice::{evaluate, scan};
 use crate::classes::Class;
 use crate::ids::{ClassId, CounterId, DomainId, KeyId, NodeId};
-use crate::reading::{Part, domains_of};
 use crate::score::Score;
 use crate::state::State;
+use crate::topology_rules::{Part, domains_of};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
-/// How many orders are kept: at 5,000 nodes each takes about 400 kB.
+/// Maximum cached rankings. Each takes about 400 kB at 5,000 nodes.
 const ORDERS_MAX: usize = 128;
 
-/// Decisions after which an order that nobody asked for gives its room to another.
+/// A ranking that is unused for this many decisions may be evicted.
 const UNUSED_MAX: u64 = 4096;
 
-/// A node's score as of one look at it.
+/// A node's score and the version of that evaluation.
 type Entry = Reverse<(Score, NodeId, u32)>;
 
-/// What an order rests on; where it differs, all nodes are looked at again.
+/// The inputs of a ranking. If they change, it is rebuilt.
 #[derive(Debug, Default, PartialEq)]
 struct Basis {
     nodes: u64,
@@ -45,14 +46,14 @@ impl Basis {
 #[derive(Debug, Default)]
 pub struct Order {
     basis: Basis,
-    /// How far the changes of nodes were read, and those of counters by fine keys.
+    /// Read positions in the node changelog and in the changelogs of fine-grained counters.
     seen: u64,
     counters: Vec<(CounterId, u64)>,
     keys: Vec<KeyId>,
     groups: Vec<BinaryHeap<Entry>>,
     by_domains: HashMap<Vec<Option<DomainId>>, usize>,
-    /// By node: the number of looks at it, which only its latest entry bears.
-    looks: Vec<u32>,
+    /// The evaluation version per node. Only an entry with the latest version is valid.
+    versions: Vec<u32>,
     entries: usize,
     used: u64,
 }
@@ -64,7 +65,7 @@ impl Order {
             seen: state.log.end(),
             counters: state.topology.fine_counters(&class.links),
             keys: state.topology.coarse_keys(&class.links),
-            looks: vec![0; state.nodes.slab.bound()],
+            versions: vec![0; state.nodes.slab.bound()],
             ..Order::default()
         };
         let mut lists: Vec<Vec<Entry>> = Vec::new();
@@ -85,18 +86,18 @@ impl Order {
         *self.by_domains.entry(domains).or_insert(next)
     }
 
-    /// Looks again at what changed.
+    /// Re-evaluates the nodes that changed.
     fn refresh(&mut self, state: &State, class: &Class) {
         let Some(changed) = self.changed(state, class) else {
             *self = Order { used: self.used, ..Order::new(state, class) };
             return;
         };
-        changed.into_iter().for_each(|id| self.look(state, class, id));
+        changed.into_iter().for_each(|id| self.reevaluate(state, class, id));
         self.seen = state.log.end();
         self.counters.iter_mut().for_each(|(id, seen)| *seen = state.topology.counters[*id].log.end());
     }
 
-    /// The nodes to look at again; None where it is all of them, or as good as.
+    /// The nodes to re-evaluate, or None if a rebuild is needed or cheaper.
     fn changed(&self, state: &State, class: &Class) -> Option<Vec<NodeId>> {
         let nodes = state.nodes.present.len();
         if self.basis != Basis::of(state, class) || self.entries > 2 * nodes + 64 {
@@ -111,26 +112,26 @@ impl Order {
         (changed.len() <= nodes.max(64)).then_some(changed)
     }
 
-    fn look(&mut self, state: &State, class: &Class, id: NodeId) {
-        if self.looks.len() <= id.index() {
-            self.looks.resize(id.index() + 1, 0);
+    fn reevaluate(&mut self, state: &State, class: &Class, id: NodeId) {
+        if self.versions.len() <= id.index() {
+            self.versions.resize(id.index() + 1, 0);
         }
-        self.looks[id.index()] += 1;
-        // A node that is no more, or has no facts, was in an earlier epoch.
+        self.versions[id.index()] += 1;
+        // A removed node belongs to an earlier epoch.
         let Some(node) = state.nodes.slab.get(id).filter(|n| n.facts.is_some()) else { return };
         let Some(score) = evaluate(state, class, id, node, Part::Fine) else { return };
         let group = self.group(domains_of(node, &self.keys));
         self.groups.resize_with(self.groups.len().max(group + 1), BinaryHeap::new);
-        self.groups[group].push(Reverse((score, id, self.looks[id.index()])));
+        self.groups[group].push(Reverse((score, id, self.versions[id.index()])));
         self.entries += 1;
     }
 
-    /// The best node; the same that a look at all of them finds.
+    /// The best node, identical to the result of a full scan.
     fn best(&mut self, state: &State, class: &Class) -> Option<NodeId> {
         self.refresh(state, class);
         let mut best = None;
         for group in &mut self.groups {
-            while group.peek().is_some_and(|Reverse((_, id, look))| self.looks[id.index()] != *look) {
+            while group.peek().is_some_and(|Reverse((_, id, reevaluate))| self.versions[id.index()] != *reevaluate) {
                 group.pop();
                 self.entries -= 1;
             }
@@ -145,7 +146,7 @@ impl Order {
     }
 }
 
-/// The orders of the classes that were asked for lately.
+/// The rankings of recently used classes.
 #[derive(Debug, Default)]
 pub struct Orders {
     by_class: HashMap<ClassId, Order>,
@@ -153,13 +154,13 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// The best node for a class. `more` says that others of it wait, so that an order made now is of use.
+    /// The best node for a class. `more` means that more of its pods are pending, so building a ranking pays off.
     pub fn best(&mut self, state: &State, class: &Class, more: bool) -> Option<NodeId> {
         self.clock += 1;
-        // Taken out meanwhile: half a look, if it should fail, leaves nothing behind.
+        // Remove it while in use, so that a panic leaves no half-updated ranking.
         let mut order = match self.by_class.remove(&class.id) {
             Some(order) => order,
-            None if more && self.has_room() => Order::new(state, class),
+            None if more && self.try_reserve_slot() => Order::new(state, class),
             None => return scan(state, class),
         };
         let best = order.best(state, class);
@@ -168,9 +169,9 @@ impl Orders {
         best
     }
 
-    /// Makes room for one more where it can. An order that was used lately stays: with more classes taking turns than there are orders, each would
-    /// else be thrown away before it is of use.
-    fn has_room(&mut self) -> bool {
+    /// Evicts a ranking if needed and possible. Recently used ones stay, to avoid thrashing when more classes alternate
+    /// than there are slots.
+    fn try_reserve_slot(&mut self) -> bool {
         if self.by_class.len() < ORDERS_MAX {
             return true;
         }

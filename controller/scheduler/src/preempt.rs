@@ -1,7 +1,7 @@
-//! Room for a pod that fits nowhere, where pods of lower priority are: from which node, and who has to go.
+//! Preemption: picks a node and lower-priority victims for a pod that fits nowhere.
 //!
-//! The pod takes its room at once, so that nobody else gets it while the others end, and is bound when they are gone. Among the nodes where this helps, the one is
-//! chosen whose pods are missed least: no budget is overdrawn, then the lowest priorities, then the fewest pods.
+//! The pod reserves its capacity at once, so no other pod takes it while the victims terminate, and is bound when they
+//! are gone. The chosen node has the fewest PDB violations, then the lowest victim priorities, then the fewest victims.
 //!
 //! Source of the rules: Kubernetes documentation, "Pod Priority and Preemption".
 
@@ -9,9 +9,9 @@ use crate::choice;
 use crate::devices::Search;
 use crate::fit::{self, Reason};
 use crate::ids::{ClassId, IdSet, NodeId, PodId};
-use crate::node::Here;
-use crate::pods::{Place, Pod};
-use crate::reading::Part;
+use crate::node::PodCount;
+use crate::pods::{Pod, PodState};
+use crate::topology_rules::Part;
 use crate::{Decision, Key, Scheduler, View};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use skiff_api::requirement::{Labels, Selector};
@@ -19,12 +19,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Nodes that are looked at closely for one pod: each costs a look at all of its pods.
+/// Maximum candidate nodes per pod. Each requires checking all its pods.
 const NODES_MAX: usize = 100;
-/// How long room is kept for a pod: who has not ended by then may never.
-const KEPT_MAX: Duration = Duration::from_secs(300);
+/// How long a reservation lasts. Victims that have not terminated by then may never do so.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How many pods a disruption budget lets go now.
+/// A PDB's selector and currently allowed disruptions.
 #[derive(Debug)]
 pub struct Budget {
     selector: Option<Selector>,
@@ -41,49 +41,49 @@ impl Budget {
     }
 }
 
-/// What it costs to make room on a node; the least is chosen, by these in turn.
+/// The cost of preempting on a node, compared field by field. The lowest wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
-    /// Pods whose budgets let nobody more go.
-    overdrawn: usize,
+    /// Victims that violate a PDB.
+    pdb_violations: usize,
     highest_priority: i32,
     priorities: i64,
     pods: usize,
-    /// When the youngest was made: who ran for long is missed more.
+    /// The creation time of the youngest victim. Long-running pods cost more.
     youngest_s: Reverse<i64>,
-    /// The node's place among all.
+    /// The node's rank by name.
     rank: u32,
 }
 
 impl Scheduler {
-    pub(crate) fn see_budget(&mut self, view: &View, key: &Key) {
+    pub(crate) fn sync_budget(&mut self, view: &View, key: &Key) {
         match view.disruption_budgets.get(key) {
             Some(budget) => drop(self.budgets.insert(key.clone(), Budget::of(budget))),
             None => drop(self.budgets.remove(key)),
         }
     }
 
-    /// Room for a pod of a class that fits nowhere; None where nobody may go for it, or that would not help.
-    pub(crate) fn make_room(&mut self, class: ClassId, pod: PodId, now: Duration, message: &str) -> Option<Decision> {
+    /// Preempts for a pod of an unschedulable class. None if it may not preempt, or if that would not help.
+    pub(crate) fn preempt(&mut self, class: ClassId, pod: PodId, now: Duration, message: &str) -> Option<Decision> {
         let facts = self.state.classes[class].facts.clone();
         let is_lower = |priority: i32| priority < facts.priority;
         let lower = self.state.classes.iter().filter(|(_, other)| is_lower(other.facts.priority));
         let occupied: IdSet<NodeId> = lower.flat_map(|(_, other)| other.on.iter().copied()).collect();
-        let is_taken = self.state.is_taken(&self.state.classes[class]);
-        if !facts.preempts || facts.storage.lacks.is_some() || is_taken || occupied.is_empty() {
+        let is_taken = self.state.has_claim_conflict(&self.state.classes[class]);
+        if !facts.preempts || facts.storage.unmet.is_some() || is_taken || occupied.is_empty() {
             return None;
         }
-        // A selector that fails on a node with room is nobody's reason to go.
+        // A device selector that fails on a node with capacity is no reason to evict pods.
         if !facts.devices.is_empty() {
             let (state, mut search) = (&self.state, Search::new(&self.devices, &facts.devices).ok()?);
-            let mut roomy =
+            let mut fitting =
                 state.nodes.iter().filter(|(_, node)| crate::choice::fits(state, &state.classes[class], node));
-            roomy.try_for_each(|(_, node)| search.on(node).map(drop)).ok()?;
+            fitting.try_for_each(|(_, node)| search.on(node).map(drop)).ok()?;
         }
         let mut on: BTreeMap<NodeId, Vec<PodId>> =
             self.candidates(class, &occupied).into_iter().map(|node| (node, Vec::new())).collect();
         for (id, other) in self.pods.iter() {
-            if let Place::Bound { node, ending } = other.place
+            if let PodState::Bound { node, ending } = other.place
                 && (ending || is_lower(self.state.classes[other.class].facts.priority))
                 && let Some(pods) = on.get_mut(&node)
             {
@@ -96,7 +96,7 @@ impl Scheduler {
         });
         let (_, node, victims) = costed.min_by_key(|(cost, ..)| *cost)?;
         self.leave(pod);
-        self.enter(pod, Place::Kept { node, until: now + KEPT_MAX });
+        self.enter(pod, PodState::Reserved { node, until: now + RESERVATION_TIMEOUT });
         let name = |id: &PodId| (Key::clone(&self.pods[*id].key), self.pods[*id].uid.clone());
         let (key, uid) = name(&pod);
         let node = self.state.nodes.slab[node].name.to_string();
@@ -109,19 +109,19 @@ impl Scheduler {
         })
     }
 
-    /// The nodes where other pods are all that is in the way, among those where pods are that may go.
+    /// The nodes with lower-priority pods where only other pods block the class.
     fn candidates(&self, class: ClassId, occupied: &IdSet<NodeId>) -> Vec<NodeId> {
         let (state, class) = (&self.state, &self.state.classes[class]);
-        let home = state.home(class);
+        let home = state.pinned_node(class);
         let is_one = |id: NodeId, node: &crate::node::Node| {
             let mut helps = occupied.contains(&id) && home.is_none_or(|home| home == id);
-            if fit::check(node, &class.facts, |reason| helps &= reason.ends_with_other_pods()) {
+            if fit::check(node, &class.facts, |reason| helps &= reason.is_resolvable_by_preemption()) {
                 let refusal = state.topology.read(&class.links, node, Part::All).err();
-                helps &= refusal.as_ref().is_none_or(Reason::ends_with_other_pods);
+                helps &= refusal.as_ref().is_none_or(Reason::is_resolvable_by_preemption);
             }
             helps && node.facts.is_some()
         };
-        // Nobody ends for the sake of devices.
+        // Pods are never preempted for devices.
         let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
         state
             .nodes
@@ -132,23 +132,23 @@ impl Scheduler {
             .collect()
     }
 
-    /// Counts a pod on its node, or not, without telling anybody: it stays where it is.
-    fn count(&mut self, pod: PodId, came: bool) {
-        let Pod { class, place: Place::Bound { node, ending }, .. } = self.pods[pod] else { return };
-        self.state.count(class, node, Here { pods: 1, ending: ending.into() }, came);
+    /// Adds or removes a pod in its node's counts, without logging a change or moving it.
+    fn count(&mut self, pod: PodId, added: bool) {
+        let Pod { class, place: PodState::Bound { node, ending }, .. } = self.pods[pod] else { return };
+        self.state.count(class, node, PodCount { pods: 1, ending: ending.into() }, added);
     }
 
-    /// Who of these pods has to go for one of the class; None where that does not help. Those that are ending go anyway.
+    /// The victims among these pods, or None if evicting them would not help. Terminating pods count as gone.
     fn victims(&mut self, class: ClassId, node: NodeId, pods: Vec<PodId>) -> Option<Vec<PodId>> {
-        let is_ending = |id: &PodId| matches!(self.pods[*id].place, Place::Bound { ending: true, .. });
+        let is_ending = |id: &PodId| matches!(self.pods[*id].place, PodState::Bound { ending: true, .. });
         let (ending, mut live): (Vec<_>, Vec<_>) = pods.into_iter().partition(is_ending);
-        // The first are spared first: whom a budget holds, then the more important.
+        // Pods are reprieved in order: those protected by a PDB first, then by priority.
         live.sort_by_key(|id| {
             let pod = &self.pods[*id];
             (Reverse(self.state.classes[pod.class].facts.priority), pod.created_s, *id)
         });
-        let overdrawn = self.overdrawn(&live);
-        live.sort_by_key(|id| !overdrawn.contains(id));
+        let pdb_violations = self.pdb_violations(&live);
+        live.sort_by_key(|id| !pdb_violations.contains(id));
         ending.iter().chain(&live).for_each(|pod| self.count(*pod, false));
         let fits =
             |this: &Scheduler| choice::fits(&this.state, &this.state.classes[class], &this.state.nodes.slab[node]);
@@ -165,30 +165,30 @@ impl Scheduler {
         helps.then_some(victims)
     }
 
-    /// Those of the pods whose end, after that of the ones before them, is more than a budget allows.
-    fn overdrawn(&self, pods: &[PodId]) -> BTreeSet<PodId> {
+    /// The pods whose eviction, in this order, would violate a PDB.
+    fn pdb_violations(&self, pods: &[PodId]) -> BTreeSet<PodId> {
         let mut left: Vec<_> =
             self.budgets.iter().map(|(key, budget)| (&*key.namespace, budget, budget.allowed)).collect();
-        let mut overdrawn = BTreeSet::new();
+        let mut pdb_violations = BTreeSet::new();
         for id in pods {
             let facts = &self.state.classes[self.pods[*id].class].facts;
             let holds = |budget: &Budget| budget.selector.as_ref().is_some_and(|one| one.matches(&facts.labels));
             for (_, _, allowed) in left.iter_mut().filter(|(of, budget, _)| *of == &*facts.namespace && holds(budget)) {
                 *allowed -= 1;
                 if *allowed < 0 {
-                    overdrawn.insert(*id);
+                    pdb_violations.insert(*id);
                 }
             }
         }
-        overdrawn
+        pdb_violations
     }
 
     fn cost(&self, node: NodeId, victims: &[PodId]) -> Cost {
         let priorities = || victims.iter().map(|id| self.state.classes[self.pods[*id].class].facts.priority);
         Cost {
-            overdrawn: self.overdrawn(victims).len(),
+            pdb_violations: self.pdb_violations(victims).len(),
             highest_priority: priorities().max().unwrap_or(i32::MIN),
-            // Counted from the lowest there is, so that each pod adds to it.
+            // Offset by the minimum priority, so that every pod adds to the sum.
             priorities: priorities().map(|priority| i64::from(priority) - i64::from(i32::MIN)).sum(),
             pods: victims.len(),
             youngest_s: Reverse(victims.iter().map(|id| self.pods[*id].created_s).max().unwrap_or(i64::MAX)),
@@ -196,27 +196,27 @@ impl Scheduler {
         }
     }
 
-    /// Binds those for whom room was kept, where it is free now; whose time is over waits for another turn. At most `budget` are bound.
-    pub(crate) fn settle_kept(&mut self, now: Duration, budget: usize) -> Vec<Decision> {
+    /// Binds reserved pods whose capacity is now free, at most `budget`. Expired reservations return to the queue.
+    pub(crate) fn bind_reserved(&mut self, now: Duration, budget: usize) -> Vec<Decision> {
         let mut bound = Vec::new();
         for id in self.kept.iter().copied().collect::<Vec<_>>() {
             if bound.len() == budget {
                 break;
             }
-            let Pod { class, place: Place::Kept { node, until }, .. } = self.pods[id] else { continue };
-            let own = Here { pods: 1, ending: 0 };
+            let Pod { class, place: PodState::Reserved { node, until }, .. } = self.pods[id] else { continue };
+            let own = PodCount { pods: 1, ending: 0 };
             self.state.count(class, node, own, false);
             let fits = choice::fits(&self.state, &self.state.classes[class], &self.state.nodes.slab[node]);
             self.state.count(class, node, own, true);
             let facts = &self.state.classes[class].facts;
             if fits
-                && facts.storage.lacks.is_none()
+                && facts.storage.unmet.is_none()
                 && Search::filter(&self.devices, &facts.devices)(&self.state.nodes.slab[node])
             {
                 bound.push(self.assume(id, node));
             } else if fits || now >= until {
                 self.leave(id);
-                self.enter(id, Place::Waiting);
+                self.enter(id, PodState::Waiting);
             }
         }
         bound

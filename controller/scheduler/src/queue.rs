@@ -1,8 +1,8 @@
-//! The pods that wait, in order: higher priorities first, then the older.
+//! The scheduling queue, ordered by priority and then by age.
 //!
-//! Equal pods stand in one line, and lines are what is sorted. When the first of a line fits nowhere, none behind it does, so the whole line is parked
-//! until there is news that could help, at the latest after [`PARKED_MAX`]. News that turned out to be no help makes the line wait a little longer
-//! before it looks at the next. A single pod that was refused elsewhere (its binding failed) waits by itself.
+//! Pods of one class share a subqueue, and the subqueues are sorted. If the first pod of a class fits nowhere, none
+//! does, so the entire class is parked until a change could help, or for at most [`PARKED_MAX`]. Each fruitless retry
+//! increases its backoff. A pod whose binding failed backs off individually.
 
 use crate::ids::{ClassId, IdMap, PodId};
 use skiff_view::Key;
@@ -12,13 +12,13 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A line is tried again after this even without news (kube-scheduler's `podMaxInUnschedulablePodsDuration`).
+/// A parked class is retried after this even without a change (kube-scheduler's `podMaxInUnschedulablePodsDuration`).
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
-/// kube-scheduler's `podInitialBackoffSeconds` and `podMaxBackoffSeconds`, by their defaults.
+/// The defaults of kube-scheduler's `podInitialBackoffSeconds` and `podMaxBackoffSeconds`.
 const BACK_OFF_MIN: Duration = Duration::from_secs(1);
 const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 
-/// How long to wait after so many failures in a row; after none, not at all.
+/// The backoff after this many consecutive failures, zero for none.
 pub fn back_off(failures: u32) -> Duration {
     match failures {
         0 => Duration::ZERO,
@@ -26,7 +26,7 @@ pub fn back_off(failures: u32) -> Duration {
     }
 }
 
-/// A pod's place in its line.
+/// A pod's sort key in its subqueue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival {
     pub created_s: i64,
@@ -34,52 +34,52 @@ pub struct Arrival {
     pub pod: PodId,
 }
 
-/// Why and until when a line waits.
+/// The message and retry times of a parked class.
 #[derive(Debug)]
 pub struct Parked {
     pub message: Arc<str>,
-    /// How far the changes were read, none of which helps.
+    /// The changelog position up to which no change helped.
     pub seen: u64,
     pub not_before: Duration,
     pub at_latest: Duration,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct ClassQueue {
     priority: i32,
     pods: BTreeSet<Arrival>,
     parked: Option<Parked>,
-    /// News in a row that were no help.
-    vain: u32,
+    /// Consecutive fruitless attempts.
+    failed_attempts: u32,
 }
 
 #[derive(Debug, Default)]
 pub struct Queue {
-    lines: IdMap<ClassId, Line>,
-    /// The lines that are not parked, by their first pods.
+    subqueues: IdMap<ClassId, ClassQueue>,
+    /// The unparked subqueues, ordered by their first pods.
     ready: BTreeSet<(Reverse<i32>, Arrival, ClassId)>,
     parked: BTreeSet<ClassId>,
-    /// Pods that may not have heard yet why they wait, and the one that was asked about last.
-    untold: BTreeSet<PodId>,
-    asked: Option<PodId>,
-    /// Pods that wait by themselves until a time.
+    /// Pods whose unschedulable message may be unreported, and the one returned last.
+    unreported: BTreeSet<PodId>,
+    last_reported: Option<PodId>,
+    /// Pods in individual backoff.
     later: BTreeSet<(Duration, PodId)>,
 }
 
 impl Queue {
-    fn change(&mut self, class: ClassId, change: impl FnOnce(&mut Line)) {
-        let line = self.lines.entry(class).or_default();
-        let head = |line: &Line| Some((Reverse(line.priority), line.pods.first()?.clone(), class));
-        let before = head(line).filter(|_| line.parked.is_none());
-        change(line);
-        let after = head(line).filter(|_| line.parked.is_none());
-        if line.parked.is_some() && !line.pods.is_empty() {
+    fn change(&mut self, class: ClassId, change: impl FnOnce(&mut ClassQueue)) {
+        let subqueue = self.subqueues.entry(class).or_default();
+        let head = |subqueue: &ClassQueue| Some((Reverse(subqueue.priority), subqueue.pods.first()?.clone(), class));
+        let before = head(subqueue).filter(|_| subqueue.parked.is_none());
+        change(subqueue);
+        let after = head(subqueue).filter(|_| subqueue.parked.is_none());
+        if subqueue.parked.is_some() && !subqueue.pods.is_empty() {
             self.parked.insert(class);
         } else {
             self.parked.remove(&class);
         }
-        if line.pods.is_empty() {
-            self.lines.remove(&class);
+        if subqueue.pods.is_empty() {
+            self.subqueues.remove(&class);
         }
         if before != after {
             before.map(|head| self.ready.remove(&head));
@@ -89,86 +89,88 @@ impl Queue {
 
     pub fn add(&mut self, class: ClassId, priority: i32, arrival: Arrival) {
         let pod = arrival.pod;
-        self.change(class, |line| {
-            line.priority = priority;
-            line.pods.insert(arrival);
+        self.change(class, |subqueue| {
+            subqueue.priority = priority;
+            subqueue.pods.insert(arrival);
         });
         if self.parked.contains(&class) {
-            self.untold.insert(pod);
+            self.unreported.insert(pod);
         }
     }
 
     pub fn remove(&mut self, class: ClassId, arrival: &Arrival) {
-        self.change(class, |line| {
-            line.pods.remove(arrival);
+        self.change(class, |subqueue| {
+            subqueue.pods.remove(arrival);
         });
     }
 
-    /// The pod whose turn it is.
+    /// The next pod to schedule.
     pub fn first(&self) -> Option<(ClassId, PodId)> {
         self.ready.first().map(|(_, arrival, class)| (*class, arrival.pod))
     }
 
-    /// Whether others wait behind the first of a line.
+    /// Whether the class has more than one pending pod.
     pub fn has_more(&self, class: ClassId) -> bool {
-        self.lines.get(&class).is_some_and(|line| line.pods.len() > 1)
+        self.subqueues.get(&class).is_some_and(|subqueue| subqueue.pods.len() > 1)
     }
 
-    /// One of the line was placed.
+    /// Records that a pod of the class was placed.
     pub fn placed(&mut self, class: ClassId) {
-        if let Some(line) = self.lines.get_mut(&class) {
-            line.vain = 0;
+        if let Some(subqueue) = self.subqueues.get_mut(&class) {
+            subqueue.failed_attempts = 0;
         }
     }
 
-    /// None of the line fits anywhere. Those that have not heard the message are told it.
+    /// Parks an unschedulable class, and queues its pods for reporting.
     pub fn park(&mut self, class: ClassId, now: Duration, seen: u64, message: Arc<str>) {
-        let mut untold = Vec::new();
-        self.change(class, |line| {
-            untold.extend(line.pods.iter().map(|a| a.pod));
-            let not_before = now + back_off(line.vain);
-            line.vain += 1;
-            line.parked = Some(Parked { message, seen, not_before, at_latest: now + PARKED_MAX });
+        let mut unreported = Vec::new();
+        self.change(class, |subqueue| {
+            unreported.extend(subqueue.pods.iter().map(|a| a.pod));
+            let not_before = now + back_off(subqueue.failed_attempts);
+            subqueue.failed_attempts += 1;
+            subqueue.parked = Some(Parked { message, seen, not_before, at_latest: now + PARKED_MAX });
         });
-        self.untold.extend(untold);
+        self.unreported.extend(unreported);
     }
 
-    /// Something else than a node has changed that may help the parked lines which are `concerned`.
-    pub fn hasten(&mut self, concerned: impl Fn(ClassId) -> bool) {
+    /// Retries the matching parked classes as soon as their backoff allows, after a change to something other than a
+    /// node.
+    pub fn retry_soon(&mut self, concerned: impl Fn(ClassId) -> bool) {
         for class in self.parked.iter().filter(|class| concerned(**class)) {
-            if let Some(parked) = self.lines.get_mut(class).and_then(|line| line.parked.as_mut()) {
+            if let Some(parked) = self.subqueues.get_mut(class).and_then(|subqueue| subqueue.parked.as_mut()) {
                 parked.at_latest = parked.not_before;
             }
         }
     }
 
     pub fn unpark(&mut self, class: ClassId) {
-        self.change(class, |line| line.parked = None);
+        self.change(class, |subqueue| subqueue.parked = None);
     }
 
     pub fn parked(&self) -> impl Iterator<Item = (ClassId, &Parked)> {
-        self.parked.iter().filter_map(|class| Some((*class, self.lines.get(class)?.parked.as_ref()?)))
+        self.parked.iter().filter_map(|class| Some((*class, self.subqueues.get(class)?.parked.as_ref()?)))
     }
 
-    /// None of the changes up to here helps.
+    /// Records that no change up to `position` helps.
     pub fn seen(&mut self, class: ClassId, position: u64) {
-        if let Some(parked) = self.lines.get_mut(&class).and_then(|line| line.parked.as_mut()) {
+        if let Some(parked) = self.subqueues.get_mut(&class).and_then(|subqueue| subqueue.parked.as_mut()) {
             parked.seen = position;
         }
     }
 
-    /// The next pod that may have to be told. They take turns: where the words change faster than all can be told, each still hears some of them.
-    pub fn next_untold(&mut self) -> Option<PodId> {
-        let after = self.asked.and_then(|last| self.untold.range((Excluded(last), Unbounded)).next());
-        let next = after.or(self.untold.first()).copied()?;
-        self.untold.remove(&next);
-        self.asked = Some(next);
+    /// The next pod that may need a report. The order is round-robin, so no pod starves if messages change faster than
+    /// they can be written.
+    pub fn next_unreported(&mut self) -> Option<PodId> {
+        let after = self.last_reported.and_then(|last| self.unreported.range((Excluded(last), Unbounded)).next());
+        let next = after.or(self.unreported.first()).copied()?;
+        self.unreported.remove(&next);
+        self.last_reported = Some(next);
         Some(next)
     }
 
-    /// Why the line of a class waits.
+    /// The unschedulable message of a parked class.
     pub fn message(&self, class: ClassId) -> Option<&Arc<str>> {
-        Some(&self.lines.get(&class)?.parked.as_ref()?.message)
+        Some(&self.subqueues.get(&class)?.parked.as_ref()?.message)
     }
 
     pub fn add_later(&mut self, at: Duration, pod: PodId) {
@@ -179,28 +181,28 @@ impl Queue {
         self.later.remove(&(at, pod));
     }
 
-    /// The next pod whose own time has come.
+    /// The next pod whose backoff has expired.
     pub fn due(&self, now: Duration) -> Option<PodId> {
         self.later.first().filter(|(at, _)| *at <= now).map(|(_, pod)| *pod)
     }
 
-    /// When there is something to do, if no news comes: zero for at once.
+    /// When there is next work without a new change. Zero means now.
     pub fn next_due(&self, log_end: u64) -> Option<Duration> {
-        if !self.ready.is_empty() || !self.untold.is_empty() {
+        if !self.ready.is_empty() || !self.unreported.is_empty() {
             return Some(Duration::ZERO);
         }
         let parked = self.parked().map(|(_, p)| if p.seen == log_end { p.at_latest } else { p.not_before });
         parked.chain(self.later.first().map(|(at, _)| *at)).min()
     }
 
-    /// How many pods wait in lines, and how many lines are parked.
+    /// The number of pending pods and of parked classes.
     pub fn depth(&self) -> (usize, usize) {
-        (self.lines.values().map(|l| l.pods.len()).sum::<usize>() + self.later.len(), self.parked.len())
+        (self.subqueues.values().map(|l| l.pods.len()).sum::<usize>() + self.later.len(), self.parked.len())
     }
 
     #[cfg(test)]
     pub fn names(&self) -> BTreeSet<String> {
-        self.lines.values().flat_map(|l| l.pods.iter().map(|a| a.key.to_string())).collect()
+        self.subqueues.values().flat_map(|l| l.pods.iter().map(|a| a.key.to_string())).collect()
     }
 }
 
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
     use crate::ids::Id;
 
-    /// A place in a line without a pod behind it.
+    /// A queue entry without a real pod.
     fn arrival(created_s: i64, name: &str, pod: u32) -> Arrival {
         Arrival { created_s, key: Arc::new(Key::new("d", name)), pod: Id::new(pod) }
     }
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parked_line_waits_longer_after_each_vain_news() {
+    fn parked_class_backs_off_after_each_failed_retry() {
         let mut queue = Queue::default();
         let class = Id::new(0);
         queue.add(class, 0, arrival(0, "p", 0));
@@ -243,7 +245,7 @@ mod tests {
         for _ in 0..6 {
             queue.park(class, Duration::ZERO, 7, "why".into());
             assert_eq!(queue.first(), None);
-            queue.untold.clear();
+            queue.unreported.clear();
             assert_eq!(queue.next_due(7), Some(PARKED_MAX));
             waits.push(queue.next_due(8).unwrap().as_secs());
             queue.unpark(class);
@@ -255,9 +257,9 @@ mod tests {
         assert_eq!((queue.first(), queue.message(class).map(|m| &**m)), (None, Some("why")));
         let mut told = Vec::new();
         for _ in 0..3 {
-            told.extend(queue.next_untold());
+            told.extend(queue.next_unreported());
             queue.unpark(class);
-            // Everybody has to be told anew before all have been.
+            // The message changes before all pods have been reported.
             queue.park(class, Duration::ZERO, 7, "another".into());
         }
         assert_eq!(told, [Id::new(0), Id::new(1), Id::new(0)]);

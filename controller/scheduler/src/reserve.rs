@@ -1,11 +1,12 @@
-//! Pods with claims of devices: they go to the first node, in their strategy's order, on which all claims can be met. No other pod comes here.
+//! Scheduling of pods with ResourceClaims. They go to the first node, in their strategy's order, that can satisfy all
+//! claims. Other pods never use this path.
 
 use crate::class::Strategy;
 use crate::devices::{ClaimWrite, Search};
-use crate::explain::{explain, without};
+use crate::explain::{explain, unmet_message};
 use crate::ids::{ClassId, NodeId, PodId};
-use crate::reading::Part;
-use crate::storage::Lack;
+use crate::storage::Unmet;
+use crate::topology_rules::Part;
 use crate::{Decision, Key, Scheduler, choice};
 use skiff_api::devices::is_reserved;
 
@@ -16,9 +17,9 @@ impl Scheduler {
         random: &mut dyn FnMut() -> u64,
     ) -> Result<NodeId, String> {
         let (state, class) = (&self.state, &self.state.classes[class]);
-        let nowhere = |why: String| without(state.nodes.present.len(), &Lack::Devices(why));
-        let mut search = Search::new(&self.devices, &class.facts.devices).map_err(nowhere)?;
-        let home = state.home(class);
+        let unschedulable = |why: String| unmet_message(state.nodes.present.len(), &Unmet::Devices(why));
+        let mut search = Search::new(&self.devices, &class.facts.devices).map_err(unschedulable)?;
+        let home = state.pinned_node(class);
         let nodes = state.nodes.iter().filter(|(id, _)| home.is_none_or(|home| home == *id));
         let mut nodes: Vec<_> = nodes
             .filter_map(|(id, node)| Some((choice::evaluate(state, class, id, node, Part::All)?, id, node)))
@@ -29,15 +30,15 @@ impl Scheduler {
             Strategy::Random => nodes.sort_by_cached_key(|_| random()),
         }
         for (_, id, node) in nodes {
-            if search.on(node).map_err(nowhere)?.is_some() {
+            if search.on(node).map_err(unschedulable)?.is_some() {
                 return Ok(id);
             }
         }
         Err(std::iter::once(explain(state, class)).chain(search.remarks()).collect::<Vec<_>>().join(" "))
     }
 
-    /// Keeps from all others the devices that a pod gets on the node that was chosen for it.
-    pub(crate) fn promise(&mut self, pod: PodId, node: NodeId) {
+    /// Reserves the devices that a pod gets on its chosen node.
+    pub(crate) fn reserve_devices(&mut self, pod: PodId, node: NodeId) {
         let pod = &self.pods[pod];
         let claims = &self.state.classes[pod.class].facts.devices;
         if claims.is_empty() {
@@ -45,12 +46,12 @@ impl Scheduler {
         }
         let found = Search::new(&self.devices, claims).and_then(|mut search| search.on(&self.state.nodes.slab[node]));
         for (claim, allocation) in found.into_iter().flatten().flatten() {
-            self.devices.promise(&claim, &pod.key, allocation);
+            self.devices.assumed(&claim, &pod.key, allocation);
         }
     }
 
-    /// What a decision of the last round means for claims. Before a binding, all of the pod's are reserved for it. A pod that fits nowhere lets go of what
-    /// an attempt before left it: that may be what holds it to a node.
+    /// The ResourceClaim writes for a decision of the last round. Before a binding, all the pod's claims are reserved
+    /// for it. An unschedulable pod releases allocations from an earlier attempt, which may be tying it to a node.
     pub fn claim_writes(&self, decision: &Decision) -> Vec<ClaimWrite> {
         let (Decision::Bind { pod, uid, .. } | Decision::Unschedulable { pod, uid, .. }) = decision else {
             return Vec::new();
@@ -62,7 +63,7 @@ impl Scheduler {
         let binds = matches!(decision, Decision::Bind { .. });
         let write = |key: &Key| {
             let claim = self.devices.claims.get(key)?;
-            let is_left = claim.promise.as_ref().is_some_and(|(to, _)| to == pod || find(to).is_none());
+            let is_left = claim.assumed.as_ref().is_some_and(|(to, _)| to == pod || find(to).is_none());
             let allocation = binds.then(|| claim.allocation().clone());
             (binds || is_left || is_reserved(&claim.object.json, uid))
                 .then(|| ClaimWrite { claim: claim.object.identity.clone(), allocation })

@@ -1,68 +1,78 @@
-//! Which of the fitting nodes is best. A score is an ordered struct: the first field that differs decides, and the node's name decides last, so that
-//! a decision can be repeated and explained.
+//! Node scoring. Scores are compared field by field, with the node's name as the last tiebreaker, so decisions are
+//! reproducible and explainable.
 
 use crate::class::PodClass;
 use crate::node::{Node, Outline};
 use std::cmp::Reverse;
 
-/// Smaller is better. What somebody wrote down comes before what we think is good: first what is wished for this pod (`wishes`), then what is
-/// wished for the node (`soft_taints`), then how its group shall spread (`crowding`). Then losing a node, and losing a zone, shall cost little (`siblings`,
-/// `neighbours`), and only then load is evened out.
+/// Lower is better. Explicit preferences come first: the pod's affinities (`affinity`), the node's taints
+/// (`soft_taints`), and spread constraints (`crowding`). Next is limiting the impact of losing a node or zone
+/// (`siblings`, `neighbours`), and last is balancing load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Score {
-    /// Weights of preferred affinities that the node satisfies, of nodes and of pods together: this pod's, and those of pods that are there.
-    pub wishes: Reverse<i64>,
+    /// The total weight of satisfied preferred node and pod affinities, both this pod's and those of existing pods.
+    pub affinity: Reverse<i64>,
     /// Soft taints that the pod does not tolerate.
     pub soft_taints: u32,
-    /// Pods that `ScheduleAnyway` constraints count in the node's domains, weighed.
+    /// The weighted count of pods that `ScheduleAnyway` constraints match in the node's domains.
     pub crowding: i64,
-    /// Pods of the same owner here: the fewer, the less is lost with the node.
+    /// Pods of the same owner on this node.
     pub siblings: u32,
     /// Pods of the same owner in the node's zone.
     pub neighbours: i64,
-    /// The larger share of CPU or memory that would be taken, in thousandths.
+    /// The higher of CPU and memory utilization after placement, in thousandths.
     pub load: i64,
     pub pods: u32,
-    /// The pod's large images that are here already. Any earlier, and one node would draw all pods of an image.
+    /// The pod's large images already on the node. With a higher priority, one node would attract all pods of an image.
     pub images: Reverse<u32>,
-    /// The node's place among all by name.
+    /// The node's rank by name.
     pub rank: u32,
 }
 
-/// The score by what the node itself says; where other pods are is added by [`Score::plus`].
+/// The score from the node alone. [`Score::plus`] adds the topology part.
 pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) -> Score {
-    let (mut wishes, mut soft_taints) = (0, 0);
+    let (mut affinity, mut soft_taints) = (0, 0);
     if let Some(facts) = node.facts.as_ref().filter(|_| !node.plain || !class.preferred.is_empty()) {
-        let wished = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
-        wishes = wished.map(|(weight, _)| weight).sum();
-        let soft = facts.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !class.tolerations.bear(t));
+        let matching = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &facts.labels));
+        affinity = matching.map(|(weight, _)| weight).sum();
+        let soft = facts.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !class.tolerations.tolerate(t));
         soft_taints = soft.count() as u32;
     }
-    let with_images = node.facts.as_ref().filter(|_| class.images.perhaps_among(outline.images) > 0);
+    let with_images = node.facts.as_ref().filter(|_| class.images.max_count_in(outline.images) > 0);
     Score {
-        wishes: Reverse(wishes),
+        affinity: Reverse(affinity),
         soft_taints,
         crowding: 0,
         siblings,
         neighbours: 0,
         load: outline.load(&class.requests),
         pods: outline.pods,
-        images: Reverse(with_images.map_or(0, |facts| class.images.among(&facts.images))),
+        images: Reverse(with_images.map_or(0, |facts| class.images.count_in(&facts.images))),
         rank: outline.rank,
     }
 }
 
 impl Score {
-    /// The best that a node could have without anybody's wishes for it, known from its outline alone.
-    pub fn at_best(outline: &Outline, class: &PodClass) -> Score {
+    /// The best possible score of a node without affinity bonuses, from its outline alone.
+    pub fn best_case(outline: &Outline, class: &PodClass) -> Score {
         let (load, pods, rank) = (outline.load(&class.requests), outline.pods, outline.rank);
-        let images = Reverse(class.images.perhaps_among(outline.images));
-        Score { wishes: Reverse(0), soft_taints: 0, crowding: 0, siblings: 0, neighbours: 0, load, pods, images, rank }
+        let images = Reverse(class.images.max_count_in(outline.images));
+        Score {
+            affinity: Reverse(0),
+            soft_taints: 0,
+            crowding: 0,
+            siblings: 0,
+            neighbours: 0,
+            load,
+            pods,
+            images,
+            rank,
+        }
     }
 
-    pub fn plus(self, pull: Pull) -> Score {
+    pub fn plus(self, pull: TopologyScore) -> Score {
         Score {
-            wishes: Reverse(self.wishes.0 + pull.wishes),
+            affinity: Reverse(self.affinity.0 + pull.affinity),
             crowding: self.crowding + pull.crowding,
             neighbours: self.neighbours + pull.neighbours,
             ..self
@@ -70,10 +80,10 @@ impl Score {
     }
 }
 
-/// What pods elsewhere add to a node's score.
+/// The contribution of other pods to a node's score.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pull {
-    pub wishes: i64,
+pub struct TopologyScore {
+    pub affinity: i64,
     pub crowding: i64,
     pub neighbours: i64,
 }
@@ -83,9 +93,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_before_what() {
+    fn compares_fields_in_priority_order() {
         let plain = Score {
-            wishes: Reverse(0),
+            affinity: Reverse(0),
             soft_taints: 1,
             crowding: 1,
             siblings: 1,
@@ -96,7 +106,7 @@ mod tests {
             rank: 1,
         };
         let rising: [fn(&mut Score); 9] = [
-            |s| s.wishes.0 -= 1,
+            |s| s.affinity.0 -= 1,
             |s| s.soft_taints += 1,
             |s| s.crowding += 1,
             |s| s.siblings += 1,
@@ -106,7 +116,7 @@ mod tests {
             |s| s.images.0 -= 1,
             |s| s.rank += 1,
         ];
-        // Worse in one field, and better in all that come after it, is worse.
+        // A worse field outweighs all later fields.
         for (i, worsen) in rising.iter().enumerate() {
             let mut score = plain;
             worsen(&mut score);
@@ -136,7 +146,7 @@ mod tests {
             }
             assert!(plain < score, "field {i}: {score:?}");
         }
-        assert!(plain.plus(Pull { wishes: 1, crowding: 5, neighbours: 5 }) < plain);
-        assert!(plain.plus(Pull { neighbours: 1, ..Pull::default() }) > plain);
+        assert!(plain.plus(TopologyScore { affinity: 1, crowding: 5, neighbours: 5 }) < plain);
+        assert!(plain.plus(TopologyScore { neighbours: 1, ..TopologyScore::default() }) > plain);
     }
 }

@@ -1,5 +1,5 @@
-//! What the scheduler knows: nodes, the pods on them, and the counts that follow from both. It is changed by one pod or one node at a time and never built
-//! anew; a test holds it against a state that was.
+//! The scheduler's cluster model: nodes, their pods and derived counts. It is updated incrementally and never rebuilt.
+//! A test compares it with a rebuilt one.
 
 use crate::changelog::{Changelog, Event};
 use crate::class::PodClass;
@@ -7,7 +7,7 @@ use crate::classes::{Class, Owner};
 use crate::facts::NodeFacts;
 use crate::ids::{ClassId, Id, IdMap, IdSet, NodeId, OwnerId, Slab};
 use crate::links::Links;
-use crate::node::{Here, Nodes};
+use crate::node::{Nodes, PodCount};
 use crate::topology::{Topology, labels_of};
 use skiff_api::requirement::Labels;
 use skiff_view::Key;
@@ -23,16 +23,16 @@ pub struct State {
     by_uid: HashMap<Box<str>, OwnerId>,
     pub topology: Topology,
     pub namespaces: HashMap<String, Labels>,
-    /// Of claims whose volume is still to come: where pods with them are, and how many.
-    homes: HashMap<Key, IdMap<NodeId, u32>>,
-    /// Claims that one pod alone may have, and that one has: how many have them.
+    /// For each PVC that is not provisioned yet, its pod counts by node.
+    pending_claims: HashMap<Key, IdMap<NodeId, u32>>,
+    /// For each `ReadWriteOncePod` PVC in use, the number of its pods.
     taken: HashMap<Key, u32>,
-    /// What happened at nodes.
+    /// The log of node changes.
     pub log: Changelog<(NodeId, Event)>,
 }
 
 impl State {
-    /// The class of a pod, which is now one of its members.
+    /// Adds a pod to its class, creating the class if needed.
     pub fn join(&mut self, facts: PodClass) -> ClassId {
         if let Some(id) = self.by_facts.get(&facts) {
             self.classes[*id].members += 1;
@@ -51,7 +51,7 @@ impl State {
         let id = self.classes.insert(class);
         self.classes[id].id = id;
         self.by_facts.insert(facts, id);
-        self.topology.class_comes(&mut self.nodes, &mut self.classes, &self.namespaces, id);
+        self.topology.add_class(&mut self.nodes, &mut self.classes, &self.namespaces, id);
         id
     }
 
@@ -68,8 +68,8 @@ impl State {
         id
     }
 
-    /// A pod leaves its class. True where it was the last, and the class is no more.
-    pub fn part(&mut self, id: ClassId) -> bool {
+    /// Removes a pod from its class. Returns true if it was the last and the class was removed.
+    pub fn leave(&mut self, id: ClassId) -> bool {
         let class = &mut self.classes[id];
         class.members -= 1;
         if class.members > 0 {
@@ -78,10 +78,10 @@ impl State {
         let Some(class) = self.classes.remove(id) else { return true };
         self.by_facts.remove(&class.facts);
         if !class.facts.apart.is_empty() {
-            // Whom the last of them kept away is kept away no longer, and nobody may be left who knows whom.
+            // Its anti-affinity no longer applies, and the counters that identified the affected classes may be gone.
             self.log.push_everything();
         }
-        self.topology.class_goes(&mut self.nodes, &mut self.classes, &class);
+        self.topology.remove_class(&mut self.nodes, &mut self.classes, &class);
         if let Some(owner) = class.owner {
             self.owners[owner].classes -= 1;
             if self.owners[owner].classes == 0
@@ -93,24 +93,24 @@ impl State {
         true
     }
 
-    /// A pod of a class takes its room on a node.
-    pub fn put(&mut self, class: ClassId, node: NodeId, ending: bool) {
-        self.count(class, node, Here { pods: 1, ending: u32::from(ending) }, true);
+    /// Adds a pod of a class to a node.
+    pub fn add_pod(&mut self, class: ClassId, node: NodeId, ending: bool) {
+        self.count(class, node, PodCount { pods: 1, ending: u32::from(ending) }, true);
         self.note(node, Event::Taken);
     }
 
-    /// A pod of a class gives its room back. The caller tidies the node.
-    pub fn take_off(&mut self, class: ClassId, node: NodeId, ending: bool) {
-        self.count(class, node, Here { pods: 1, ending: u32::from(ending) }, false);
+    /// Removes a pod of a class from a node. The caller cleans up the node entry.
+    pub fn remove_pod(&mut self, class: ClassId, node: NodeId, ending: bool) {
+        self.count(class, node, PodCount { pods: 1, ending: u32::from(ending) }, false);
         self.note(node, Event::Freed);
     }
 
-    /// Counts pods of a class on a node, or no longer; nobody is told.
-    pub fn count(&mut self, class_id: ClassId, node_id: NodeId, pods: Here, came: bool) {
+    /// Adds or removes pods in a node's counts without logging a change.
+    pub fn count(&mut self, class_id: ClassId, node_id: NodeId, pods: PodCount, added: bool) {
         let class = &mut self.classes[class_id];
         let node = &mut self.nodes.slab[node_id];
-        let plus = |n: &mut u32, by: u32| *n = if came { *n + by } else { *n - by };
-        node.requested.add(&class.facts.requests, if came { 1 } else { -1 });
+        let plus = |n: &mut u32, by: u32| *n = if added { *n + by } else { *n - by };
+        node.requested.add(&class.facts.requests, if added { 1 } else { -1 });
         plus(&mut node.pods, pods.pods);
         for port in &class.facts.ports {
             let taken = node.ports.entry(port.clone()).or_default();
@@ -119,7 +119,7 @@ impl State {
                 node.ports.remove(port);
             }
         }
-        for volume in &class.facts.storage.driven {
+        for volume in &class.facts.storage.csi_volumes {
             plus(node.volumes.entry(volume.clone()).or_default(), 1);
             node.volumes.retain(|_, pods| *pods > 0);
         }
@@ -129,18 +129,18 @@ impl State {
         if here.pods == 0 {
             node.here.remove(&class_id);
             class.on.remove(&node_id);
-        } else if came {
+        } else if added {
             class.on.insert(node_id);
         }
         for claim in &class.facts.storage.open {
-            let home = self.homes.entry(claim.clone()).or_default();
-            plus(home.entry(node_id).or_default(), pods.pods);
-            home.retain(|_, pods| *pods > 0);
-            if home.is_empty() {
-                self.homes.remove(claim);
+            let pinned_node = self.pending_claims.entry(claim.clone()).or_default();
+            plus(pinned_node.entry(node_id).or_default(), pods.pods);
+            pinned_node.retain(|_, pods| *pods > 0);
+            if pinned_node.is_empty() {
+                self.pending_claims.remove(claim);
             }
         }
-        for claim in &class.facts.storage.sole {
+        for claim in &class.facts.storage.exclusive {
             let having = self.taken.entry(claim.clone()).or_default();
             plus(having, pods.pods);
             if *having == 0 {
@@ -157,7 +157,7 @@ impl State {
         self.nodes.outline(node_id);
         let node = &self.nodes.slab[node_id];
         if node.facts.is_some() {
-            self.topology.pods(&class.links, node, pods, came);
+            self.topology.pods(&class.links, node, pods, added);
         }
     }
 
@@ -166,36 +166,36 @@ impl State {
         self.log.push((node, event), keep);
     }
 
-    /// A node came, changed, or went (None).
+    /// Adds, updates or (with None) removes a node.
     pub fn set_node(&mut self, name: &str, facts: Option<NodeFacts>) {
-        let Some(id) = self.nodes.find(name).or_else(|| facts.as_ref().map(|_| self.nodes.name_or_new(name))) else {
+        let Some(id) = self.nodes.find(name).or_else(|| facts.as_ref().map(|_| self.nodes.find_or_insert(name))) else {
             return;
         };
         let old = self.nodes.slab[id].facts.clone();
         if old.as_deref() == facts.as_ref() {
             return;
         }
-        // Counts by topology depend on labels and taints; amounts alone change none of them.
+        // Topology counts depend on labels and taints, not on resources.
         let counts_alike = old.as_ref().zip(facts.as_ref()).is_some_and(|(old, new)| {
             old.labels == new.labels && old.taints == new.taints && old.cordoned == new.cordoned
         });
         if old.is_some() && !counts_alike {
-            self.topology.node_goes(&mut self.nodes, &self.classes, id);
+            self.topology.remove_node(&mut self.nodes, &self.classes, id);
         }
         let comes = facts.is_some() && !counts_alike;
-        // Its pods are counted elsewhere from now on, which concerns the nodes beside it.
+        // Its pods move to other domains, which affects other nodes.
         if !counts_alike && !self.nodes.slab[id].here.is_empty() {
             self.log.push_everything();
         }
         self.nodes.set(id, facts.map(Arc::new));
         if comes {
-            self.topology.node_comes(&mut self.nodes, &self.classes, id);
+            self.topology.add_node(&mut self.nodes, &self.classes, id);
         }
         self.note(id, Event::Freed);
-        self.nodes.tidy(id);
+        self.nodes.remove_if_unused(id);
     }
 
-    /// A namespace came, changed its labels, or went (None).
+    /// Adds, relabels or (with None) removes a namespace.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         if labels.as_ref() == self.namespaces.get(name) {
             return;
@@ -210,30 +210,30 @@ impl State {
         }
         let labels = labels_of(&self.namespaces, name);
         for (_, class) in self.classes.iter_mut().filter(|(_, c)| *c.facts.namespace == *name) {
-            self.topology.class_means_other(&self.nodes, class, labels);
+            self.topology.relink_class(&self.nodes, class, labels);
         }
         self.log.push_everything();
     }
 
-    /// The only node for pods of the class: where others are that share a claim with them whose volume is still to come.
-    pub fn home(&self, class: &Class) -> Option<NodeId> {
+    /// The node that the class is pinned to, because other pods there share one of its unprovisioned PVCs.
+    pub fn pinned_node(&self, class: &Class) -> Option<NodeId> {
         let open = class.facts.storage.open.iter().filter(|_| !skiff_api::bug!("open_claims_not_shared"));
-        let mut homes = open.filter_map(|claim| self.homes.get(claim));
-        homes.find_map(|home| home.keys().min().copied())
+        let mut pending_claims = open.filter_map(|claim| self.pending_claims.get(claim));
+        pending_claims.find_map(|pinned_node| pinned_node.keys().min().copied())
     }
 
-    /// Whether another pod has a claim of the class that is for one pod alone.
-    pub fn is_taken(&self, class: &Class) -> bool {
-        class.facts.storage.sole.iter().any(|claim| self.taken.contains_key(claim))
+    /// Whether another pod uses one of the class's `ReadWriteOncePod` PVCs.
+    pub fn has_claim_conflict(&self, class: &Class) -> bool {
+        class.facts.storage.exclusive.iter().any(|claim| self.taken.contains_key(claim))
     }
 
-    /// Pods of the same owner as the class's on a node.
+    /// The number of pods on a node with the same owner as the class.
     pub fn siblings(&self, class: &Class, node: NodeId) -> u32 {
         class.owner.and_then(|o| self.owners[o].pods.get(&node)).copied().unwrap_or(0)
     }
 }
 
-/// To read more changes than there are nodes is more work than to look at every node.
+/// The changelog length. Reading more changes than there are nodes costs more than a full scan.
 fn keep(nodes: &Nodes) -> usize {
     nodes.present.len().max(64)
 }

@@ -1,30 +1,30 @@
-//! The counters by topology: registered, dropped, and kept up to date as nodes, pods and classes come and go. [`crate::reading`] reads them.
+//! Registry of the per-domain pod counters for affinity and topology spread, updated as nodes and pods change.
+//! [`crate::topology_rules`] reads them.
 //!
-//! A counter is registered when the first class asks its question and dropped with the last. A topology key with few values (zones, regions) is
-//! *coarse*: a count that changes there concerns a large part of the cluster, so it is read at each decision, once for each value. Any other key
-//! (host names, racks) is *fine*: a count that changes concerns few nodes, which are then looked at again.
+//! A counter is created when the first class needs its query and dropped with the last. A topology key with few values
+//! (zones, regions) is *coarse*: a changed count affects much of the cluster, so it is read at each decision, once per
+//! value. Any other key (hostnames, racks) is *fine*: a changed count affects few nodes, which are then re-evaluated.
 
 use crate::class::{PodClass, Spread};
 use crate::classes::Class;
-use crate::counter::{Counted, Counter, Question, carried};
+use crate::counter::{Counted, Counter, CounterQuery, carried};
 use crate::directory::Directory;
 use crate::ids::{ClassId, CounterId, DomainId, KeyId, NodeId, Slab};
-use crate::links::{Hard, Links};
-use crate::node::{Here, Node, Nodes};
+use crate::links::{HardSpread, Links};
+use crate::node::{Node, Nodes, PodCount};
 use skiff_api::requirement::Labels;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Keys with more values than this are fine ones.
-/// Few in tests, so that small clusters have both sorts.
+/// Keys with more values than this are fine-grained. It is low in tests, so that small clusters have both kinds.
 const COARSE_MAX: usize = if cfg!(test) { 2 } else { 32 };
-/// How many changed domains of a counter are kept for those who read it.
-const DOMAINS_KEPT: usize = 256;
-/// A label of nodes by which somebody counts.
+/// The length of a counter's log of changed domains.
+const DOMAIN_LOG_LEN: usize = 256;
+/// A node label that is used as a topology key.
 #[derive(Debug)]
 pub struct TopologyKey {
     name: String,
-    /// Counters that count by it.
+    /// The number of counters that use it.
     users: u32,
     pub domains: Slab<DomainId, Domain>,
     by_value: HashMap<String, DomainId>,
@@ -48,15 +48,15 @@ pub struct Topology {
     pub keys: Slab<KeyId, TopologyKey>,
     by_name: HashMap<String, KeyId>,
     pub counters: Slab<CounterId, Counter>,
-    by_question: HashMap<Arc<Question>, CounterId>,
+    by_query: HashMap<Arc<CounterQuery>, CounterId>,
     directory: Directory,
-    /// Rises when a key becomes fine or coarse.
+    /// Incremented when a key switches between fine and coarse.
     pub epoch: u64,
 }
 
 static NO_LABELS: Labels = Labels::new();
 
-/// The labels of a namespace; one that is not known has none.
+/// The labels of a namespace, empty if it is unknown.
 pub fn labels_of<'a>(namespaces: &'a HashMap<String, Labels>, namespace: &str) -> &'a Labels {
     namespaces.get(namespace).unwrap_or(&NO_LABELS)
 }
@@ -64,28 +64,29 @@ pub fn labels_of<'a>(namespaces: &'a HashMap<String, Labels>, namespace: &str) -
 impl Topology {
     // --- nodes
 
-    /// Writes down a node's values and counts it and its pods in. Its labels must not change until [`Topology::node_goes`].
-    pub fn node_comes(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
+    /// Records a node's domains and counts the node and its pods. Its labels must not change until
+    /// [`Topology::remove_node`].
+    pub fn add_node(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
         let keys: Vec<_> = self.keys.iter().map(|(key, _)| key).collect();
         keys.into_iter().for_each(|key| self.enter(nodes, key, id));
         let node = &nodes.slab[id];
         self.counters.iter_mut().for_each(|(_, counter)| counter.node(node, true));
-        self.here(node, classes, true);
+        self.count_node_pods(node, classes, true);
     }
 
-    /// Undoes [`Topology::node_comes`].
-    pub fn node_goes(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
+    /// Undoes [`Topology::add_node`].
+    pub fn remove_node(&mut self, nodes: &mut Nodes, classes: &Slab<ClassId, Class>, id: NodeId) {
         let node = &nodes.slab[id];
-        self.here(node, classes, false);
+        self.count_node_pods(node, classes, false);
         self.counters.iter_mut().for_each(|(_, counter)| counter.node(node, false));
         let values = std::mem::take(&mut nodes.slab[id].values);
         values.into_iter().for_each(|(key, domain)| self.leave(key, domain, id));
     }
 
-    fn here(&mut self, node: &Node, classes: &Slab<ClassId, Class>, came: bool) {
+    fn count_node_pods(&mut self, node: &Node, classes: &Slab<ClassId, Class>, added: bool) {
         for (class, pods) in &node.here {
             for counter in &classes[*class].links.counted_by {
-                self.counters[*counter].pods(node, *pods, came);
+                self.counters[*counter].pods(node, *pods, added);
             }
         }
     }
@@ -121,23 +122,23 @@ impl Topology {
 
     // --- pods
 
-    /// Pods of a class came to a node that is there, or went.
-    pub fn pods(&mut self, links: &Links, node: &Node, pods: Here, came: bool) {
+    /// Adds or removes pods of a class on an existing node.
+    pub fn pods(&mut self, links: &Links, node: &Node, pods: PodCount, added: bool) {
         for id in &links.counted_by {
             let counter = &mut self.counters[*id];
-            if counter.pods(node, pods, came)
+            if counter.pods(node, pods, added)
                 && !self.keys[counter.key].is_coarse()
                 && let Some(domain) = node.value(counter.key)
             {
-                counter.log.push(domain, DOMAINS_KEPT);
+                counter.log.push(domain, DOMAIN_LOG_LEN);
             }
         }
     }
 
     // --- classes
 
-    /// Links a class that has just come (it has no pods on nodes yet), and registers what it asks.
-    pub fn class_comes(
+    /// Links a new class, which has no placed pods yet, and registers its queries.
+    pub fn add_class(
         &mut self,
         nodes: &mut Nodes,
         classes: &mut Slab<ClassId, Class>,
@@ -146,23 +147,37 @@ impl Topology {
     ) {
         let facts = classes[id].facts.clone();
         let labels = labels_of(namespaces, &facts.namespace);
-        self.directory.enter_class(id, &facts);
+        self.directory.add_class(id, &facts);
         for counter in self.directory.counters(&facts) {
-            classes[id].links.link(counter, &self.counters[counter].question, &facts, labels);
+            classes[id].links.link(counter, &self.counters[counter].query, &facts, labels);
         }
-        let mut asked = Links::default();
+        let mut own = Links::default();
         for term in &facts.near {
-            asked.near.push(self.ask(nodes, classes, namespaces, &term.key, Counted::Meant(facts.near.clone())));
+            own.near.push(self.acquire_counter(
+                nodes,
+                classes,
+                namespaces,
+                &term.key,
+                Counted::Selected(facts.near.clone()),
+            ));
         }
         for term in &facts.apart {
-            asked.apart.push(self.ask(nodes, classes, namespaces, &term.key, Counted::Meant(vec![term.clone()])));
+            own.apart.push(self.acquire_counter(
+                nodes,
+                classes,
+                namespaces,
+                &term.key,
+                Counted::Selected(vec![term.clone()]),
+            ));
         }
-        for (weight, term) in &facts.wishes {
-            let counter = self.ask(nodes, classes, namespaces, &term.key, Counted::Meant(vec![term.clone()]));
-            asked.wishes.push((*weight, counter));
+        for (weight, term) in &facts.preferred_affinity {
+            let counter =
+                self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Selected(vec![term.clone()]));
+            own.wishes.push((*weight, counter));
         }
         for (term, role) in carried(&facts) {
-            let counter = self.ask(nodes, classes, namespaces, &term.key, Counted::Carriers(term.clone(), role));
+            let counter =
+                self.acquire_counter(nodes, classes, namespaces, &term.key, Counted::Carriers(term.clone(), role));
             classes[id].links.carry(counter);
         }
         let counted = |spread: &Spread| Counted::Spread {
@@ -171,27 +186,27 @@ impl Topology {
             eligible: spread.eligible.clone(),
         };
         for spread in &facts.hard_spread {
-            let counter = self.ask(nodes, classes, namespaces, &spread.key, counted(spread));
+            let counter = self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread));
             let itself = spread.selector.as_ref().is_some_and(|s| s.matches(&facts.labels));
             let (max_skew, min_domains) = (spread.max_skew, spread.min_domains);
-            asked.hard.push(Hard { counter, max_skew, min_domains, itself: i64::from(itself) });
+            own.hard.push(HardSpread { counter, max_skew, min_domains, itself: i64::from(itself) });
         }
         for spread in &facts.soft_spread {
-            asked.soft.push(self.ask(nodes, classes, namespaces, &spread.key, counted(spread)));
+            own.soft.push(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
         }
         if let Some(spread) = &facts.siblings {
-            asked.siblings = Some(self.ask(nodes, classes, namespaces, &spread.key, counted(spread)));
+            own.siblings = Some(self.acquire_counter(nodes, classes, namespaces, &spread.key, counted(spread)));
         }
         let links = &mut classes[id].links;
-        let Links { near, apart, hard, soft, siblings, wishes, .. } = asked;
-        let near_itself = means_itself(&facts, labels);
+        let Links { near, apart, hard, soft, siblings, wishes, .. } = own;
+        let near_itself = selects_itself(&facts, labels);
         *links = Links { near, near_itself, apart, hard, soft, siblings, wishes, ..std::mem::take(links) };
     }
 
-    /// Drops what only this class asked. It has no pods any more.
-    pub fn class_goes(&mut self, nodes: &mut Nodes, classes: &mut Slab<ClassId, Class>, gone: &Class) {
-        self.directory.strike_class(gone.id, &gone.facts);
-        for id in gone.links.asked() {
+    /// Drops the counters that only this class used. The class has no pods left.
+    pub fn remove_class(&mut self, nodes: &mut Nodes, classes: &mut Slab<ClassId, Class>, gone: &Class) {
+        self.directory.remove_class(gone.id, &gone.facts);
+        for id in gone.links.referenced() {
             let counter = &mut self.counters[id];
             counter.users -= 1;
             if counter.users > 0 {
@@ -201,8 +216,8 @@ impl Topology {
             for class in self.directory.classes(counter.address, classes) {
                 classes[class].links.unlink(id);
             }
-            self.directory.strike_counter(id, counter.address);
-            self.by_question.remove(&counter.question);
+            self.directory.remove_counter(id, counter.address);
+            self.by_query.remove(&counter.query);
             let key = &mut self.keys[counter.key];
             key.users -= 1;
             if key.users == 0 {
@@ -214,28 +229,28 @@ impl Topology {
         }
     }
 
-    /// The labels of a class's namespace changed: who means it is asked anew, and its pods are counted by those.
-    pub fn class_means_other(&mut self, nodes: &Nodes, class: &mut Class, namespace: &Labels) {
+    /// Relinks a class and recounts its pods after its namespace's labels changed.
+    pub fn relink_class(&mut self, nodes: &Nodes, class: &mut Class, namespace: &Labels) {
         let facts = class.facts.clone();
-        let mut new = Links { near_itself: means_itself(&facts, namespace), ..class.links.unlinked() };
+        let mut new = Links { near_itself: selects_itself(&facts, namespace), ..class.links.unlinked() };
         for id in self.directory.counters(&facts) {
-            new.link(id, &self.counters[id].question, &facts, namespace);
+            new.link(id, &self.counters[id].query, &facts, namespace);
         }
         let old = std::mem::replace(&mut class.links, new);
-        for (counters, came) in [(&old.counted_by, false), (&class.links.counted_by, true)] {
+        for (counters, added) in [(&old.counted_by, false), (&class.links.counted_by, true)] {
             for id in counters {
-                class.on.iter().for_each(|node| self.count_class(*id, &nodes.slab[*node], class.id, came));
+                class.on.iter().for_each(|node| self.count_class(*id, &nodes.slab[*node], class.id, added));
             }
         }
     }
 
-    fn count_class(&mut self, counter: CounterId, node: &Node, class: ClassId, came: bool) {
+    fn count_class(&mut self, counter: CounterId, node: &Node, class: ClassId, added: bool) {
         if let Some(pods) = node.here.get(&class) {
-            self.counters[counter].pods(node, *pods, came);
+            self.counters[counter].pods(node, *pods, added);
         }
     }
 
-    fn ask(
+    fn acquire_counter(
         &mut self,
         nodes: &mut Nodes,
         classes: &mut Slab<ClassId, Class>,
@@ -243,25 +258,25 @@ impl Topology {
         key: &str,
         counted: Counted,
     ) -> CounterId {
-        let question = Question { key: key.to_owned(), counted };
-        if let Some(id) = self.by_question.get(&question) {
+        let query = CounterQuery { key: key.to_owned(), counted };
+        if let Some(id) = self.by_query.get(&query) {
             self.counters[*id].users += 1;
             return *id;
         }
-        let question = Arc::new(question);
+        let query = Arc::new(query);
         let key = self.key(nodes, key);
-        let address = self.directory.address(&question);
-        let mut counter = Counter::new(question.clone(), key, address);
+        let address = self.directory.address(&query);
+        let mut counter = Counter::new(query.clone(), key, address);
         counter.users = 1;
         nodes.iter().for_each(|(_, node)| counter.node(node, true));
         let id = self.counters.insert(counter);
-        self.by_question.insert(question.clone(), id);
+        self.by_query.insert(query.clone(), id);
         self.keys[key].users += 1;
-        self.directory.enter_counter(id, address);
+        self.directory.add_counter(id, address);
         for class in self.directory.classes(address, classes) {
             let class = &mut classes[class];
             let facts = class.facts.clone();
-            if class.links.link(id, &question, &facts, labels_of(namespaces, &facts.namespace)) {
+            if class.links.link(id, &query, &facts, labels_of(namespaces, &facts.namespace)) {
                 class.links.version += 1;
             }
             if class.links.counted_by.last() == Some(&id) {
@@ -290,6 +305,6 @@ impl Topology {
     }
 }
 
-fn means_itself(facts: &PodClass, namespace: &Labels) -> bool {
-    facts.near.iter().all(|t| t.means(facts, namespace))
+fn selects_itself(facts: &PodClass, namespace: &Labels) -> bool {
+    facts.near.iter().all(|t| t.selects(facts, namespace))
 }

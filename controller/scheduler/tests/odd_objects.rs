@@ -1,4 +1,4 @@
-//! The scheduler places pods beside what the API server takes, however odd its values are.
+//! Checks that the scheduler handles unusual objects that the API server accepts.
 
 #[path = "../../view/tests/odd/mod.rs"]
 mod odd;
@@ -9,7 +9,7 @@ use skiff_view::{Key, Resource, View};
 use std::time::Duration;
 
 #[test]
-fn no_pod_is_too_odd_to_be_decided() {
+fn decides_for_every_odd_pod() {
     let mut decided = 0;
     for seed in 0..300 {
         let (mut view, mut odd) = (View::default(), Odd::new(seed));

@@ -1,11 +1,11 @@
-//! How many descriptors the process may have: every connection takes one, and so do the store's files.
+//! Raises the open file limit (`RLIMIT_NOFILE`), which connections and store files count against.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// What a server asks for, where the machine's bound lets it.
+/// The target limit, if the hard limit allows it.
 const WANTED: u64 = 65536;
 
-/// Raises the soft limit towards [`WANTED`]; gives what holds now.
+/// Raises the soft limit towards [`WANTED`] and returns the resulting limit.
 pub fn raise() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return 1024 };
     let wanted = WANTED.min(hard);
@@ -15,7 +15,7 @@ pub fn raise() -> u64 {
     match setrlimit(Resource::RLIMIT_NOFILE, wanted, hard) {
         Ok(()) => wanted,
         Err(error) => {
-            tracing::warn!(%error, soft, wanted, "the limit of open files could not be raised: fewer connections are taken");
+            tracing::warn!(%error, soft, wanted, "could not raise the open file limit; fewer connections will be accepted");
             soft
         }
     }

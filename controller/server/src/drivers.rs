@@ -1,4 +1,5 @@
-//! The way from the leader to a volume driver: its socket is on a node, whose agent carries a connection there. No request of the API leads this way.
+//! Tunnels connections from the leader to CSI driver sockets through the node's agent. No API request can use this
+//! tunnel.
 
 use bytes::Bytes;
 use skiff_csi_controller::Dial;
@@ -15,14 +16,14 @@ pub fn dial(calls: Arc<Calls>) -> Dial {
         Box::pin(async move {
             let stream = calls.open(&node, pb::call::Kind::Driver(driver)).await.map_err(|error| error.to_string())?;
             let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            tokio::spawn(carry(stream, theirs));
-            Ok(skiff_csi::calls::over(ours))
+            tokio::spawn(relay(stream, theirs));
+            Ok(skiff_csi::calls::channel_over(ours))
         })
     })
 }
 
-/// Copies both ways until one side has ended.
-async fn carry(CallStream { send, mut receive, over }: CallStream, connection: DuplexStream) {
+/// Copies in both directions until one side closes.
+async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream, connection: DuplexStream) {
     let (mut read, mut write) = tokio::io::split(connection);
     let down = async {
         while let Some(frame) = receive.recv().await {
@@ -41,5 +42,5 @@ async fn carry(CallStream { send, mut receive, over }: CallStream, connection: D
         }
     };
     tokio::select! { () = down => {}, () = up => {} }
-    over.tell().await;
+    over.cancel().await;
 }

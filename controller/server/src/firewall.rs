@@ -1,11 +1,11 @@
-//! Keeps the API and Raft ports open to the other servers in a default-deny firewall on this host.
+//! Opens the API and Raft ports to the other servers in the host's default-deny firewall.
 //!
 //! The server does this itself because it may have no agent, or one that has not joined yet.
 
-use super::Shared;
+use super::ServerState;
 use std::net::SocketAddr;
 
-pub fn open(shared: &Shared) -> anyhow::Result<()> {
+pub fn open(shared: &ServerState) -> anyhow::Result<()> {
     let (options, store) = (&shared.options, shared.store.clone());
     let Some(open_firewall) = options.host.open_firewall else { return Ok(()) };
     let own = options.advertise;

@@ -1,32 +1,32 @@
-//! Becoming part of a cluster: a server that joins another, and tokens.
+//! Cluster bootstrap, server joining and join tokens.
 //!
-//! A token is kept as Kubernetes keeps bootstrap tokens: a Secret in kube-system with an expiry; a group in it says what the holder may
-//! become.
+//! Tokens are stored like Kubernetes bootstrap tokens: as a Secret in kube-system with an expiry, and a group that
+//! specifies the role.
 
-use super::{Files, Options};
+use super::{Options, ServerFiles};
 use anyhow::{Context as _, bail};
 use jiff::SignedDuration;
 use skiff_api::kinds;
 use skiff_apiserver::Client;
 use skiff_client::join::token_secret;
 use skiff_identity::sealing::SealingKeys;
-use skiff_identity::{Pair, Role, Token};
+use skiff_identity::{CertPair, Role, Token};
 use skiff_proto::fleet as pb;
 use std::net::SocketAddr;
 
 /// Much longer than an election takes.
 const QUORUM_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Sees to it that the data directory belongs to a cluster: founds one, or joins the one that was named. Gives the peers to join the store of
-/// (none for a founder, and none for a member that has its data already).
+/// Ensures that the data directory belongs to a cluster, by bootstrapping or joining one. Returns the store peers to
+/// join, which are empty for a new cluster or a member that has data.
 ///
-/// A server that joined once asks nobody again, so it may be restarted with the same words when its token has expired, and with none.
-pub async fn prepare(options: &Options, files: &Files) -> anyhow::Result<Vec<String>> {
+/// A server joins only once, so it can restart with an expired token or without one.
+pub async fn prepare(options: &Options, files: &ServerFiles) -> anyhow::Result<Vec<String>> {
     let token: Option<Token> =
         options.join.as_ref().and_then(|(_, token)| token.as_deref()).map(str::parse).transpose()?;
     if let Some(token) = &token
         && files.has_cluster()
-        && !files.knows_authority(&token.ca_hash)?
+        && !files.is_known_ca(&token.ca_hash)?
     {
         bail!(
             "the data directory {} belongs to another cluster than the token; use another --data-dir, or remove it",
@@ -49,14 +49,14 @@ pub async fn prepare(options: &Options, files: &Files) -> anyhow::Result<Vec<Str
         (None, _) => {
             if !files.has_cluster() {
                 check_ranges(options)?;
-                files.found()?;
+                files.bootstrap()?;
             }
             Ok(Vec::new())
         }
     }
 }
 
-/// Logs once when this server has been without a leader for a while, with the way out for a restored copy or a lost majority.
+/// Logs once when there has been no leader for a while, with recovery advice for a restored backup or lost quorum.
 pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::PathBuf) {
     let mut leadership = store.leadership();
     while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
@@ -65,7 +65,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
         }
         let others = store.members().into_iter().filter(|member| member.id != store.id());
         let others: Vec<_> = others.map(|member| format!("{} at {}", member.name, member.peer_addr)).collect();
-        // A server that has just joined knows no members yet.
+        // A server that has just joined has no member list yet.
         if others.is_empty() {
             continue;
         }
@@ -81,7 +81,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
     }
 }
 
-/// Ranges are chosen once, when a cluster is founded; a clash would show much later, as connections that go nowhere.
+/// Checks the CIDRs at bootstrap. A conflict would otherwise appear much later as dropped connections.
 fn check_ranges(options: &Options) -> anyhow::Result<()> {
     let parse = |text: &str, option: &str| {
         skiff_types::cidr::Cidr::list(text).map_err(|e| anyhow::anyhow!("{option} {text:?}: {e}"))
@@ -91,10 +91,10 @@ fn check_ranges(options: &Options) -> anyhow::Result<()> {
     pods.iter()
         .flat_map(|pods| services.iter().map(move |services| (*pods, *services)))
         .try_for_each(|(pods, services)| (options.host.check_ranges)(pods, services))
-        .context("founding the cluster: give others with --cluster-cidr and --service-cidr")
+        .context("bootstrapping the cluster: choose other ranges with --cluster-cidr and --service-cidr")
 }
 
-async fn join(options: &Options, files: &Files, address: &str, token: &Token) -> anyhow::Result<Vec<String>> {
+async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Token) -> anyhow::Result<Vec<String>> {
     if token.role != Role::Server {
         bail!("this is an agent's token; a server that joins needs one from `skiff token create --server`");
     }
@@ -106,23 +106,23 @@ async fn join(options: &Options, files: &Files, address: &str, token: &Token) ->
         api_addr: SocketAddr::new(options.advertise, options.listen.port()).to_string(),
         names: Vec::new(),
     };
-    let answer = skiff_client::join::join(address, token, request).await?;
-    let ca = Pair { certificate: answer.ca, key: answer.ca_key };
-    // Before the keys: with them alone, a server that crashed here would found a store of its own.
-    files.remember_peers(&answer.peers)?;
-    // A cluster of an older version has none; this server gets one when the others do.
-    if !answer.sealing_keys.is_empty() {
-        files.keep_sealing_keys(&SealingKeys::parse(&answer.sealing_keys)?)?;
+    let response = skiff_client::join::join(address, token, request).await?;
+    let ca = CertPair { certificate: response.ca, key: response.ca_key };
+    // Store the peers before the keys. With only the keys, a server that crashed here would bootstrap a separate store.
+    files.remember_peers(&response.peers)?;
+    // An older cluster has no encryption key yet; this server gets one when the others do.
+    if !response.sealing_keys.is_empty() {
+        files.save_sealing_keys(&SealingKeys::parse(&response.sealing_keys)?)?;
     }
-    files.keep(&ca, &answer.token_key)?;
-    Ok(answer.peers)
+    files.save_cluster_keys(&ca, &response.token_key)?;
+    Ok(response.peers)
 }
 
-/// Makes the cluster accept a token. `lifetime`: None for one that does not expire.
+/// Stores a join token. With no `lifetime`, it does not expire.
 pub async fn accept_token(client: &Client, token: &Token, lifetime: Option<SignedDuration>) -> anyhow::Result<()> {
     let secrets = kinds::by_resource("", "v1", "secrets").context("secrets are not served")?;
     match client.create(&secrets, "kube-system", token_secret(token, lifetime)).await {
-        Err(status) if status.reason != "AlreadyExists" => bail!("keeping the token: {}", status.message),
+        Err(status) if status.reason != "AlreadyExists" => bail!("storing the token: {}", status.message),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! `skiff server`: one process that holds a member of the store, the API, and (while it leads) the controllers and the scheduler.
+//! The server process (`skiff server`): a store member, the API server and, on the leader, the controllers and the
+//! scheduler.
 //!
 //! ```text
 //!   TLS listener -> API server -> store -> feed -> shared view -> controllers, scheduler (leader only) -> API server
@@ -9,19 +10,20 @@
 #![allow(clippy::result_large_err, reason = "a Status is created only on failure")]
 
 mod acme;
-mod authority;
-mod certify;
+mod ca;
+mod cert_check;
+mod csr_signer;
 mod descriptors;
-mod door;
 mod drivers;
+mod failure_detector;
+mod fencing;
 mod files;
 mod firewall;
+mod grpc_auth;
 mod images;
 mod join;
-mod joins;
-mod judge;
+mod join_limiter;
 mod leader;
-mod leave;
 mod members;
 mod node;
 mod node_api;
@@ -35,16 +37,17 @@ mod revoked;
 mod scheduling;
 pub mod sealing;
 mod shared;
-mod standing;
 mod welcome;
 
 use anyhow::Context as _;
 use skiff_apiserver::{
-    ApiServer, Bounds, CertificateCheck, Config as ApiConfig, FRONT_PROXY_KEY, FurtherMetrics, Objects, OwnPaths,
-    Sealing, ServiceCidr, TokenSigner, UsageSource, UserInfo, feed,
+    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, FRONT_PROXY_KEY, ObjectStore, Sealing,
+    ServiceCidr, SkiffPaths, TokenSigner, UsageSource, UserInfo, feed,
 };
 use skiff_daemon::supervise;
-use skiff_fleet::{Beats, Board, Calls, Detector, Figures, FleetService, Renewals, Sessions, Whole};
+use skiff_fleet::{
+    Calls, FailureDetector, FleetService, Heartbeats, ObjectLoader, Publisher, Renewals, Sessions, UsageReports,
+};
 use skiff_identity::{SERVER_NAME, Subject};
 use skiff_manager::Candidate;
 use skiff_reconcile::Settings;
@@ -54,31 +57,35 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 pub use descriptors::raise as raise_descriptors;
-pub use files::Files;
-pub use judge::{JUDGE_EVERY, Judge};
+pub use failure_detector::{DETECT_INTERVAL, NodeMonitor};
+pub use files::ServerFiles;
 pub use leader::run_without_agents;
 pub use options::{HostNetwork, Options, PeerAddresses};
-pub use placer::{Outcome, Placer, Placing};
-pub(crate) use shared::{Shared, files_for_people};
+pub use placer::{Placement, PlacementOutcome, Placer};
+pub(crate) use shared::{ServerState, write_admin_kubeconfig};
 use shared::{listen, peer_pem};
 
-/// The issuer of service account tokens: what Kubernetes clients expect inside a cluster.
+/// The issuer of service account tokens, as in-cluster clients expect it.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// How long a token is good that was made before the cluster: for the machines that are started together with it.
-const BOOTSTRAP_TOKEN_LIFE: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
+/// Lifetime of pre-generated bootstrap tokens, which are for machines that start together with the cluster.
+const BOOTSTRAP_TOKEN_TTL: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
 
-/// Runs a server until it is told to stop.
+/// Runs a server until it is stopped.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
-    let ranges =
-        ranges::Ranges::read(&options.cluster_cidr, &options.service_cidr, options.node_prefixes, options.advertise)?;
-    let files = Files::new(options.data_dir.clone())?;
+    let ranges = ranges::ClusterCidrs::read(
+        &options.cluster_cidr,
+        &options.service_cidr,
+        options.node_prefixes,
+        options.advertise,
+    )?;
+    let files = ServerFiles::new(options.data_dir.clone())?;
     let listener = listen(options.listen, "the API (is another server running there?)")?;
     listener.set_nonblocking(true)?;
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
     let subject = subject(&options, ranges.services[0])?;
-    let shared = Arc::new(take_part(&options, files, &subject, peer_listener, ranges).await?);
+    let shared = Arc::new(start_member(&options, files, &subject, peer_listener, ranges).await?);
     tokio::spawn(join::report_missing_quorum(shared.store.clone(), shared.files.store()));
     firewall::open(&shared)?;
     let ready_api = tokio::sync::watch::Sender::new(None);
@@ -87,17 +94,17 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .is_some()
         .then(|| tokio::spawn(node::run(shared.clone(), ready_api.subscribe(), stop.clone())));
     let api = start_api(&shared, listener, stop.clone()).await?;
-    files_for_people(&shared)?;
-    keep_credentials(&shared, &subject);
+    write_admin_kubeconfig(&shared)?;
+    spawn_credential_tasks(&shared, &subject);
     let client = api.client(UserInfo::apiserver());
     api.ready().await;
     for token in &options.bootstrap_tokens {
-        // A server that cannot write Secrets now (it lacks the key that seals them) serves what it can.
-        if let Err(e) = join::accept_token(&client, &token.parse()?, Some(BOOTSTRAP_TOKEN_LIFE)).await {
-            tracing::error!("nobody can join with the token of --bootstrap-token: {e:#}");
+        // A server that cannot write Secrets, for lack of the encryption key, still serves what it can.
+        if let Err(e) = join::accept_token(&client, &token.parse()?, Some(BOOTSTRAP_TOKEN_TTL)).await {
+            tracing::error!("the token of --bootstrap-token cannot be used to join: {e:#}");
         }
     }
-    shared.admits.store(true, std::sync::atomic::Ordering::Release);
+    shared.accepts_joins.store(true, std::sync::atomic::Ordering::Release);
     tracing::info!(
         name = options.name,
         api = options.api_addr(),
@@ -119,19 +126,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds out who this server is, joining a cluster if it is to, and starts its member of the store.
-async fn take_part(
+/// Loads or obtains this server's identity, joining a cluster if configured, and starts its store member.
+async fn start_member(
     options: &Options,
-    files: Files,
+    files: ServerFiles,
     subject: &Subject,
     peer_listener: std::net::TcpListener,
-    ranges: ranges::Ranges,
-) -> anyhow::Result<Shared> {
+    ranges: ranges::ClusterCidrs,
+) -> anyhow::Result<ServerState> {
     let peers = join::prepare(options, &files).await?;
-    let authority =
-        authority::Authority::load(&files, options.certificate_life).context("reading the cluster's authority")?;
-    let own = authority.ca().issue_for(subject, &files.server_key()?).context("making this server's certificate")?;
-    let shown = skiff_identity::Own::new(own.clone())?;
+    let authority = ca::ClusterCa::load(&files, options.certificate_life).context("reading the cluster CA")?;
+    let own = authority.ca().issue_for(subject, &files.server_key()?).context("issuing this server's certificate")?;
+    let shown = skiff_identity::ReloadableCert::new(own.clone())?;
     let peer_tls = PeerTls::new(&peer_pem(&authority.bundle(), own), SERVER_NAME)?.with_own_keys();
     let store = Store::start(skiff_store::Config {
         dir: Some(files.store()),
@@ -144,13 +150,14 @@ async fn take_part(
         ..Default::default()
     })
     .await?;
-    let images = images::Images::open(&options.data_dir.join("server/images"), &options.registries)?;
-    let keeper = sealing::Keeper::open(&files)?;
-    let sealing = Sealing::new(keeper.ring.clone(), &options.sealed).context("--seal")?.and(authority::STEP);
-    // Whoever wants nothing sealed can do without the key that this one would need.
-    let sealing = if options.sealed.is_empty() { sealing } else { sealing.and(FRONT_PROXY_KEY) };
+    let images = images::ServerImages::open(&options.data_dir.join("server/images"), &options.registries)?;
+    let keeper = sealing::KeyManager::open(&files)?;
+    let sealing =
+        Sealing::new(keeper.ring.clone(), &options.sealed).context("--encrypt-resources")?.with_prefix(ca::STEP);
+    // With encryption disabled, do not require an encryption key just for this entry.
+    let sealing = if options.sealed.is_empty() { sealing } else { sealing.with_prefix(FRONT_PROXY_KEY) };
     let sealing = sealing.following(keeper.following());
-    Ok(Shared {
+    Ok(ServerState {
         options: options.clone(),
         authority,
         files,
@@ -158,29 +165,29 @@ async fn take_part(
         ranges,
         images,
         sealing: keeper,
-        objects: Objects::new(store, sealing),
+        objects: ObjectStore::new(store, sealing),
         own: shown,
         peer_tls,
-        admits: false.into(),
+        accepts_joins: false.into(),
     })
 }
 
-/// Keys that seal, this server's certificate, and whom it trusts follow the cluster from now on.
-fn keep_credentials(shared: &Arc<Shared>, subject: &Subject) {
+/// Starts the tasks that sync encryption keys, this server's certificate and its trusted CAs.
+fn spawn_credential_tasks(shared: &Arc<ServerState>, subject: &Subject) {
     let keeping = shared.clone();
     tokio::spawn(supervise::forever("sealing", move || sealing::run(keeping.clone())));
     let (renewing, of) = (shared.clone(), subject.clone());
     tokio::spawn(supervise::forever("certificate", move || renew::run(renewing.clone(), of.clone())));
     let (following, of) = (shared.clone(), subject.clone());
-    tokio::spawn(supervise::forever("authority", move || authority::follow(following.clone(), of.clone())));
+    tokio::spawn(supervise::forever("authority", move || ca::follow(following.clone(), of.clone())));
 }
 
-/// How the API is served, as far as the options and the cluster's files say it.
-fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
+/// Builds the API server configuration from the options and the cluster's files.
+fn api_config(shared: &ServerState) -> anyhow::Result<ApiConfig> {
     let (options, api_addr) = (&shared.options, shared.options.api_addr());
     let mut config = ApiConfig::new(Arc::new(TokenSigner::from_pem(ISSUER, &shared.files.token_key()?)?));
     config.token_file = options.token_file.clone();
-    config.sign_in = options.sign_in.clone();
+    config.authentication = options.authentication.clone();
     config.authorizers = options.authorizers.clone();
     config.admission = options.admission.clone();
     config.audit = options.audit.clone();
@@ -190,19 +197,19 @@ fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
     config.anonymous = options.anonymous;
     config.ca_pem = shared.authority.bundle();
     config.trust = Some(shared.authority.trust().clone());
-    // Pods cannot reach a loopback address, and the API refuses one in Endpoints.
+    // Pods cannot reach a loopback address, and the API rejects one in Endpoints.
     if !options.advertise.is_loopback() {
         config.endpoints = vec![api_addr.parse()?];
     }
     config.advertise = api_addr;
     config.cluster_dns = Some(shared.cluster_dns());
     config.controllers = options.controllers;
-    let bounds = Bounds { requests: options.requests, ..Bounds::default() };
-    config.bounds = bounds.with_descriptors(descriptors::raise());
+    let bounds = ApiLimits { requests: options.requests, ..ApiLimits::default() };
+    config.limits = bounds.with_descriptors(descriptors::raise());
     Ok(config)
 }
 
-fn controller_settings(shared: &Shared) -> Settings {
+fn controller_settings(shared: &ServerState) -> Settings {
     Settings {
         ca: shared.authority.bundle(),
         eviction_grace_ms: shared.options.eviction_grace_ms,
@@ -214,7 +221,7 @@ fn controller_settings(shared: &Shared) -> Settings {
 }
 
 async fn start_api(
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerState>,
     listener: std::net::TcpListener,
     stop: CancellationToken,
 ) -> anyhow::Result<ApiServer> {
@@ -223,47 +230,49 @@ async fn start_api(
     let mut config = api_config(shared)?;
     let (view, changes) = skiff_manager::follow(shared.objects.clone());
     let (known, members, trust) = (view.clone(), shared.store.clone(), shared.authority.trust().clone());
-    let check = Arc::new(move |der: &[u8]| standing::check(&known, &members, &trust, der));
+    let check = Arc::new(move |der: &[u8]| cert_check::check(&known, &members, &trust, der));
     let (moment, moments) = tokio::sync::watch::channel(0);
-    config.certificates = Some(CertificateCheck { check, moments });
-    let (watching, news) = (shared.clone(), changes.clone());
-    let counting = move || revoked::count(watching.clone(), news.subscribe(), moment.clone());
+    config.certificates = Some(CertificateCheck { check, revocations: moments });
+    let (watching, change_feed) = (shared.clone(), changes.clone());
+    let counting = move || revoked::watch_revocations(watching.clone(), change_feed.subscribe(), moment.clone());
     tokio::spawn(supervise::forever("revoked", counting));
     let calls = Arc::new(Calls::default());
-    let beats = Arc::new(Beats::new(Detector::default()));
-    let figures = Arc::new(Figures::default());
-    let known_use = figures.clone();
+    let beats = Arc::new(Heartbeats::new(FailureDetector::default()));
+    let usage = Arc::new(UsageReports::default());
+    let known_use = usage.clone();
     config.usage = Some(UsageSource(Arc::new(move || known_use.now())));
     let counted = beats.clone();
     let counts = move || counted.metrics(std::time::Instant::now()) + &supervise::metrics() + &skiff_manager::metrics();
-    config.further_metrics = Some(FurtherMetrics(Arc::new(counts)));
-    let asked = shared.clone();
-    config.beside = Some(images::registry(shared));
-    config.own_paths = Some(OwnPaths(Arc::new(move |method, path| {
-        let shared = asked.clone();
-        Box::pin(async move { sealing::orders::answer(&shared, &method, &path).await })
+    config.extra_metrics = Some(ExtraMetrics(Arc::new(counts)));
+    let state = shared.clone();
+    config.extra_service = Some(images::registry(shared));
+    config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
+        let shared = state.clone();
+        Box::pin(async move { sealing::admin::handle(&shared, &method, &path).await })
     })));
-    let api = ApiServer::new(config, shared.objects.clone(), Arc::new(nodes::Connector::new(calls.clone())))?;
-    let desk = authority::Desk { store: shared.objects.clone(), view: view.clone(), beats: beats.clone() };
+    let api = ApiServer::new(config, shared.objects.clone(), Arc::new(nodes::AgentConnector::new(calls.clone())))?;
+    let desk = ca::RotationHandler { store: shared.objects.clone(), view: view.clone(), beats: beats.clone() };
     let for_nodes = Arc::new(node_api::NodeClients::new(shared.clone(), api.clone(), desk));
-    let board = Board::default();
+    let board = Publisher::default();
     let reached = Arc::new(board.reached(view.clone(), beats.clone()));
-    let (told, of, all, from, heard) = (board.clone(), view.clone(), whole(shared), changes.clone(), beats.clone());
-    let keeping = move || told.clone().keep(of.clone(), all.clone(), from.subscribe(), heard.clone());
+    let (registry, of, all, from, heartbeats) =
+        (board.clone(), view.clone(), object_loader(shared), changes.clone(), beats.clone());
+    let keeping = move || registry.clone().run(of.clone(), all.clone(), from.subscribe(), heartbeats.clone());
     tokio::spawn(supervise::forever("fleet", keeping));
     let (sender, welcome) = tokio::sync::watch::channel(welcome::now(shared));
     let (sender, about) = (Arc::new(sender), shared.clone());
-    tokio::spawn(supervise::forever("welcome", move || welcome::keep(about.clone(), sender.clone())));
-    let sessions = Sessions { view: view.clone(), board, welcome, api: for_nodes };
+    tokio::spawn(supervise::forever("welcome", move || welcome::publish_changes(about.clone(), sender.clone())));
+    let sessions = Sessions { view: view.clone(), fleet_publisher: board, welcome, api: for_nodes };
     let renewals = Arc::new(Renewals::default());
-    let leave = leave::ask(shared, &view, &renewals);
-    let fleet = FleetService { sessions, beats: beats.clone(), calls: calls.clone(), figures, leave };
-    let api = api.with_grpc(door::open(fleet, shared.store.clone(), shared.authority.trust().clone()));
+    let leave = fencing::lease_renewer(shared, &view, &renewals);
+    let fleet =
+        FleetService { sessions, beats: beats.clone(), calls: calls.clone(), usage_reports: usage, renew_lease: leave };
+    let api = api.with_grpc(grpc_auth::grpc_service(fleet, shared.store.clone(), shared.authority.trust().clone()));
     let serving = api.clone();
     let listener = tokio::net::TcpListener::from_std(listener)?;
     tokio::spawn(async move {
         if let Err(e) = serving.serve(listener, Some(tls), stop).await {
-            tracing::error!("the API's listener ended: {e:#}");
+            tracing::error!("the API listener failed: {e:#}");
         }
     });
     if options.controllers {
@@ -275,13 +284,15 @@ async fn start_api(
     Ok(api)
 }
 
-/// Objects whole, from this server's store.
-fn whole(shared: &Shared) -> Arc<Whole> {
+/// Returns a loader of full objects from this server's store.
+fn object_loader(shared: &ServerState) -> Arc<ObjectLoader> {
     let objects = shared.objects.clone();
-    Arc::new(move |object| feed::whole(&objects, &object.resource, &object.key, object.resource_version.parse().ok()?))
+    Arc::new(move |object| {
+        feed::full_object(&objects, &object.resource, &object.key, object.resource_version.parse().ok()?)
+    })
 }
 
-/// The names and addresses under which clients may find this server's API.
+/// Returns the certificate subject with all names and addresses of this server's API.
 fn subject(options: &Options, service_cidr: ServiceCidr) -> anyhow::Result<Subject> {
     let mut names: Vec<String> =
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(String::from).to_vec();
@@ -306,7 +317,7 @@ async fn wait_for_signal(store: &Store) {
     tokio::select! {
         _ = term.recv() => tracing::info!("stopping"),
         _ = int.recv() => tracing::info!("stopping"),
-        // The process goes on no longer than its replica: what supervises it starts it again.
+        // Exit when the store fails, so that the service manager restarts the process.
         _ = failure.wait_for(Option::is_some) => {}
     }
 }

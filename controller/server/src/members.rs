@@ -1,9 +1,9 @@
-//! The servers of the cluster, for an administrator: who they are, and taking one out for good.
+//! Server membership administration: listing and permanent removal.
 //!
-//! A server that was taken out is nobody from then on: the others know its key as a removed one (see the store's `role`). It has had the authority's key, though, so
-//! where it may be in wrong hands the authority is exchanged, too.
+//! The other servers reject a removed server's key (see the store's `role`). It has had the CA key, though, so rotate
+//! the CA too if it may be compromised.
 
-use super::Shared;
+use super::ServerState;
 use skiff_client::grpc;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
@@ -11,19 +11,20 @@ use skiff_store::{Error, Member, MemberChange, MemberId};
 use std::time::Duration;
 
 /// How long a server may take to respond before it is listed as down.
-const RESPONSE_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn failed(error: Error) -> NodeApiError {
     match error {
-        Error::Member { problem, .. } => NodeApiError::Refused(problem),
+        Error::Member { problem, .. } => NodeApiError::Rejected(problem),
         other => NodeApiError::Unavailable(other.to_string()),
     }
 }
 
-/// The members, each with whether its API responds. Without a quorum the list is this server's own, which is when it is needed most.
-pub async fn list(shared: &Shared) -> pb::MemberList {
+/// Lists the members and whether each API responds. Without a quorum, when the list is needed most, it comes from local
+/// state.
+pub async fn list(shared: &ServerState) -> pb::MemberList {
     let store = &shared.store;
-    let is_current = matches!(tokio::time::timeout(RESPONSE_MAX, store.barrier()).await, Ok(Ok(())));
+    let is_current = matches!(tokio::time::timeout(RESPONSE_TIMEOUT, store.barrier()).await, Ok(Ok(())));
     let leader = store.leadership().borrow().leader.filter(|_| is_current);
     let described = store.members().into_iter().map(async |member| {
         let is_up = member.id == store.id() || responds(shared, &member.client_addr).await;
@@ -35,12 +36,12 @@ pub async fn list(shared: &Shared) -> pb::MemberList {
 }
 
 /// Whether a server responds to a request at all. Every version serves this one from memory, if only to deny it.
-async fn responds(shared: &Shared, address: &str) -> bool {
-    let Ok(channel) = grpc::trusting(address, shared.authority.trust(), Some(&shared.own)) else { return false };
+async fn responds(shared: &ServerState, address: &str) -> bool {
+    let Ok(channel) = grpc::with_trust(address, shared.authority.trust(), Some(&shared.own)) else { return false };
     let mut client = grpc::client(channel);
-    match tokio::time::timeout(RESPONSE_MAX, client.witnesses(pb::NodeNames::default())).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, client.witnesses(pb::NodeNames::default())).await {
         Ok(Ok(_)) => true,
-        // A status that this side made of a transport error has that as its source.
+        // A status created locally from a transport error has that error as its source.
         Ok(Err(status)) => std::error::Error::source(&status).is_none(),
         Err(_) => false,
     }
@@ -62,16 +63,16 @@ fn record(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member 
     }
 }
 
-pub async fn remove(shared: &Shared, name: &str) -> Result<pb::MemberList, NodeApiError> {
+pub async fn remove(shared: &ServerState, name: &str) -> Result<pb::MemberList, NodeApiError> {
     let store = &shared.store;
     store.barrier().await.map_err(failed)?;
-    let id = find(&store.members(), name).map_err(NodeApiError::Refused)?;
+    let id = find(&store.members(), name).map_err(NodeApiError::Rejected)?;
     store.change_members(MemberChange::Remove(id)).await.map_err(failed)?;
     tracing::info!(server = name, "a server was removed from the cluster");
     Ok(list(shared).await)
 }
 
-/// The server of this name or id.
+/// Finds a server by name or ID.
 fn find(members: &[Member], name: &str) -> Result<MemberId, String> {
     let found = members.iter().find(|m| m.name == name || format!("{:x}", m.id) == name);
     found.map(|m| m.id).ok_or_else(|| {

@@ -1,6 +1,6 @@
-//! The node on a server's own machine: its agent, as a child process that is started again when it ends.
+//! The server's embedded agent, run as a child process and restarted when it exits.
 
-use super::{Options, Shared, join};
+use super::{Options, ServerState, join};
 use anyhow::Context as _;
 use jiff::SignedDuration;
 use skiff_apiserver::Client;
@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-/// How long the token is good with which the agent enrols.
-const TOKEN_LIFE: SignedDuration = SignedDuration::from_mins(10);
+/// Lifetime of the agent's join token.
+const TOKEN_TTL: SignedDuration = SignedDuration::from_mins(10);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// A client of this server's API, once that is ready.
 pub type ReadyApi = tokio::sync::watch::Receiver<Option<Client>>;
 
-/// Keeps the agent running until `stop`; then asks it to end. Its pods go on either way.
-pub async fn run(shared: Arc<Shared>, api: ReadyApi, stop: CancellationToken) {
+/// Supervises the agent until `stop`, then sends it SIGTERM. Its pods keep running either way.
+pub async fn run(shared: Arc<ServerState>, api: ReadyApi, stop: CancellationToken) {
     loop {
         match start(&shared, api.clone()).await {
             Ok(mut agent) => tokio::select! {
@@ -35,7 +35,7 @@ pub async fn run(shared: Arc<Shared>, api: ReadyApi, stop: CancellationToken) {
                     return;
                 }
             },
-            Err(e) => tracing::warn!("this machine's agent was not started, trying again: {e:#}"),
+            Err(e) => tracing::warn!("could not start this machine's agent, retrying: {e:#}"),
         }
         tokio::select! {
             () = tokio::time::sleep(RESTART_AFTER) => {}
@@ -44,7 +44,7 @@ pub async fn run(shared: Arc<Shared>, api: ReadyApi, stop: CancellationToken) {
     }
 }
 
-/// Completes when this server has to restart because the machine has got another address. Its node follows, as it is given `--advertise`.
+/// Completes when the host's address has changed and the server must restart. The agent inherits the new address.
 pub async fn follow_address(options: &Options) {
     let is_detected = options.advertise_is_detected;
     let detect = move || skiff_daemon::address::default_address().ok().filter(|_| is_detected);
@@ -52,14 +52,15 @@ pub async fn follow_address(options: &Options) {
     skiff_daemon::process::request_restart();
 }
 
-async fn start(shared: &Shared, mut api: ReadyApi) -> anyhow::Result<tokio::process::Child> {
+async fn start(shared: &ServerState, mut api: ReadyApi) -> anyhow::Result<tokio::process::Child> {
     let token = Token::generate(shared.authority.ca().hash()?, Role::Agent);
     let text = token.to_string();
     let accept = async move {
         let client = api.wait_for(Option::is_some).await?.clone().context("the API is not ready")?;
-        join::accept_token(&client, &token, Some(TOKEN_LIFE)).await
+        join::accept_token(&client, &token, Some(TOKEN_TTL)).await
     };
-    // A node that has joined needs the token only if its Node was deleted. It starts at once, so that the other servers hear it while this one starts.
+    // A joined node needs the token only if its Node was deleted. Start it immediately, so that other servers receive
+    // its heartbeats while this one starts.
     if shared.options.data_dir.join("agent/node.crt").exists() {
         tokio::spawn(async move {
             accept
@@ -69,8 +70,8 @@ async fn start(shared: &Shared, mut api: ReadyApi) -> anyhow::Result<tokio::proc
     } else {
         accept.await?;
     }
-    let mut command = Command::from(skiff_daemon::process::own_command());
-    // Other users of this machine may read a command line, not an environment.
+    let mut command = Command::from(skiff_daemon::process::self_command());
+    // Other users can read a command line but not an environment.
     command.args(arguments(&shared.options)).env("SKIFF_TOKEN", text);
     // SAFETY: between fork and exec only one system call is made, which allocates nothing.
     unsafe {
@@ -81,12 +82,12 @@ async fn start(shared: &Shared, mut api: ReadyApi) -> anyhow::Result<tokio::proc
     command.spawn().context("starting this machine's agent")
 }
 
-/// The agent's command line: what the server was told about its own machine. Authorities of registries are found in the data directory, which is the same one.
+/// Builds the agent's arguments from the server's node flags. Registry CAs are found through the shared data directory.
 fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     let Options { name, data_dir, listen, .. } = options;
     let server = format!("127.0.0.1:{}", listen.port());
-    let words = ["agent", "--server", &server, "--node-name", name, "--data-dir"];
-    let mut arguments: Vec<std::ffi::OsString> = words.iter().map(Into::into).collect();
+    let base = ["agent", "--server", &server, "--node-name", name, "--data-dir"];
+    let mut arguments: Vec<std::ffi::OsString> = base.iter().map(Into::into).collect();
     arguments.push(data_dir.into());
     arguments.extend(options.agent_flags.iter().flatten().cloned());
     arguments

@@ -1,4 +1,5 @@
-//! From the API server to a node: its requests for logs, exec, attach and port-forward become calls that the agent answers with a stream.
+//! Connects the API server to node agents: log, exec, attach and port-forward requests become calls for which the agent
+//! opens a stream.
 
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
@@ -10,24 +11,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a program may take to read the input of a client that has left.
+/// How long a program may take to read the input of a disconnected client.
 const DRAIN_MAX: Duration = Duration::from_secs(300);
 /// Only [`DRAINS`] streams at a time may take longer than this: they hold memory, and no connection limit bounds them.
 const DRAIN_MIN: Duration = Duration::from_secs(5);
 static DRAINS: Semaphore = Semaphore::const_new(64);
 
-/// Opens streams to agents that listen to this server.
-pub struct Connector {
+/// Opens streams to the agents connected to this server.
+pub struct AgentConnector {
     calls: Arc<Calls>,
 }
 
-impl Connector {
+impl AgentConnector {
     pub fn new(calls: Arc<Calls>) -> Self {
-        Connector { calls }
+        AgentConnector { calls }
     }
 }
 
-impl NodeConnector for Connector {
+impl NodeConnector for AgentConnector {
     fn open(&self, node: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
         let (calls, node) = (self.calls.clone(), node.to_owned());
         Box::pin(async move {
@@ -36,20 +37,22 @@ impl NodeConnector for Connector {
                 NodeRequest::Exec { stdin: true, tty: false, .. } | NodeRequest::Attach { stdin: true, tty: false, .. }
             );
             let stream = calls.open(&node, call(request)).await;
-            let stream = stream.map_err(|e| Status::service_unavailable(format!("{e}; see that its agent runs")))?;
+            let stream =
+                stream.map_err(|e| Status::service_unavailable(format!("{e}; check that its agent is running")))?;
             let (ours, theirs) = NodeStream::pair();
-            tokio::spawn(join(stream, theirs, drains));
+            tokio::spawn(relay(stream, theirs, drains));
             Ok(ours)
         })
     }
 }
 
-/// Copies frames both ways, each way on its own: a full queue in one must not stop the other. Ends when the node's half
-/// has ended and everything was handed on, or when the client is gone, which the node is told.
+/// Relays frames in both directions independently, so that a full queue in one cannot block the other. Returns when the
+/// node's side is closed and flushed, or when the client disconnects, in which case the node is notified.
 ///
-/// With `drains`, a client's input is delivered to its end first, followed by frames that close stdin and stdout. Older agents ignore the second.
-async fn join(stream: CallStream, client: NodeStream, drains: bool) {
-    let CallStream { send: to_node, receive: mut from_node, over } = stream;
+/// With `drains`, the client's remaining input is delivered first, followed by frames that close stdin and stdout.
+/// Older agents ignore the second.
+async fn relay(stream: CallStream, client: NodeStream, drains: bool) {
+    let CallStream { send: to_node, receive: mut from_node, cancel_handle: over } = stream;
     let NodeStream { send: to_client, receive: mut from_client } = client;
     let down = async {
         while let Some(frame) = from_node.recv().await {
@@ -73,7 +76,7 @@ async fn join(stream: CallStream, client: NodeStream, drains: bool) {
                 .send(pb::Frame { id: String::new(), channel: channel::CLOSE.into(), data: vec![closed].into() })
                 .await;
         }
-        // It sends no more, but may still listen.
+        // The client has stopped sending but may still be reading.
         std::future::pending::<()>().await;
     };
     let gone = async {
@@ -91,7 +94,7 @@ async fn join(stream: CallStream, client: NodeStream, drains: bool) {
         () = gone => false,
     };
     if !ended {
-        over.tell().await;
+        over.cancel().await;
     }
 }
 
@@ -137,7 +140,7 @@ fn call(request: NodeRequest) -> pb::call::Kind {
     }
 }
 
-/// The node that a certificate (DER) is of: by its name, and by the group that only nodes' certificates are in.
+/// Returns the node name of a DER certificate, if it has a node's common name and group.
 pub fn name_in(der: &[u8]) -> Option<String> {
     let is_node = skiff_identity::organization(der).as_deref() == Some("system:nodes");
     skiff_identity::common_name(der)?.strip_prefix("system:node:").filter(|_| is_node).map(str::to_owned)
@@ -148,7 +151,7 @@ pub fn is_server(der: &[u8]) -> bool {
     skiff_identity::organization(der).as_deref() == Some("system:skiff-servers")
 }
 
-/// Whether a certificate (DER) is an administrator's or a server's: these may hand images to the cluster.
+/// Whether a DER certificate belongs to an administrator or a server, which may upload images.
 pub fn is_trusted(der: &[u8]) -> bool {
     matches!(skiff_identity::organization(der).as_deref(), Some("system:masters" | "system:skiff-servers"))
 }

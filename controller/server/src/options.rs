@@ -1,50 +1,50 @@
 //! Startup options of a server.
 
-use skiff_apiserver::{AdmissionOptions, AuditOptions, AuthorizerOptions, SignInOptions};
+use skiff_apiserver::{AdmissionOptions, AuditOptions, AuthenticationOptions, AuthorizerOptions};
 use skiff_client::registries::PullArgs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-/// How a server is started.
+/// Server startup options.
 #[derive(Clone)]
 pub struct Options {
     pub name: String,
     pub data_dir: PathBuf,
-    /// Where the API listens.
+    /// The API's listen address.
     pub listen: SocketAddr,
     /// The address at which peers and agents reach this server.
     pub advertise: IpAddr,
-    /// `advertise` was not given, so the server follows the machine's address when that changes.
+    /// `advertise` was autodetected, so the server follows changes of the host's address.
     pub advertise_is_detected: bool,
     pub peer_port: u16,
     /// `host:port` of a server of the cluster to join, and a server's token, which is needed only the first time.
     pub join: Option<(String, Option<String>)>,
-    /// Further names and addresses for the API's certificate.
+    /// Additional SANs for the API certificate.
     pub tls_san: Vec<String>,
     pub cluster_cidr: String,
     pub service_cidr: String,
-    /// Of a node's part of the pods' addresses: for IPv4 and for IPv6.
+    /// Prefix lengths of a node's IPv4 and IPv6 pod CIDRs.
     pub node_prefixes: [u8; 2],
-    /// Addresses that load balancers may have for themselves.
+    /// Addresses that can be allocated to load balancers.
     pub balancer_pool: Vec<IpAddr>,
     pub token_file: Option<PathBuf>,
-    /// Whose tokens are taken beside the cluster's own.
-    pub sign_in: SignInOptions,
-    /// Who decides what users may do.
+    /// External authentication (OIDC and token webhook).
+    pub authentication: AuthenticationOptions,
+    /// Authorizer configuration.
     pub authorizers: AuthorizerOptions,
-    /// Rules for writes that are in force beside the usual ones.
+    /// Admission plugins in addition to the defaults.
     pub admission: AdmissionOptions,
-    /// How many requests are answered at the same time.
+    /// Maximum number of requests in flight.
     pub requests: u32,
-    /// Who hears of requests, and of which.
+    /// Audit policy and backends.
     pub audit: Option<AuditOptions>,
-    /// Tokens to accept from the start (made with the CA beforehand).
+    /// Pre-generated join tokens to accept from startup.
     pub bootstrap_tokens: Vec<String>,
-    /// How long after a node is lost its replicas get spares, milliseconds.
+    /// Milliseconds after a node is lost until its replicas get replacement pods.
     pub eviction_grace_ms: i64,
     /// The failover policy of stateful pods that have no annotation.
     pub stateful_failover: skiff_api::fencing::Failover,
-    /// How long the certificates that this server gives out are good.
+    /// Lifetime of the certificates that this server issues.
     pub certificate_life: jiff::SignedDuration,
     pub anonymous: bool,
     /// Run controllers and scheduler when this server leads.
@@ -52,15 +52,16 @@ pub struct Options {
     /// Node flags for the agent that the server runs as a child process. `None` runs no agent.
     pub agent_flags: Option<Vec<std::ffi::OsString>>,
     pub host: HostNetwork,
-    /// Kinds (`resource` or `resource.group`) that are sealed in the store.
+    /// Resources (`resource` or `resource.group`) to encrypt at rest.
     pub sealed: Vec<String>,
-    /// How other registries are reached.
+    /// External registry settings.
     pub registries: PullArgs,
-    /// Further names (`host:port`) under which clients know this cluster's own registry of images.
+    /// Additional names (`host:port`) of the cluster's image registry.
     pub registry_names: Vec<String>,
 }
 
-/// The server's operations on the host's network. The agent's crates implement them, and the controller may not import those.
+/// The server's operations on the host's network. The agent's crates implement them, and the controller may not import
+/// those.
 #[derive(Clone, Copy)]
 pub struct HostNetwork {
     /// Checks that a pod CIDR and a Service CIDR overlap neither each other nor a route of the host.
@@ -75,7 +76,7 @@ pub type OpenFirewall = fn([u16; 2], PeerAddresses) -> anyhow::Result<()>;
 pub type PeerAddresses = Box<dyn Fn() -> Option<std::collections::BTreeSet<IpAddr>> + Send>;
 
 impl Options {
-    /// Where others reach the API of this server.
+    /// Returns the advertised API address.
     pub(crate) fn api_addr(&self) -> String {
         SocketAddr::new(self.advertise, self.listen.port()).to_string()
     }

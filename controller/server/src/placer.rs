@@ -1,120 +1,122 @@
-//! The scheduler of one term at one moment, without waiting: it takes in news, decides, and learns what became of its decisions. Who waits for the moments
-//! is the [task](super::scheduling), or a simulation.
+//! The scheduling loop as a synchronous state machine (`Placer`): it applies cluster changes, picks nodes for pods and
+//! processes binding results. The [task](super::scheduling) or a simulation drives it.
 
 use serde_json::json;
 use skiff_api::status::Status;
 use skiff_api::{bug, kinds};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_daemon::supervise;
-use skiff_manager::Leading;
+use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Of pods that reserve one claim at the same time, one succeeds in each attempt. Who is left waits for another turn.
+/// When pods reserve one ResourceClaim concurrently, one succeeds per attempt. The rest are rescheduled after this many
+/// attempts.
 const CLAIM_ATTEMPTS: usize = 32;
 
-/// See the module. It begins with everything that the view shows.
+/// The scheduler of one term. It starts from the full view.
 pub struct Placer {
-    leading: Leading,
+    leading: LeaderContext,
     client: Client,
     scheduler: Scheduler,
-    heard: Heard,
-    /// Pods that let go of claims, for as long as that is being written.
-    letting_go: Vec<(Key, Weak<[ClaimWrite]>)>,
+    pending: PendingChanges,
+    /// Pods whose claim releases are still being written.
+    releasing: Vec<(Key, Weak<[ClaimWrite]>)>,
 }
 
-/// A decision that is to be carried out.
-pub struct Placing {
-    leading: Leading,
+/// A scheduling decision to execute.
+pub struct Placement {
+    leading: LeaderContext,
     client: Client,
     claims: Arc<[ClaimWrite]>,
     pub decision: Decision,
 }
 
-/// What became of a decision.
+/// The result of executing a decision.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum PlacementOutcome {
     Done,
-    Refused { pod: Key, uid: String, why: String },
-    NotTold { pod: Key, uid: String, why: String },
+    Rejected { pod: Key, uid: String, reason: String },
+    StatusNotWritten { pod: Key, uid: String, reason: String },
 }
 
 impl Placer {
-    pub fn new(leading: Leading) -> Placer {
+    pub fn new(leading: LeaderContext) -> Placer {
         let client = client(&leading);
-        let heard = Heard { everything: true, ..Heard::default() };
-        Placer { leading, client, scheduler: Scheduler::default(), heard, letting_go: Vec::new() }
+        let pending = PendingChanges { everything: true, ..PendingChanges::default() };
+        Placer { leading, client, scheduler: Scheduler::default(), pending, releasing: Vec::new() }
     }
 
-    /// News that is taken in at the next decisions.
+    /// Queues changes for the next call of `decide`.
     pub fn note(&mut self, changes: Changes) {
         match changes {
-            Changes::Everything => self.heard.everything |= !bug!("scheduler_misses_news"),
-            Changes::These(changes) => self.heard.changes.push(changes),
+            Changes::Everything => self.pending.everything |= !bug!("scheduler_misses_news"),
+            Changes::These(changes) => self.pending.changes.push(changes),
         }
     }
 
-    /// Decides for the pods whose turn it is, at most `room` of them; `elapsed` is since the term began. The view is looked at only where there is news.
-    pub fn decide(&mut self, elapsed: Duration, room: usize) -> Vec<Placing> {
+    /// Schedules at most `limit` due pods. `elapsed` is the time since the term started. Only changed objects are
+    /// reread from the view, or all of them if changes were missed.
+    pub fn decide(&mut self, elapsed: Duration, limit: usize) -> Vec<Placement> {
         if self.leading.view.read().revision < self.leading.from_revision {
             return Vec::new();
         }
-        let heard = std::mem::take(&mut self.heard);
-        if heard.everything {
+        let pending = std::mem::take(&mut self.pending);
+        if pending.everything {
             self.scheduler.reset(&self.leading.view.read());
-        } else if !heard.changes.is_empty() {
+        } else if !pending.changes.is_empty() {
             let view = self.leading.view.read();
-            heard.changes.iter().for_each(|changes| self.scheduler.update(&view, changes));
+            pending.changes.iter().for_each(|changes| self.scheduler.update(&view, changes));
         }
         let outside = self.leading.api.outside();
-        let decisions = self.scheduler.place(elapsed, room, &mut || outside.random());
-        self.letting_go.retain(|(_, writes)| writes.strong_count() > 0);
-        decisions.into_iter().filter_map(|decision| self.placing(decision, elapsed)).collect()
+        let decisions = self.scheduler.place(elapsed, limit, &mut || outside.random());
+        self.releasing.retain(|(_, writes)| writes.strong_count() > 0);
+        decisions.into_iter().filter_map(|decision| self.placement(decision, elapsed)).collect()
     }
 
-    fn placing(&mut self, decision: Decision, elapsed: Duration) -> Option<Placing> {
+    fn placement(&mut self, decision: Decision, elapsed: Duration) -> Option<Placement> {
         let claims: Arc<[_]> = self.scheduler.claim_writes(&decision).into();
         let has_claims = |pod| self.leading.view.read().pods.get(pod).is_some_and(|pod| !pod.devices.is_empty());
         match &decision {
             Decision::Unschedulable { pod, .. } if !claims.is_empty() || has_claims(pod) => {
-                self.letting_go.push((pod.clone(), Arc::downgrade(&claims)))
+                self.releasing.push((pod.clone(), Arc::downgrade(&claims)))
             }
-            // The older write could come last, and leave it bound without its devices, or said to be unschedulable.
-            Decision::Bind { pod, uid, .. } if self.letting_go.iter().any(|(other, _)| other == pod) => {
+            // The older write could land last, leaving the pod bound without its devices or marked unschedulable.
+            Decision::Bind { pod, uid, .. } if self.releasing.iter().any(|(other, _)| other == pod) => {
                 self.scheduler.forget(pod, uid, elapsed);
                 return None;
             }
             _ => {}
         }
-        Some(Placing { leading: self.leading.clone(), client: self.client.clone(), claims, decision })
+        Some(Placement { leading: self.leading.clone(), client: self.client.clone(), claims, decision })
     }
 
-    pub fn learn(&mut self, outcome: Outcome, elapsed: Duration) {
+    pub fn record_outcome(&mut self, outcome: PlacementOutcome, elapsed: Duration) {
         match outcome {
-            Outcome::Done => {}
-            Outcome::Refused { .. } if bug!("refused_binding_forgotten") => {}
-            Outcome::Refused { pod, uid, why } => {
-                tracing::debug!(%pod, "a pod was not bound, its turn comes again: {why}");
+            PlacementOutcome::Done => {}
+            PlacementOutcome::Rejected { .. } if bug!("refused_binding_forgotten") => {}
+            PlacementOutcome::Rejected { pod, uid, reason } => {
+                tracing::debug!(%pod, "binding failed, the pod will be retried: {reason}");
                 self.scheduler.forget(&pod, &uid, elapsed);
             }
-            Outcome::NotTold { pod, uid, why } => {
-                tracing::debug!(%pod, "a pod was not told why it waits, it is told at its next turn: {why}");
-                self.scheduler.not_told(&pod, &uid);
+            PlacementOutcome::StatusNotWritten { pod, uid, reason } => {
+                tracing::debug!(%pod, "could not update the unschedulable pod's status, will retry: {reason}");
+                self.scheduler.report_failed(&pod, &uid);
             }
         }
     }
 
-    /// When there may be something to decide though nothing happens, since the term began.
+    /// Returns when a pod next becomes due without any change, relative to the term's start.
     pub fn next_due(&self) -> Option<Duration> {
         self.scheduler.next_due()
     }
 }
 
-/// The API as the scheduler has it, for writes that end with this term.
-fn client(leading: &Leading) -> Client {
+/// Returns the scheduler's API client, whose writes are fenced to this term.
+fn client(leading: &LeaderContext) -> Client {
     let user = UserInfo::system("system:kube-scheduler");
     leading.api.client(user).with_manager("kube-scheduler").fenced(if bug!("bindings_of_any_term") {
         0
@@ -123,37 +125,39 @@ fn client(leading: &Leading) -> Client {
     })
 }
 
-/// News that was received and is not taken in yet.
+/// Changes that were received but not yet applied.
 #[derive(Default)]
-struct Heard {
+struct PendingChanges {
     changes: Vec<Arc<[Change]>>,
-    /// Some was missed, or the view began anew.
+    /// Changes were missed, or the view was rebuilt.
     everything: bool,
 }
 
-impl Placing {
-    /// What `leading` is to write.
-    pub fn new(leading: Leading, decision: Decision) -> Placing {
-        Placing { client: client(&leading), leading, claims: Arc::new([]), decision }
+impl Placement {
+    /// Wraps a decision for `leading` to write.
+    pub fn new(leading: LeaderContext, decision: Decision) -> Placement {
+        Placement { client: client(&leading), leading, claims: Arc::new([]), decision }
     }
 
     /// Writes the decision.
-    pub async fn carry_out(self) -> Outcome {
-        let Placing { leading, client, claims, decision } = self;
+    pub async fn execute(self) -> PlacementOutcome {
+        let Placement { leading, client, claims, decision } = self;
         let (Decision::Bind { pod, uid, .. }
         | Decision::Preempt { pod, uid, .. }
         | Decision::Unschedulable { pod, uid, .. }
         | Decision::Failed { pod, uid, .. }) = &decision;
         let (pod, uid) = (pod.clone(), uid.clone());
-        let done = supervise::caught_async("scheduler", &pod, write(&leading, &client, &decision, &claims)).await;
-        let why = match done {
-            Ok(Ok(())) => return Outcome::Done,
+        let done = supervise::catch_panic_async("scheduler", &pod, write(&leading, &client, &decision, &claims)).await;
+        let reason = match done {
+            Ok(Ok(())) => return PlacementOutcome::Done,
             Ok(Err(status)) => status.message,
             Err(panicked) => panicked.0,
         };
         match decision {
-            Decision::Bind { .. } | Decision::Preempt { .. } => Outcome::Refused { pod, uid, why },
-            Decision::Unschedulable { .. } | Decision::Failed { .. } => Outcome::NotTold { pod, uid, why },
+            Decision::Bind { .. } | Decision::Preempt { .. } => PlacementOutcome::Rejected { pod, uid, reason },
+            Decision::Unschedulable { .. } | Decision::Failed { .. } => {
+                PlacementOutcome::StatusNotWritten { pod, uid, reason }
+            }
         }
     }
 }
@@ -170,9 +174,9 @@ fn note(pod: &Key, uid: &str, warning: bool, reason: &'static str, message: Stri
     }
 }
 
-/// Says in a pod's status that it fits nowhere; `node`: where it will get room.
-async fn say_why(
-    leading: &Leading,
+/// Marks a pod unschedulable. `node` is its nominated node, if any.
+async fn mark_unschedulable(
+    leading: &LeaderContext,
     client: &Client,
     (pod, uid): (&Key, &str),
     message: &str,
@@ -182,14 +186,14 @@ async fn say_why(
     let generation = leading.view.read().pods.get(pod).and_then(|p| p.generation);
     let condition = json!({"type": "PodScheduled", "observedGeneration": generation, "status": "False", "reason": "Unschedulable", "message": message,
         "lastProbeTime": null, "lastTransitionTime": skiff_api::meta::format_time(leading.api.outside().now())});
-    // Null takes back what was promised before.
+    // Null clears an earlier nomination.
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition], "nominatedNodeName": node}});
     client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await.map(drop)
 }
 
-/// Ends a pod for one of higher priority: first it is told why. One that is gone is no failure.
+/// Preempts a pod: sets its DisruptionTarget condition, then deletes it. A missing pod is not an error.
 async fn preempt(
-    leading: &Leading,
+    leading: &LeaderContext,
     client: &Client,
     (pod, uid): (&Key, &str),
     by: &str,
@@ -200,9 +204,9 @@ async fn preempt(
         "message": "default-scheduler: preempting to accommodate a higher priority pod",
         "lastTransitionTime": skiff_api::meta::format_time(leading.api.outside().now())});
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
-    let told = client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await;
+    let patched = client.patch(&pods, &pod.namespace, &pod.name, "status", PatchType::Strategic, &patch).await;
     let options = DeleteOptions { uid: Some(uid.to_owned()), ..DeleteOptions::default() };
-    let ended = match told {
+    let ended = match patched {
         Ok(_) => client.delete(&pods, &pod.namespace, &pod.name, &options).await,
         refused => refused,
     };
@@ -217,12 +221,12 @@ async fn preempt(
     }
 }
 
-/// Reserves claims of devices for a pod, or lets go of them.
+/// Reserves or releases a pod's ResourceClaims.
 async fn write_claims(client: &Client, (pod, uid): (&Key, &str), claims: &[ClaimWrite]) -> Result<(), Status> {
     let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
     let kind = kinds::by_resource("resource.k8s.io", "v1", "resourceclaims")
         .ok_or_else(|| Status::internal_error("no claims"))?;
-    // A binding that got no answer may have been written all the same.
+    // A binding whose response was lost may still have been written.
     if !skiff_api::meta::str_at(&client.get(&pods, &pod.namespace, &pod.name).await?, &["spec", "nodeName"]).is_empty()
     {
         return Ok(());
@@ -244,7 +248,12 @@ async fn write_claims(client: &Client, (pod, uid): (&Key, &str), claims: &[Claim
     Ok(())
 }
 
-async fn write(leading: &Leading, client: &Client, decision: &Decision, claims: &[ClaimWrite]) -> Result<(), Status> {
+async fn write(
+    leading: &LeaderContext,
+    client: &Client,
+    decision: &Decision,
+    claims: &[ClaimWrite],
+) -> Result<(), Status> {
     let note = match decision {
         Decision::Bind { pod, uid, node } => {
             if !claims.is_empty()
@@ -263,14 +272,14 @@ async fn write(leading: &Leading, client: &Client, decision: &Decision, claims: 
         }
         Decision::Failed { pod, uid, message } => note(pod, uid, true, "FailedScheduling", message.clone()),
         Decision::Preempt { pod, uid, node, victims, message } => {
-            say_why(leading, client, (pod, uid), message, Some(node)).await?;
+            mark_unschedulable(leading, client, (pod, uid), message, Some(node)).await?;
             for (victim, of) in victims {
                 preempt(leading, client, (victim, of), uid, node).await?;
             }
             note(pod, uid, true, "FailedScheduling", message.clone())
         }
         Decision::Unschedulable { pod, uid, message } => {
-            say_why(leading, client, (pod, uid), message, None).await?;
+            mark_unschedulable(leading, client, (pod, uid), message, None).await?;
             if !claims.is_empty() {
                 Box::pin(write_claims(client, (pod, uid), claims)).await?;
             }
@@ -288,8 +297,8 @@ mod tests {
     use skiff_apiserver::node::NoNodes;
     use skiff_apiserver::{ApiServer, Config, TokenSigner};
 
-    /// A leader whose cluster has the pods `urgent` and `victim`; their uids.
-    async fn leader() -> (Leading, [String; 2]) {
+    /// Creates a leader whose cluster has the pods `urgent` and `victim`, and returns their UIDs.
+    async fn leader() -> (LeaderContext, [String; 2]) {
         let config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         let api = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).unwrap();
         api.ready().await;
@@ -317,7 +326,7 @@ mod tests {
         };
         let (term, liveness) = (api.store().leadership().borrow().term, tokio::sync::watch::channel(Arc::default()).1);
         (
-            Leading {
+            LeaderContext {
                 api,
                 term,
                 from_revision: 0,
@@ -333,11 +342,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_each_decision_writes() {
+    async fn decisions_write_expected_objects() {
         let (leading, [urgent, victim]) = leader().await;
         let check = async |decision: Decision, outcome: &str, (pod, field): (&str, &str), expect: Value| {
             let what = format!("{decision:?}");
-            let became = format!("{:?}", Placing::new(leading.clone(), decision).carry_out().await);
+            let became = format!("{:?}", Placement::new(leading.clone(), decision).execute().await);
             assert!(became.starts_with(outcome), "{what}: {became}");
             let pods = kinds::by_resource("", "v1", "pods").unwrap();
             let pod = client(&leading).find(&pods, "default", pod).await.unwrap().unwrap();
@@ -350,17 +359,17 @@ mod tests {
             let victims = vec![(Key::new("default", name), uid.into())];
             Decision::Preempt { pod: pod(), uid: urgent.clone(), node: "n1".into(), victims, message: "full".into() }
         };
-        let (why, promised) = (("urgent", "/status/conditions/0/message"), ("urgent", "/status/nominatedNodeName"));
+        let (reason, promised) = (("urgent", "/status/conditions/0/message"), ("urgent", "/status/nominatedNodeName"));
         let (node, grace) = (("urgent", "/spec/nodeName"), ("victim", "/metadata/deletionGracePeriodSeconds"));
-        check(wait("of a namesake"), "NotTold", why, Value::Null).await;
-        check(wait(&urgent), "Done", why, json!("full")).await;
+        check(wait("of a namesake"), "StatusNotWritten", reason, Value::Null).await;
+        check(wait(&urgent), "Done", reason, json!("full")).await;
         check(preempt("gone", "u"), "Done", promised, json!("n1")).await;
         check(wait(&urgent), "Done", promised, Value::Null).await;
-        // Whatever is answered for a victim that was replaced, its namesake stays.
+        // If the victim was replaced, the new pod with the same name must survive.
         check(preempt("victim", "of a namesake"), "", grace, Value::Null).await;
         check(preempt("victim", &victim), "Done", grace, json!(30)).await;
-        check(bind("of a namesake", "n2"), "Refused", node, Value::Null).await;
+        check(bind("of a namesake", "n2"), "Rejected", node, Value::Null).await;
         check(bind(&urgent, "n1"), "Done", node, json!("n1")).await;
-        check(bind(&urgent, "n2"), "Refused", node, json!("n1")).await;
+        check(bind(&urgent, "n2"), "Rejected", node, json!("n1")).await;
     }
 }

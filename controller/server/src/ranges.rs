@@ -1,20 +1,20 @@
-//! The cluster's addresses as the operator gives them: for pods and for Services, of one family or of both.
+//! Parses and validates the cluster's pod and Service CIDRs, single-stack or dual-stack.
 
 use anyhow::{Context as _, ensure};
 use skiff_reconcile::PodRange;
 use skiff_types::cidr::Cidr;
 use std::net::IpAddr;
 
-/// Services have one range for each family, pods one or more; the first of both are of the same.
+/// One Service CIDR per family, and one or more pod CIDRs. Both lists start with the same family.
 #[derive(Debug)]
-pub struct Ranges {
+pub struct ClusterCidrs {
     pub pods: Vec<PodRange>,
     pub services: Vec<skiff_apiserver::ServiceCidr>,
 }
 
-impl Ranges {
-    /// `node_prefixes`: of a node's part, for IPv4 and for IPv6. `advertise`: this server's address.
-    pub fn read(pods: &str, services: &str, node_prefixes: [u8; 2], advertise: IpAddr) -> anyhow::Result<Ranges> {
+impl ClusterCidrs {
+    /// `node_prefixes` are the IPv4 and IPv6 prefix lengths of a node's pod CIDR. `advertise` is this server's address.
+    pub fn read(pods: &str, services: &str, node_prefixes: [u8; 2], advertise: IpAddr) -> anyhow::Result<ClusterCidrs> {
         let pods = Cidr::list(pods).context("--cluster-cidr")?;
         let services = Cidr::of_each_family(services).context("--service-cidr")?;
         let families =
@@ -25,13 +25,13 @@ impl Ranges {
         );
         ensure!(
             services[0].is_of_family(advertise),
-            "pods find the API in {}, and this server is at {advertise}: give --advertise an address of that family, or name the other family first",
+            "pods reach the API in {}, but this server is at {advertise}: give --advertise an address of that family, or list the other family first",
             services[0]
         );
         for (at, range) in pods.iter().enumerate() {
             if let Some(other) = pods[..at].iter().chain(&services).find(|other| other.overlaps(range)) {
                 anyhow::bail!(
-                    "the ranges {range} and {other} overlap: give --cluster-cidr and --service-cidr ranges apart"
+                    "the ranges {range} and {other} overlap: use disjoint --cluster-cidr and --service-cidr ranges"
                 );
             }
         }
@@ -39,14 +39,14 @@ impl Ranges {
             let node_prefix = node_prefixes[usize::from(range.base().is_ipv6())];
             ensure!(
                 range.prefix() <= node_prefix,
-                "--cluster-cidr {range} has no room for one node's /{node_prefix}: widen it, or see --node-cidr-mask-size-ipv4 and -ipv6"
+                "--cluster-cidr {range} is too small for one node's /{node_prefix}: widen it, or see --node-cidr-mask-size-ipv4 and -ipv6"
             );
             Ok(PodRange { base: range.base(), prefix: range.prefix(), node_prefix })
         };
         let services = services
             .iter()
-            .map(|range| range.to_string().parse().map_err(|why| anyhow::anyhow!("--service-cidr: {why}")));
-        Ok(Ranges {
+            .map(|range| range.to_string().parse().map_err(|error| anyhow::anyhow!("--service-cidr: {error}")));
+        Ok(ClusterCidrs {
             pods: pods.iter().map(parted).collect::<Result<_, _>>()?,
             services: services.collect::<Result<_, _>>()?,
         })
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn families_must_fit_each_other() {
         let check = |pods: &str, services: &str, advertise: &str, expect: &str| {
-            let read = Ranges::read(pods, services, [24, 64], advertise.parse().unwrap());
+            let read = ClusterCidrs::read(pods, services, [24, 64], advertise.parse().unwrap());
             let said = read.map_or_else(|error| format!("{error:#}"), |ranges| format!("{} ranges", ranges.pods.len()));
             assert!(said.contains(expect), "{pods} {services}: {said}");
         };
@@ -70,7 +70,7 @@ mod tests {
         check("10.42.0.0/16,fd42::/56", "10.43.0.0/16", "192.0.2.1", "the same families");
         check("10.42.0.0/16,fd42::/56,10.52.0.0/16", "10.43.0.0/16,fd43::/112", "192.0.2.1", "3 ranges");
         check("10.42.0.0/16,10.42.128.0/17", "10.43.0.0/16", "192.0.2.1", "overlap");
-        check("fd42::/80", "fd43::/112", "fd31::1", "no room");
+        check("fd42::/80", "fd43::/112", "fd31::1", "too small");
         check("10.42.0.0/16", "10.43.0.0/31", "192.0.2.1", "8 to 30");
     }
 }

@@ -1,35 +1,36 @@
-//! A server's own certificate, made anew at half of its life, for the same key: it holds the authority. Connections that are open go on, those between the servers' stores
-//! too; new ones show the new certificate.
+//! Renews the server's certificate at half its lifetime, with the same key and the local CA. Open connections,
+//! including store peers, are unaffected; new ones use the new certificate.
 
-use super::Shared;
+use super::ServerState;
 use skiff_identity::Subject;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// It is looked at least this often, so that a clock that is set does not matter for long.
-const LOOK: Duration = Duration::from_secs(3600);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum interval between checks, in case the clock jumps.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs as long as the process. `subject`: whom the certificate is for.
-pub async fn run(shared: Arc<Shared>, subject: Subject) {
+/// Runs for the life of the process. `subject` is the certificate's subject.
+pub async fn run(shared: Arc<ServerState>, subject: Subject) {
     loop {
-        tokio::time::sleep(shared.own.pair().renewal_in().clamp(LOOK_AGAIN, LOOK)).await;
-        let _turn = shared.authority.turn();
+        tokio::time::sleep(shared.own.pair().renewal_in().clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)).await;
+        let _turn = shared.authority.lock();
         if !shared.own.pair().renewal_due() {
             continue;
         }
         match renew(&shared, &subject) {
             Ok(()) => tracing::info!("this server's certificate was renewed"),
-            Err(e) => tracing::error!("this server's certificate could not be renewed, trying again: {e:#}"),
+            Err(e) => tracing::error!("could not renew this server's certificate, retrying: {e:#}"),
         }
-        if let Err(e) = super::files_for_people(&shared) {
+        if let Err(e) = super::write_admin_kubeconfig(&shared) {
             tracing::error!("the administrator's kubeconfig could not be renewed: {e:#}");
         }
     }
 }
 
-/// For who has the [turn](super::authority::Authority::turn). The store first: what is due is judged by what the API shows.
-pub fn renew(shared: &Shared, subject: &Subject) -> anyhow::Result<()> {
+/// The caller must hold the [lock](super::authority::ClusterCa::lock). The store's certificate is replaced first,
+/// because the API's determines whether renewal is due.
+pub fn renew(shared: &ServerState, subject: &Subject) -> anyhow::Result<()> {
     let pair = shared.authority.ca().issue_for(subject, &shared.own.pair().key)?;
     shared.peer_tls.replace(&super::peer_pem(&shared.authority.bundle(), pair.clone()))?;
     Ok(shared.own.replace(pair)?)

@@ -1,19 +1,19 @@
-//! What agents report, as objects of the API have it: their words beside those of others.
+//! Merges agent reports into node status, pod status and Event objects, preserving fields that other writers own.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_proto::fleet as pb;
 
-/// Conditions of a pod that only its node tells, and only while they hold.
-const OF_ITS_NODE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+/// Pod conditions that only the node reports, and only while they are true.
+const NODE_OWNED_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
-/// The status of a node after its agent's report: what the agent does not speak of stays.
+/// Merges an agent's report into a node status, preserving unreported fields.
 pub fn node_status(reported: &Value, before: &Value) -> Value {
     let mut merged = if before.is_object() { before.clone() } else { json!({}) };
     for (field, value) in reported.as_object().into_iter().flatten() {
         merged[field] = value.clone();
     }
-    // Resources that an administrator has written into its capacity, and that no plugin tells of.
+    // Preserve extended resources that an administrator added and no plugin reports.
     let extended = before["capacity"].as_object().into_iter().flatten().filter(|(name, _)| name.contains('/'));
     for (name, amount) in extended {
         for list in ["capacity", "allocatable"] {
@@ -26,14 +26,16 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
     merged
 }
 
-/// The status of a pod after its node's report. What others say of the pod stays: the scheduler's condition above all. What its node does not say any more is over.
+/// Merges a node's report into a pod status. Other writers' conditions, such as the scheduler's, are preserved;
+/// node-owned fields that are no longer reported are dropped.
 pub fn pod_status(reported: &Value, before: &Value) -> Value {
     let mut merged = reported.clone();
-    let is_said = |condition: &Value| {
-        let mut said = reported["conditions"].as_array().into_iter().flatten();
-        said.any(|one| one["type"] == condition["type"]) || OF_ITS_NODE.iter().any(|kind| condition["type"] == *kind)
+    let is_node_owned = |condition: &Value| {
+        let mut from_node = reported["conditions"].as_array().into_iter().flatten();
+        from_node.any(|one| one["type"] == condition["type"])
+            || NODE_OWNED_CONDITIONS.iter().any(|kind| condition["type"] == *kind)
     };
-    let others = before["conditions"].as_array().into_iter().flatten().filter(|condition| !is_said(condition));
+    let others = before["conditions"].as_array().into_iter().flatten().filter(|condition| !is_node_owned(condition));
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
     }
@@ -48,11 +50,11 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
     merged
 }
 
-/// An agent's event as an object of the API.
+/// Converts an agent's event to an Event object.
 pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     let time = |ms: i64| {
-        let told = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0);
-        skiff_api::meta::format_time(told.unwrap_or(now))
+        let reported_at = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0);
+        skiff_api::meta::format_time(reported_at.unwrap_or(now))
     };
     let about_node = event.pod.is_empty();
     let (about, namespace) =
@@ -79,7 +81,7 @@ pub fn event(node: &str, event: &pb::Event, now: Timestamp) -> Value {
     })
 }
 
-/// A condition whose status is the same keeps the time of its last transition.
+/// Preserves `lastTransitionTime` of conditions whose status is unchanged.
 fn keep_transition_times(old: &Value, new: &mut Value) {
     for condition in new.as_array_mut().into_iter().flatten() {
         let before = old.as_array().into_iter().flatten().find(|o| o["type"] == condition["type"]);
@@ -98,13 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_what_its_node_says_and_others_said() {
+    fn pod_status_preserves_other_writers_fields() {
         let check = |reported: Value, before: Value, expect: Value| {
             assert_eq!(pod_status(&reported, &before), expect, "{reported} after {before}");
         };
         let (scheduled, ready) = (condition("PodScheduled", "True", "1"), condition("Ready", "True", "2"));
         check(json!({"phase": "Running"}), json!(null), json!({"phase": "Running"}));
-        // The scheduler's word stays, behind the node's own.
+        // The scheduler's condition is preserved after the node's.
         check(
             json!({"conditions": [ready]}),
             json!({"conditions": [scheduled]}),
@@ -115,14 +117,14 @@ mod tests {
             json!({"conditions": [condition("Ready", "False", "1")]}),
             json!({"conditions": [ready]}),
         );
-        // A resize that the node does not speak of any more is over.
+        // A resize condition that is no longer reported is removed.
         let resize = condition("PodResizePending", "True", "1");
         check(
             json!({"conditions": []}),
             json!({"conditions": [resize, scheduled]}),
             json!({"conditions": [scheduled]}),
         );
-        // What is known once is never taken back; what the node says of it counts.
+        // Write-once fields are never cleared, but a reported value takes precedence.
         let begun = json!({"qosClass": "Burstable", "startTime": "1", "podIP": "10.0.0.1"});
         check(
             json!({"phase": "Failed", "podIP": null}),
@@ -130,12 +132,12 @@ mod tests {
             json!({"phase": "Failed", "qosClass": "Burstable", "startTime": "1"}),
         );
         check(json!({"startTime": "2"}), begun, json!({"startTime": "2", "qosClass": "Burstable"}));
-        // Odd things are nobody's harm.
+        // Malformed values do not cause a panic.
         check(json!({"conditions": 7}), json!({"conditions": "x"}), json!({"conditions": 7}));
     }
 
     #[test]
-    fn a_node_keeps_what_its_agent_does_not_speak_of() {
+    fn node_status_preserves_unreported_fields() {
         let check = |reported: Value, before: Value, expect: Value| {
             assert_eq!(node_status(&reported, &before), expect, "{reported} after {before}");
         };
@@ -146,7 +148,7 @@ mod tests {
             attached,
             json!({"volumesAttached": [1], "capacity": {"cpu": "2"}, "conditions": []}),
         );
-        // The time of a transition is that of the change, not of the report.
+        // The transition time is that of the change, not of the report.
         let before = json!({"conditions": [condition("Ready", "True", "1"), condition("DiskPressure", "False", "1")]});
         let reported = json!({"conditions": [condition("Ready", "True", "5"), condition("DiskPressure", "True", "5")]});
         check(

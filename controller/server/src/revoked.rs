@@ -1,24 +1,28 @@
-//! When it is worth asking again whether certificates are still good: a Node or a server went away, or the authority is another one. What is open by a certificate that is
-//! not good any more is ended then; new requests are judged one by one anyway.
+//! Triggers revalidation of client certificates when a Node or server is removed or the CA changes. Connections with an
+//! invalid certificate are then closed; new requests are always checked individually.
 
-use super::Shared;
+use super::ServerState;
 use skiff_view::Changes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
-/// Servers that were taken out are seen within this.
+/// Polling interval for removed servers.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Counts such moments in `moments`. Runs as long as the process.
-pub async fn count(shared: Arc<Shared>, mut changes: broadcast::Receiver<Changes>, moments: watch::Sender<u64>) {
+/// Increments `generation` on each such change, for the life of the process.
+pub async fn watch_revocations(
+    shared: Arc<ServerState>,
+    mut changes: broadcast::Receiver<Changes>,
+    generation: watch::Sender<u64>,
+) {
     let mut bundles = shared.authority.bundles();
     let members = || shared.store.members().into_iter().map(|m| m.id).collect::<Vec<_>>();
     let mut known = members();
     loop {
         let again = tokio::select! {
-            news = changes.recv() => match news {
-                Ok(Changes::These(news)) => news.iter().any(|c| c.gone && c.resource.plural == "nodes"),
+            update = changes.recv() => match update {
+                Ok(Changes::These(update)) => update.iter().any(|c| c.gone && c.resource.plural == "nodes"),
                 Ok(Changes::Everything) | Err(broadcast::error::RecvError::Lagged(_)) => true,
                 Err(broadcast::error::RecvError::Closed) => return,
             },
@@ -32,7 +36,7 @@ pub async fn count(shared: Arc<Shared>, mut changes: broadcast::Receiver<Changes
             }
         };
         if again {
-            moments.send_modify(|moment| *moment += 1);
+            generation.send_modify(|count| *count += 1);
         }
     }
 }

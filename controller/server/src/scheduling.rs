@@ -1,50 +1,52 @@
-//! The scheduler's task: it waits for news and for what its [`Placer`] decided to be carried out.
+//! The async scheduler task: feeds cluster changes to the scheduling state machine ([`Placer`]) and executes its
+//! bindings and preemptions.
 //!
-//! Each decision is carried out in a task of its own; while those are under way it decides on, since the scheduler counts as placed what it has decided.
+//! Each decision runs in a separate task. Scheduling continues meanwhile, because the scheduler assumes that its
+//! decisions succeed.
 
-use super::placer::{Outcome, Placer};
-use skiff_manager::Leading;
+use super::placer::{PlacementOutcome, Placer};
+use skiff_manager::LeaderContext;
 use skiff_view::Changes;
 use std::time::Instant;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::task::JoinSet;
 
-/// Decisions that are carried out at once. The store writes down together what waits for it together, so this many are about as quick as one; more would
-/// only wait longer.
-const UNDER_WAY_MAX: usize = 256;
+/// Maximum decisions in flight. The store batches concurrent writes, so this many take about as long as one; more would
+/// only queue.
+const IN_FLIGHT_MAX: usize = 256;
 
 /// Runs while this server leads.
-pub async fn run(leading: Leading) {
-    let mut news = leading.changes.subscribe();
-    // The first view that shows all that was written before the term.
+pub async fn run(leading: LeaderContext) {
+    let mut updates = leading.changes.subscribe();
+    // Wait until the view includes all writes from before the term.
     let from = leading.from_revision.max(1);
     if leading.view.revision.clone().wait_for(|r| *r >= from).await.is_err() {
         return;
     }
     let begun = Instant::now();
     let mut placer = Placer::new(leading);
-    let mut under_way: JoinSet<Outcome> = JoinSet::new();
+    let mut in_flight: JoinSet<PlacementOutcome> = JoinSet::new();
     loop {
-        drain(&mut news, |changes| placer.note(changes));
-        for placing in placer.decide(begun.elapsed(), UNDER_WAY_MAX - under_way.len()) {
-            under_way.spawn(placing.carry_out());
+        drain(&mut updates, |changes| placer.note(changes));
+        for placing in placer.decide(begun.elapsed(), IN_FLIGHT_MAX - in_flight.len()) {
+            in_flight.spawn(placing.execute());
         }
-        // With all hands full, the next to come back is what is waited for.
-        let due = placer.next_due().filter(|_| under_way.len() < UNDER_WAY_MAX);
+        // At the limit, wait for a decision to finish instead of for a timer.
+        let due = placer.next_due().filter(|_| in_flight.len() < IN_FLIGHT_MAX);
         tokio::select! {
-            news = news.recv() => match news {
+            updates = updates.recv() => match updates {
                 Ok(changes) => placer.note(changes),
                 Err(RecvError::Lagged(_)) => placer.note(Changes::Everything),
                 Err(RecvError::Closed) => return,
             },
-            Some(ended) = under_way.join_next() => {
+            Some(ended) = in_flight.join_next() => {
                 let mut ended = Some(ended);
                 while let Some(result) = ended {
-                    // What panics is caught inside.
+                    // Panics are caught inside the task.
                     if let Ok(outcome) = result {
-                        placer.learn(outcome, begun.elapsed());
+                        placer.record_outcome(outcome, begun.elapsed());
                     }
-                    ended = under_way.try_join_next();
+                    ended = in_flight.try_join_next();
                 }
             },
             () = sleep_until(due.map(|due| begun + due)) => {}
@@ -52,7 +54,7 @@ pub async fn run(leading: Leading) {
     }
 }
 
-/// Waits for a time, or for ever.
+/// Sleeps until `time`, or forever if it is `None`.
 async fn sleep_until(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time.into()).await,
@@ -60,10 +62,10 @@ async fn sleep_until(time: Option<Instant>) {
     }
 }
 
-/// All news that is there. What was missed means that anything may be different.
-fn drain(news: &mut broadcast::Receiver<Changes>, mut note: impl FnMut(Changes)) {
+/// Drains all pending changes. Missed changes require a full resync.
+fn drain(updates: &mut broadcast::Receiver<Changes>, mut note: impl FnMut(Changes)) {
     loop {
-        match news.try_recv() {
+        match updates.try_recv() {
             Ok(changes) => note(changes),
             Err(TryRecvError::Lagged(_)) => note(Changes::Everything),
             Err(TryRecvError::Empty | TryRecvError::Closed) => return,
@@ -77,9 +79,9 @@ mod tests {
     use skiff_view::{Key, Resource, View};
 
     #[test]
-    fn news_that_were_missed_mean_everything() {
+    fn missed_changes_trigger_full_resync() {
         let check = |what: &str, batches: &[Option<usize>], expect: (usize, bool)| {
-            let (telling, mut news) = broadcast::channel(2);
+            let (sender, mut updates) = broadcast::channel(2);
             for size in batches {
                 let told = size.map_or(Changes::Everything, |size| {
                     let change = View::default()
@@ -87,10 +89,10 @@ mod tests {
                         .expect("a deletion has no text that could be wrong");
                     Changes::These(vec![change; size].into())
                 });
-                telling.send(told).expect("somebody listens");
+                sender.send(told).expect("the receiver is open");
             }
             let (mut batches, mut everything) = (0, false);
-            drain(&mut news, |changes| match changes {
+            drain(&mut updates, |changes| match changes {
                 Changes::These(_) => batches += 1,
                 Changes::Everything => everything = true,
             });
@@ -98,7 +100,7 @@ mod tests {
         };
         check("nothing", &[], (0, false));
         check("two batches", &[Some(1), Some(3)], (2, false));
-        check("the view began anew", &[Some(1), None], (1, true));
-        check("more than are kept", &[Some(1), Some(1), Some(1)], (2, true));
+        check("the view was rebuilt", &[Some(1), None], (1, true));
+        check("more than the buffer holds", &[Some(1), Some(1), Some(1)], (2, true));
     }
 }

@@ -1,56 +1,56 @@
 //! State that a server's background tasks and gRPC handlers share.
 
-use super::files::Files;
+use super::files::ServerFiles;
 use super::options::Options;
-use super::{authority::Authority, images::Images, ranges::Ranges, sealing::Keeper};
+use super::{ca::ClusterCa, images::ServerImages, ranges::ClusterCidrs, sealing::KeyManager};
 use anyhow::Context as _;
-use skiff_apiserver::Objects;
+use skiff_apiserver::ObjectStore;
 use skiff_identity::Subject;
 use skiff_store::{PeerPem, PeerTls, Store};
 use std::net::{IpAddr, SocketAddr};
 
-/// What the parts of a server share.
-pub(crate) struct Shared {
+/// State shared by the components of a server.
+pub(crate) struct ServerState {
     pub options: Options,
-    pub authority: Authority,
-    pub files: Files,
+    pub authority: ClusterCa,
+    pub files: ServerFiles,
     pub store: Store,
-    pub ranges: Ranges,
-    pub images: Images,
-    /// The keys that seal Secrets, and the store as the API sees it: with them.
-    pub sealing: Keeper,
-    pub objects: Objects,
-    /// This server's certificate, for when it is a client of its peers.
-    pub own: skiff_identity::Own,
-    /// The same, towards the other servers' stores.
+    pub ranges: ClusterCidrs,
+    pub images: ServerImages,
+    /// The keys for encryption at rest; `objects` is the store accessed through them.
+    pub sealing: KeyManager,
+    pub objects: ObjectStore,
+    /// This server's certificate, used as a client of other servers.
+    pub own: skiff_identity::ReloadableCert,
+    /// The TLS configuration for store peers.
     pub peer_tls: PeerTls,
-    /// Whether joining machines are judged yet: before that, a token may only not have been written.
-    pub admits: std::sync::atomic::AtomicBool,
+    /// Whether join requests are evaluated yet. Earlier, a valid token may not have been stored.
+    pub accepts_joins: std::sync::atomic::AtomicBool,
 }
 
-impl Shared {
-    /// The address of cluster DNS: the tenth of the Services' range.
+impl ServerState {
+    /// Returns the cluster DNS address, the tenth of the Service CIDR.
     pub(crate) fn cluster_dns(&self) -> IpAddr {
         self.ranges.services[0].nth(10)
     }
 
-    /// Where every server's API is.
+    /// Returns every server's API address.
     pub(crate) fn servers(&self) -> Vec<String> {
         self.store.members().into_iter().map(|m| m.client_addr).filter(|a| !a.is_empty()).collect()
     }
 }
 
-/// What a server shows to the other servers' stores, and whom it trusts there.
-pub(crate) fn peer_pem(bundle: &str, own: skiff_identity::Pair) -> PeerPem {
+/// Builds the certificate, key and CA bundle for store peers.
+pub(crate) fn peer_pem(bundle: &str, own: skiff_identity::CertPair) -> PeerPem {
     PeerPem { ca: bundle.to_owned(), certificate: own.certificate, key: own.key }
 }
 
-pub(crate) fn listen(at: SocketAddr, whom: &str) -> anyhow::Result<std::net::TcpListener> {
-    std::net::TcpListener::bind(at).with_context(|| format!("listening on {at} for {whom}"))
+pub(crate) fn listen(at: SocketAddr, purpose: &str) -> anyhow::Result<std::net::TcpListener> {
+    std::net::TcpListener::bind(at).with_context(|| format!("listening on {at} for {purpose}"))
 }
 
-/// A kubeconfig for the administrator, readable by root only.
-pub(crate) fn files_for_people(shared: &Shared) -> anyhow::Result<()> {
+/// Writes the admin kubeconfig, readable by root only.
+pub(crate) fn write_admin_kubeconfig(shared: &ServerState) -> anyhow::Result<()> {
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
     let pair = shared.authority.ca().issue(&admin)?;
     let server = format!("https://127.0.0.1:{}", shared.options.listen.port());

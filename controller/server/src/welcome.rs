@@ -1,15 +1,15 @@
-//! What every agent is told of the cluster as a whole, and told again when it changes: servers come and go, and so do authorities.
+//! Builds the `Welcome` message of cluster-wide settings for agents, and republishes it when servers or CAs change.
 
-use super::Shared;
+use super::ServerState;
 use skiff_fleet::Welcome;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_secs(2);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub fn now(shared: &Shared) -> Welcome {
+pub fn now(shared: &ServerState) -> Welcome {
     Welcome {
         service_cidr: shared.options.service_cidr.clone(),
         cluster_cidr: shared.options.cluster_cidr.clone(),
@@ -21,15 +21,15 @@ pub fn now(shared: &Shared) -> Welcome {
     }
 }
 
-/// Keeps it up to date as long as the process lives.
-pub async fn keep(shared: Arc<Shared>, told: Arc<watch::Sender<Welcome>>) {
+/// Republishes changes for the life of the process.
+pub async fn publish_changes(shared: Arc<ServerState>, published: Arc<watch::Sender<Welcome>>) {
     loop {
         let now = now(&shared);
-        told.send_if_modified(|told| {
-            let changed = *told != now;
-            *told = now;
+        published.send_if_modified(|published| {
+            let changed = *published != now;
+            *published = now;
             changed
         });
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

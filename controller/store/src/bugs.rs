@@ -1,7 +1,7 @@
-//! Bugs that are planted on purpose, to see that the simulation finds them.
+//! Bug injection, to verify that the simulation detects known bugs.
 //!
-//! `bug!("name")` is true while a simulation has switched that bug on. Without the feature `simulation` it is the constant `false`,
-//! and the compiler removes what stands behind it.
+//! `bug!("name")` is true while a simulation has enabled that bug. Without the `simulation` feature it is the constant
+//! `false`, and the compiler removes the guarded code.
 
 #[cfg(not(feature = "simulation"))]
 macro_rules! bug {

@@ -1,8 +1,8 @@
-//! Time as the store sees it: one number that grows while the machine sleeps, too.
+//! The store's monotonic clock, which also advances during suspend.
 //!
-//! It is a parameter, so that a simulation can stop it or make it jump. Nothing that is replicated depends on it.
+//! It is injectable, so that a simulation can stop it or make it jump. No replicated state depends on it.
 
-/// A clock that never goes back and counts the time that the machine was suspended.
+/// A monotonic clock that includes time spent in system suspend.
 pub trait Clock: Send + Sync + 'static {
     /// Nanoseconds since some moment in the past.
     fn now_ns(&self) -> u64;
@@ -19,7 +19,8 @@ pub struct BootClock;
 impl Clock for BootClock {
     fn now_ns(&self) -> u64 {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: the pointer is to a timespec that lives across the call; this clock exists since Linux 2.6.39, so it cannot fail.
+        // SAFETY: the pointer is to a timespec that lives across the call; this clock exists since Linux 2.6.39, so it
+        // cannot fail.
         unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut time) };
         time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
     }

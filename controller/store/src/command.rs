@@ -1,7 +1,7 @@
-//! Commands: what the log holds, to and from their wire form.
+//! Raft log commands and their protobuf encoding.
 //!
-//! A command is encoded once, where it was asked for, and those bytes go into the log of every member. The leader keeps the decoded
-//! form of what it proposed beside the log (see `replica`), so that it does not decode what it has just encoded.
+//! A command is encoded once, on the member that received the request, and those bytes go into every member's log. The
+//! leader caches the decoded form of its proposals (see `replica`) to avoid decoding what it just encoded.
 
 use crate::types::*;
 use bytes::Bytes;
@@ -14,16 +14,16 @@ pub const COMMAND_FORMAT: u32 = 2;
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
-    /// Who proposed it (drawn at each start; 0 = nobody who would ask again) and the how-manieth it is.
+    /// The proposer's id (random for each process start; 0 if it never retries), followed by its sequence number.
     pub origin: u64,
     pub sequence: u64,
     /// The term that leader-only work belongs to; 0 = any.
     pub fence: Term,
-    pub kind: Kind,
+    pub kind: CommandKind,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Kind {
+pub enum CommandKind {
     Txn(Txn),
     Compact(Revision),
     Member(Member),
@@ -33,8 +33,8 @@ pub enum Kind {
         alarm: Alarm,
         raise: bool,
     },
-    /// Of a kind that says nothing: changes nothing.
-    Nothing,
+    /// A no-op.
+    Noop,
 }
 
 /// A command and its bytes.
@@ -44,12 +44,12 @@ pub struct Proposal {
     pub encoded: Bytes,
 }
 
-/// A command that this version must not guess at: to guess would be to diverge, so the replica stops.
+/// A command that this version cannot interpret. Guessing could make replicas diverge, so the replica stops.
 #[derive(Debug, thiserror::Error)]
 pub enum BadCommand {
     #[error("a command of format {0}; this version of Skiff knows formats up to {COMMAND_FORMAT}: upgrade this server")]
     UnknownFormat(u32),
-    #[error("bytes that are no command: {0}")]
+    #[error("undecodable command: {0}")]
     Undecodable(#[from] prost::DecodeError),
 }
 
@@ -81,13 +81,13 @@ pub fn push_to_batch(batch: &mut Vec<u8>, encoded: &[u8]) {
 fn to_pb(command: &Command) -> pb::Command {
     use pb::command::Kind as P;
     let kind = match &command.kind {
-        Kind::Txn(txn) => Some(P::Txn(txn_to_pb(txn))),
-        Kind::Compact(at) => Some(P::Compact(*at)),
-        Kind::Member(member) => Some(P::Member(member_to_pb(member))),
-        Kind::LeaseGrant(lease) => Some(P::LeaseGrant(pb::LeaseGrant { id: lease.id, ttl_s: lease.ttl_s })),
-        Kind::LeaseRevoke(id) => Some(P::LeaseRevoke(*id)),
-        Kind::Alarm { alarm, raise } => Some(P::Alarm(alarm_to_pb(alarm, *raise))),
-        Kind::Nothing => None,
+        CommandKind::Txn(txn) => Some(P::Txn(txn_to_pb(txn))),
+        CommandKind::Compact(at) => Some(P::Compact(*at)),
+        CommandKind::Member(member) => Some(P::Member(member_to_pb(member))),
+        CommandKind::LeaseGrant(lease) => Some(P::LeaseGrant(pb::LeaseGrant { id: lease.id, ttl_s: lease.ttl_s })),
+        CommandKind::LeaseRevoke(id) => Some(P::LeaseRevoke(*id)),
+        CommandKind::Alarm { alarm, raise } => Some(P::Alarm(alarm_to_pb(alarm, *raise))),
+        CommandKind::Noop => None,
     };
     let Command { origin, sequence, fence, .. } = *command;
     pb::Command { format: COMMAND_FORMAT, origin, sequence, fence, kind }
@@ -99,13 +99,13 @@ fn from_pb(command: pb::Command) -> Result<Command, BadCommand> {
         return Err(BadCommand::UnknownFormat(command.format));
     }
     let kind = match command.kind {
-        Some(P::Txn(txn)) => Kind::Txn(txn_from_pb(txn)),
-        Some(P::Compact(at)) => Kind::Compact(at),
-        Some(P::Member(member)) => Kind::Member(member_from_pb(member)),
-        Some(P::LeaseGrant(lease)) => Kind::LeaseGrant(Lease { id: lease.id, ttl_s: lease.ttl_s }),
-        Some(P::LeaseRevoke(id)) => Kind::LeaseRevoke(id),
-        Some(P::Alarm(alarm)) => Kind::Alarm { alarm: alarm_from_pb(&alarm), raise: alarm.raise },
-        None => Kind::Nothing,
+        Some(P::Txn(txn)) => CommandKind::Txn(txn_from_pb(txn)),
+        Some(P::Compact(at)) => CommandKind::Compact(at),
+        Some(P::Member(member)) => CommandKind::Member(member_from_pb(member)),
+        Some(P::LeaseGrant(lease)) => CommandKind::LeaseGrant(Lease { id: lease.id, ttl_s: lease.ttl_s }),
+        Some(P::LeaseRevoke(id)) => CommandKind::LeaseRevoke(id),
+        Some(P::Alarm(alarm)) => CommandKind::Alarm { alarm: alarm_from_pb(&alarm), raise: alarm.raise },
+        None => CommandKind::Noop,
     };
     Ok(Command { origin: command.origin, sequence: command.sequence, fence: command.fence, kind })
 }
@@ -131,7 +131,7 @@ fn range_from_pb(range: Option<pb::KeyRange>) -> KeyRange {
     range.map_or_else(KeyRange::default, |r| KeyRange { start: r.start, end: r.end })
 }
 
-/// A transaction as it goes into the log. The fence travels beside it, in the command.
+/// Encodes a transaction for the log. The fence is stored in the enclosing command.
 fn txn_to_pb(txn: &Txn) -> pb::Txn {
     let ops = |ops: &[Op]| ops.iter().map(op_to_pb).collect();
     pb::Txn {
@@ -281,13 +281,13 @@ pub fn member_from_pb(m: pb::MemberRecord) -> Member {
 mod tests {
     use super::*;
 
-    fn check(kind: Kind) {
+    fn check(kind: CommandKind) {
         let command = Command { origin: 7, sequence: 8, fence: 9, kind };
-        let there = Proposal::new(command.clone());
-        assert_eq!(Proposal::decode(there.encoded.clone()).unwrap().command, command);
+        let proposal = Proposal::new(command.clone());
+        assert_eq!(Proposal::decode(proposal.encoded.clone()).unwrap().command, command);
         let mut batch = Vec::new();
-        push_to_batch(&mut batch, &there.encoded);
-        push_to_batch(&mut batch, &there.encoded);
+        push_to_batch(&mut batch, &proposal.encoded);
+        push_to_batch(&mut batch, &proposal.encoded);
         assert_eq!(decode_batch(batch.into()).unwrap(), [command.clone(), command]);
     }
 
@@ -304,7 +304,7 @@ mod tests {
             bounds,
             ..Default::default()
         };
-        check(Kind::Txn(Txn {
+        check(CommandKind::Txn(Txn {
             compare: vec![
                 Compare::mod_revision("a", 7),
                 Compare {
@@ -320,15 +320,15 @@ mod tests {
             failure: vec![Op::delete("c")],
             fence: None,
         }));
-        check(Kind::Compact(5));
-        check(Kind::LeaseGrant(Lease { id: 3, ttl_s: 60 }));
-        check(Kind::LeaseRevoke(3));
-        check(Kind::Alarm { alarm: Alarm { member: 4, kind: AlarmKind::Corrupt }, raise: true });
-        check(Kind::Nothing);
+        check(CommandKind::Compact(5));
+        check(CommandKind::LeaseGrant(Lease { id: 3, ttl_s: 60 }));
+        check(CommandKind::LeaseRevoke(3));
+        check(CommandKind::Alarm { alarm: Alarm { member: 4, kind: AlarmKind::Corrupt }, raise: true });
+        check(CommandKind::Noop);
     }
 
     #[test]
-    fn a_newer_format_is_refused() {
+    fn rejects_newer_format() {
         let newer = pb::Command { format: COMMAND_FORMAT + 1, ..Default::default() }.encode_to_vec();
         assert!(matches!(Proposal::decode(newer.into()), Err(BadCommand::UnknownFormat(_))));
     }

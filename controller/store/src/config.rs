@@ -1,6 +1,7 @@
-//! How a member is started, and the identity that its data directory holds.
+//! Configuration of a store member (one Raft replica), and the member and cluster ids stored in its data directory.
 //!
-//! A member is an id and the cluster's id, drawn once and kept on disk; names and addresses may change with every start.
+//! The identity is a member id and a cluster id, generated once and persisted. Names and addresses may change with
+//! every start.
 
 use crate::command::{COMMAND_FORMAT, member_from_pb, member_to_pb};
 use crate::disk::files::Disk;
@@ -17,36 +18,37 @@ use rand::RngExt as _;
 use skiff_proto::store as pb;
 use std::path::PathBuf;
 
-/// The file that says whose data this is.
+/// Name of the identity file.
 const IDENTITY: &str = "identity";
 
-/// How a member is started. The default is one member in memory without peers.
+/// Startup configuration of a member. The default is one in-memory member without peers.
 #[derive(Default)]
 pub struct Config {
-    /// Where the data lies; None keeps it in memory.
+    /// The data directory; `None` stores data in memory.
     pub dir: Option<PathBuf>,
-    /// A name for people.
+    /// Display name.
     pub name: String,
     /// `host:port` at which peers reach this member.
     pub peer_addr: String,
-    /// Told to the other members, opaque to the store.
+    /// Advertised to the other members; opaque to the store.
     pub client_addr: String,
-    /// The bound listener for peers; None serves none.
+    /// The bound listener for peers; None disables the peer server.
     pub listener: Option<std::net::TcpListener>,
     /// None: plain connections, for loopback.
     pub tls: Option<PeerTls>,
-    /// Peer addresses of a running group to join; empty begins a new group (when there is no data yet).
+    /// Peer addresses of a running group to join. If empty, a member without data creates a new group.
     pub join: Vec<String>,
-    /// A new group that begins with several members at once: all of them, this one too, and each is told the same. Empty: alone.
+    /// All initial members of a new group, including this one; every member must get the same list. Empty for a single
+    /// member.
     pub initial: Vec<Peer>,
-    /// Tells new groups apart that begin with the same addresses.
+    /// Distinguishes new groups that have the same addresses.
     pub initial_token: String,
     /// Joins without a vote, until it is promoted.
     pub learner: bool,
     pub limits: Limits,
 }
 
-/// A member of a group that is about to begin.
+/// An initial member of a new group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub name: String,
@@ -57,11 +59,11 @@ pub struct Peer {
 /// When history is dropped, and how large the store may grow.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Revisions of history kept at least.
+    /// Minimum number of revisions of history to retain.
     pub history_revisions: usize,
-    /// Bytes that only history holds, above which it is dropped sooner.
+    /// Size of history above which it is compacted earlier.
     pub history_bytes: usize,
-    /// History older than this is dropped, whatever there is of it; None keeps it.
+    /// History older than this is always compacted; `None` for no age limit.
     pub history_age: Option<std::time::Duration>,
     /// Bytes of all versions together, above which only deletes and compaction are accepted; 0 for no limit.
     pub quota_bytes: usize,
@@ -73,22 +75,22 @@ impl Default for Limits {
     }
 }
 
-/// Whether `dir` holds a member's data already: it is that member then, whatever it is told to join.
+/// Whether `dir` already holds a member's data, in which case the join settings are ignored.
 pub fn has_data(dir: &std::path::Path) -> bool {
     dir.join(IDENTITY).exists()
 }
 
-/// What the data directory says.
-pub struct Data {
+/// The identity stored in the data directory.
+pub struct Identity {
     pub cluster_id: u64,
     pub member: Member,
-    /// Members as they were when this one joined: until it has its first snapshot, it knows no others.
+    /// The members at the time this one joined; its only known peers until its first snapshot.
     pub seeds: Vec<Member>,
 }
 
-impl Data {
-    /// Reads the identity, or makes one: by founding a group, or by joining one.
-    pub async fn open(disk: &dyn Disk, config: &Config) -> anyhow::Result<Data> {
+impl Identity {
+    /// Reads the identity, or creates one by bootstrapping or joining a group.
+    pub async fn open(disk: &dyn Disk, config: &Config) -> anyhow::Result<Identity> {
         let mut member = Member {
             id: 0,
             name: config.name.clone(),
@@ -100,50 +102,51 @@ impl Data {
         if disk.list()?.iter().any(|name| name == IDENTITY) {
             let (cluster_id, id) = read_identity(disk)?;
             member.id = id;
-            return Ok(Data { cluster_id, member, seeds: read_seeds(disk)? });
+            return Ok(Identity { cluster_id, member, seeds: read_seeds(disk)? });
         }
         if !config.initial.is_empty() {
-            let group = Group::new(&config.initial, &config.initial_token);
+            let group = InitialCluster::new(&config.initial, &config.initial_token);
             member.id = group.find(&config.peer_addr)?;
             let mut machine = Machine::new();
-            group.begin(&mut machine);
-            snapshot::write_whole(disk, machine, group.cluster_id).context("writing the first snapshot")?;
+            group.seed_machine(&mut machine);
+            snapshot::write_owned(disk, machine, group.cluster_id).context("writing the first snapshot")?;
             write_identity(disk, group.cluster_id, member.id, &[])?;
-            return Ok(Data { cluster_id: group.cluster_id, member, seeds: Vec::new() });
+            return Ok(Identity { cluster_id: group.cluster_id, member, seeds: Vec::new() });
         }
         member.id = rand::rng().random_range(1..u64::MAX);
         if config.join.is_empty() {
             let cluster_id = rand::rng().random_range(1..u64::MAX);
             found(disk, cluster_id, &member)?;
             write_identity(disk, cluster_id, member.id, &[])?;
-            return Ok(Data { cluster_id, member, seeds: Vec::new() });
+            return Ok(Identity { cluster_id, member, seeds: Vec::new() });
         }
         member.learner = config.learner;
         let (cluster_id, seeds, id) = transport::join(&config.join, config.tls.as_ref(), &member).await?;
         member.id = id;
         write_identity(disk, cluster_id, member.id, &seeds)?;
-        Ok(Data { cluster_id, member, seeds })
+        Ok(Identity { cluster_id, member, seeds })
     }
 }
 
-/// A new group begins with a snapshot at index 1 that makes this member its only voter: whoever joins later begins from one too.
+/// Bootstraps a group with a snapshot at index 1 in which this member is the only voter, so later members also start
+/// from a snapshot.
 fn found(disk: &dyn Disk, cluster_id: u64, member: &Member) -> anyhow::Result<()> {
     let mut machine = Machine::new();
     (machine.index, machine.term) = (1, 1);
     machine.conf_state = ConfState { voters: vec![member.id], ..Default::default() };
     machine.members.insert(member.id, member.clone());
-    snapshot::write_whole(disk, machine, cluster_id).context("writing the first snapshot")?;
+    snapshot::write_owned(disk, machine, cluster_id).context("writing the first snapshot")?;
     Ok(())
 }
 
-/// A group that begins with several members, none of which has heard of the others yet: ids come from the addresses, so that
-/// all compute the same.
-pub struct Group {
+/// A statically bootstrapped group. Ids are derived from the addresses, so all members compute the same ones without
+/// communicating.
+pub struct InitialCluster {
     pub cluster_id: u64,
     members: Vec<Member>,
 }
 
-impl Group {
+impl InitialCluster {
     pub fn new(peers: &[Peer], token: &str) -> Self {
         let mut addrs: Vec<_> = peers.iter().map(|p| p.addr.as_str()).collect();
         addrs.sort_unstable();
@@ -153,10 +156,10 @@ impl Group {
             peer_addr: p.addr.clone(),
             client_addr: String::new(),
             learner: false,
-            // Each says its own when it starts.
+            // Each member announces its key hash at startup.
             key_hash: String::new(),
         });
-        Group { cluster_id: digest(&[token, "cluster", &addrs.join(",")]), members: members.collect() }
+        InitialCluster { cluster_id: digest(&[token, "cluster", &addrs.join(",")]), members: members.collect() }
     }
 
     /// The id of the member at this address.
@@ -168,15 +171,15 @@ impl Group {
         })
     }
 
-    /// Makes these the machine's members, as if a first entry had said so.
-    pub fn begin(&self, machine: &mut Machine) {
+    /// Sets the machine's members, as if by a first log entry.
+    pub fn seed_machine(&self, machine: &mut Machine) {
         (machine.index, machine.term) = (1, 1);
         machine.conf_state = ConfState { voters: self.members.iter().map(|m| m.id).collect(), ..Default::default() };
         machine.members = self.members.iter().map(|m| (m.id, m.clone())).collect();
     }
 }
 
-/// A number that is never 0, the same wherever it is computed.
+/// A deterministic, nonzero id.
 fn digest(parts: &[&str]) -> u64 {
     use sha2::Digest as _;
     let mut hasher = sha2::Sha256::new();
@@ -190,7 +193,7 @@ fn digest(parts: &[&str]) -> u64 {
     (u64::from_be_bytes(number) >> 1).max(1)
 }
 
-/// Writes who this member is; behind it, a record each, where those are that it joined.
+/// Writes this member's identity, followed by one record per seed member.
 pub fn write_identity(disk: &dyn Disk, cluster_id: u64, id: MemberId, seeds: &[Member]) -> anyhow::Result<()> {
     write_identity_as(COMMAND_FORMAT, disk, (cluster_id, id), seeds)
 }
@@ -204,7 +207,7 @@ const _: () = assert!(COMMAND_FORMAT < LOCKED_FORMAT, "the next format of comman
 /// # Errors
 /// A member runs on the directory, or its identity cannot be read or replaced.
 pub fn lock_out_old_releases(dir: &std::path::Path) -> anyhow::Result<()> {
-    let _claim = crate::disk::claim::Claim::look(dir)?;
+    let _claim = crate::disk::dir_lock::DirLock::try_acquire(dir)?;
     let disk = crate::disk::files::RealDisk::new(dir.to_owned())?;
     write_identity_as(LOCKED_FORMAT, &disk, read_identity(&disk)?, &read_seeds(&disk)?)
 }
@@ -223,14 +226,14 @@ fn write_identity_as(format: u32, disk: &dyn Disk, ids: (u64, MemberId), seeds: 
 
 pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
     let data = disk.read(IDENTITY).context("reading this member's identity")?;
-    let record::Next::Record(text, _) = record::next(&data, 0) else {
+    let record::ReadResult::Record(text, _) = record::next(&data, 0) else {
         bail!(
             "the file `{IDENTITY}` in the data directory is damaged; restore the directory from a backup, or remove it and let this server join again"
         )
     };
     let text = String::from_utf8_lossy(text).into_owned();
-    let mut words = text.split(' ');
-    let format: u32 = words.next().and_then(|w| w.parse().ok()).unwrap_or(u32::MAX);
+    let mut fields = text.split(' ');
+    let format: u32 = fields.next().and_then(|w| w.parse().ok()).unwrap_or(u32::MAX);
     if format > LOCKED_FORMAT {
         bail!(
             "this data directory was written by a newer version of Skiff (format {format}, this version knows {LOCKED_FORMAT}); use that version, or another directory"
@@ -238,21 +241,21 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
     }
     if format < 2 {
         bail!(
-            "this data directory was written by a development version of Skiff whose log cannot be read any more; begin with an empty one"
+            "this data directory was written by a development version of Skiff whose log format is no longer supported; start with an empty directory"
         );
     }
-    let mut number = || words.next().and_then(|w| u64::from_str_radix(w, 16).ok());
+    let mut number = || fields.next().and_then(|w| u64::from_str_radix(w, 16).ok());
     match (number(), number()) {
         (Some(cluster_id), Some(id)) => Ok((cluster_id, id)),
-        _ => bail!("the file `{IDENTITY}` in the data directory makes no sense: {text:?}"),
+        _ => bail!("the file `{IDENTITY}` in the data directory is malformed: {text:?}"),
     }
 }
 
-/// The members that this one joined; none in a directory of before this was written down.
+/// The seed members; empty in a directory that predates them.
 fn read_seeds(disk: &dyn Disk) -> anyhow::Result<Vec<Member>> {
     let data = disk.read(IDENTITY).context("reading this member's identity")?;
     let (mut seeds, mut at) = (Vec::new(), 0);
-    while let record::Next::Record(payload, after) = record::next(&data, at) {
+    while let record::ReadResult::Record(payload, after) = record::next(&data, at) {
         if at > 0 {
             seeds.push(member_from_pb(pb::MemberRecord::decode(payload).context("the members that this one joined")?));
         }
@@ -267,7 +270,7 @@ mod tests {
     use crate::disk::files::MemoryDisk;
 
     #[test]
-    fn who_a_member_is_and_whom_it_joined_are_read_back() {
+    fn identity_and_seeds_round_trip() {
         let disk = MemoryDisk::default();
         let seed = |id: u64| Member { id, peer_addr: format!("10.0.0.{id}:2380"), ..Default::default() };
         let check = |seeds: &[Member]| {

@@ -1,15 +1,15 @@
-//! Why the store did not do what it was asked.
+//! Store errors for requests, membership changes and watches.
 
 use crate::types::{LeaseId, MemberId, Revision, Term};
 
-/// Why a request was not carried out. Only [`Error::Unknown`] leaves open whether it was.
+/// A failed request. Only with [`Error::Unknown`] may it still have been applied.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    #[error("revision {asked} has been compacted; the oldest readable revision is {oldest}")]
-    Compacted { asked: Revision, oldest: Revision },
-    #[error("revision {asked} is in the future; the store is at {current}")]
-    Future { asked: Revision, current: Revision },
-    #[error("this work began in term {fence}, but the store is in term {term}: another leader took over")]
+    #[error("revision {requested} has been compacted; the oldest readable revision is {oldest}")]
+    Compacted { requested: Revision, oldest: Revision },
+    #[error("revision {requested} is in the future; the store is at {current}")]
+    Future { requested: Revision, current: Revision },
+    #[error("the request is fenced to term {fence}, but the store is in term {term}: another leader took over")]
     Fenced { fence: Term, term: Term },
     #[error("the store has no leader (quorum lost or an election is running); try again")]
     NoLeader,
@@ -23,13 +23,13 @@ pub enum Error {
     TooLarge { size: usize, limit: usize },
     #[error("the store is out of space: only deletes and compaction are accepted")]
     NoSpace,
-    #[error("there is no lease {0:x}")]
+    #[error("lease {0:x} not found")]
     LeaseNotFound(LeaseId),
-    #[error("lease {0:x} exists already")]
+    #[error("lease {0:x} already exists")]
     LeaseExists(LeaseId),
     #[error("member {id:x}: {problem}")]
     Member { id: MemberId, code: MemberCode, problem: String },
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     #[error("the store is shutting down")]
     Stopped,
@@ -37,7 +37,7 @@ pub enum Error {
     Failed(String),
 }
 
-/// What is wrong with a change of membership.
+/// The reason a membership change failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberCode {
     NotFound,
@@ -46,10 +46,10 @@ pub enum MemberCode {
     BadAddress,
     NotLearner,
     NotInSync,
-    /// The group would be left without a majority that runs.
+    /// The group would lose its quorum of running members.
     NotEnoughStarted,
     BadTransferee,
-    /// It was not agreed on in time.
+    /// The change was not committed in time.
     Undecided,
 }
 
@@ -66,21 +66,21 @@ impl MemberCode {
         (MemberCode::Undecided, "undecided"),
     ];
 
-    /// The word for it between members.
-    pub(crate) fn word(self) -> &'static str {
-        Self::ALL.iter().find(|(code, _)| *code == self).map_or("undecided", |(_, word)| word)
+    /// The code's name in the peer protocol.
+    pub(crate) fn as_str(self) -> &'static str {
+        Self::ALL.iter().find(|(code, _)| *code == self).map_or("undecided", |(_, as_str)| as_str)
     }
 
-    pub(crate) fn from_word(word: &str) -> Self {
-        Self::ALL.iter().find(|(_, w)| *w == word).map_or(MemberCode::Undecided, |(code, _)| *code)
+    pub(crate) fn from_name(as_str: &str) -> Self {
+        Self::ALL.iter().find(|(_, w)| *w == as_str).map_or(MemberCode::Undecided, |(code, _)| *code)
     }
 }
 
 /// Why a watch ended.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WatchError {
-    #[error("revision {asked} has been compacted; the oldest readable revision is {oldest}")]
-    Compacted { asked: Revision, oldest: Revision },
+    #[error("revision {requested} has been compacted; the oldest readable revision is {oldest}")]
+    Compacted { requested: Revision, oldest: Revision },
     #[error("the watcher fell behind and its queue is full; start again after revision {delivered}")]
     Lagged { delivered: Revision },
     #[error("the store stopped")]

@@ -6,22 +6,20 @@
 //!                                  transport, log, snapshot                                 hub (watches), lessor
 //! ```
 //!
-//! The rooms:
-//!
-//! | | |
+//! | Module | Contents |
 //! |---|---|
-//! | `kv`, `machine`, `command` | the state: what an entry of the log changes, without clock or chance |
-//! | `raft` | the replica, which decides what is agreed on, and the threads that write and apply it |
-//! | `disk` | the data directory: the log, records, faults |
-//! | `snapshots` | the whole state as a file, and on its way to another member |
-//! | `peers` | what members say to each other, and who may speak as one |
-//! | `group` | changes of members, and what a leader does by itself |
-//! | `serving` | what the rest of the process asks: the handle, watches, leases |
-//! | `start`, `config`, `offline` | a member that begins, and the data of one that does not run |
+//! | `kv`, `machine`, `command` | the deterministic state machine and its log entries |
+//! | `raft` | the replica, which runs consensus, and the threads that persist and apply its log |
+//! | `disk` | the data directory: files, records and the write-ahead log |
+//! | `snapshots` | snapshot files and their transfer between members |
+//! | `peers` | peer transport and authentication |
+//! | `group` | membership changes and the leader's background tasks |
+//! | `serving` | the in-process API: the handle, watches and leases |
+//! | `start`, `config`, `offline` | member startup, and tools for the data of a stopped member |
 //!
-//! What decides is synchronous and takes the time as an argument if at all: `kv` and `machine` apply, `raft::replica` replicates, `raft::pending` says
-//! what to send again, `serving::lessor` which leases are due. What acts is thin: threads (`raft::driver`, `writer`, `apply`), gRPC (`peers`), tasks
-//! (`group`). The store knows nothing of Kubernetes or HTTP.
+//! The core logic (state machine, replica, retries, lease expiry) is synchronous and takes the time as an argument, if
+//! at all. I/O is in thin layers: threads (`raft`), gRPC (`peers`) and tasks (`group`). The store is independent of
+//! Kubernetes and HTTP.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -52,9 +50,9 @@ mod types;
 pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
 pub use error::{Error, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
-pub use offline::{Recovery, Report, RestoreOptions, SnapshotStatus, recover, restore, snapshot_status, verify};
+pub use offline::{Recovery, RestoreOptions, SnapshotStatus, VerifyReport, recover, restore, snapshot_status, verify};
 pub use peers::tls::{PeerPem, PeerTls};
-pub use serving::hub::{CatchUp, Feed, FeedBatch, Published, Token, Watcher};
+pub use serving::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
 pub use serving::memo::Memo;
 pub use serving::store::Store;
 pub use types::*;

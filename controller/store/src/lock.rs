@@ -1,4 +1,4 @@
-//! A lock that goes on after a panic of its holder: what is behind it is whole between any two lines of the holders.
+//! Mutex locking that ignores poisoning, because the guarded data is consistent after every statement.
 
 use std::sync::{Mutex, MutexGuard};
 

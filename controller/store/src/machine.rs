@@ -1,9 +1,9 @@
-//! What the log drives: the key-value map, the members, the alarms, and which commands have been applied already.
+//! The replicated state machine: the key-value map, members, alarms and command deduplication.
 //!
-//! A command may reach the log twice, because its sender tries again when a leader is lost. Each carries its origin (a number
-//! drawn when the sending process started) and a sequence; the machine remembers them, so that the second one changes nothing.
+//! A command may reach the log twice, because its sender retries after a leader change. Each carries its origin (random
+//! for each process start) and a sequence number. The machine records these, so a duplicate changes nothing.
 
-use crate::command::{COMMAND_FORMAT, Command, Kind, alarm_from_pb, alarm_to_pb, member_from_pb, member_to_pb};
+use crate::command::{COMMAND_FORMAT, Command, CommandKind, alarm_from_pb, alarm_to_pb, member_from_pb, member_to_pb};
 use crate::error::{Error, MemberCode};
 use crate::kv::Kv;
 use crate::types::*;
@@ -13,9 +13,9 @@ use skiff_proto::store as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Sequences remembered above a session's floor: four times what a sender may have under way at once.
+/// Sequences recorded above a session's floor: four times a sender's in-flight limit.
 const SESSION_WINDOW: usize = 16384;
-/// Origins remembered; the one that was idle longest goes first.
+/// Maximum number of sessions; the least recently used is evicted.
 const SESSIONS_MAX: usize = 64;
 
 /// The applied commands of one origin.
@@ -28,8 +28,8 @@ struct Session {
 }
 
 impl Session {
-    /// Notes a sequence; false if it was noted before.
-    fn note(&mut self, sequence: u64) -> bool {
+    /// Records a sequence. Returns false for a duplicate.
+    fn record(&mut self, sequence: u64) -> bool {
         if sequence <= self.floor {
             return false;
         }
@@ -52,21 +52,21 @@ impl Session {
     }
 }
 
-/// What a command came to.
+/// The result of applying a command.
 pub struct Outcome {
     pub origin: u64,
     pub sequence: u64,
     pub result: Result<TxnResponse, Error>,
-    /// The events of the revision that it made, if it changed anything.
+    /// The events of the resulting revision, if it changed anything.
     pub events: Vec<Arc<Event>>,
-    pub lease: Option<LeaseNews>,
+    pub lease: Option<LeaseEvent>,
 }
 
-/// What whoever counts the leases' time must know.
+/// A lease change, for the lessor that tracks expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseNews {
+pub enum LeaseEvent {
     Granted(Lease),
-    Ended(LeaseId),
+    Revoked(LeaseId),
 }
 
 /// The replicated state.
@@ -75,7 +75,7 @@ pub struct Machine {
     pub kv: Kv,
     pub members: BTreeMap<MemberId, Member>,
     pub alarms: BTreeSet<Alarm>,
-    /// The keys of members that were removed (see `role`).
+    /// The key hashes of removed members (see `role`).
     pub removed_keys: Vec<String>,
     sessions: BTreeMap<u64, Session>,
     /// Index and term of the last applied entry.
@@ -93,21 +93,21 @@ impl Machine {
     /// Applies one command of the entry at `index` and `term`. None if it was applied before.
     pub fn apply(&mut self, index: u64, term: Term, command: &Command) -> Option<Outcome> {
         let (origin, sequence) = (command.origin, command.sequence);
-        if origin != 0 && !self.note(origin, sequence, index) && !bug!("commands_applied_twice") {
+        if origin != 0 && !self.record(origin, sequence, index) && !bug!("commands_applied_twice") {
             return None;
         }
         let mut outcome = Outcome { origin, sequence, result: Err(Error::Stopped), events: Vec::new(), lease: None };
         outcome.result = if command.fence != 0 && command.fence != term && !bug!("fence_ignored") {
             Err(Error::Fenced { fence: command.fence, term })
         } else {
-            self.carry_out(&command.kind, &mut outcome)
+            self.execute(&command.kind, &mut outcome)
         };
         Some(outcome)
     }
 
-    fn carry_out(&mut self, kind: &Kind, outcome: &mut Outcome) -> Result<TxnResponse, Error> {
+    fn execute(&mut self, kind: &CommandKind, outcome: &mut Outcome) -> Result<TxnResponse, Error> {
         match kind {
-            Kind::Txn(txn) => {
+            CommandKind::Txn(txn) => {
                 if self.is_full() && txn.may_put() {
                     return Err(Error::NoSpace);
                 }
@@ -115,31 +115,31 @@ impl Machine {
                 outcome.events = events;
                 return Ok(response);
             }
-            Kind::Compact(at) => self.kv.compact(*at)?,
-            // Said by it before, or for it by who did not know yet: it stays removed.
-            Kind::Member(member) if self.removed_keys.contains(&member.key_hash) => {
-                let problem = "its key is one of a member that was removed from the group".to_owned();
+            CommandKind::Compact(at) => self.kv.compact(*at)?,
+            // A stale announcement, by the member or on its behalf, must not undo its removal.
+            CommandKind::Member(member) if self.removed_keys.contains(&member.key_hash) => {
+                let problem = "its key belongs to a member that was removed from the group".to_owned();
                 return Err(Error::Member { id: member.id, code: MemberCode::NotFound, problem });
             }
-            Kind::Member(member) => {
+            CommandKind::Member(member) => {
                 self.members.insert(member.id, member.clone());
             }
-            Kind::LeaseGrant(_) if self.is_full() => return Err(Error::NoSpace),
-            Kind::LeaseGrant(lease) => {
+            CommandKind::LeaseGrant(_) if self.is_full() => return Err(Error::NoSpace),
+            CommandKind::LeaseGrant(lease) => {
                 self.kv.grant(*lease)?;
-                outcome.lease = Some(LeaseNews::Granted(*lease));
+                outcome.lease = Some(LeaseEvent::Granted(*lease));
             }
-            Kind::LeaseRevoke(id) => {
+            CommandKind::LeaseRevoke(id) => {
                 outcome.events = self.kv.revoke(*id)?;
-                outcome.lease = Some(LeaseNews::Ended(*id));
+                outcome.lease = Some(LeaseEvent::Revoked(*id));
             }
-            Kind::Alarm { alarm, raise: true } => {
+            CommandKind::Alarm { alarm, raise: true } => {
                 self.alarms.insert(*alarm);
             }
-            Kind::Alarm { alarm, raise: false } => {
+            CommandKind::Alarm { alarm, raise: false } => {
                 self.alarms.remove(alarm);
             }
-            Kind::Nothing => {}
+            CommandKind::Noop => {}
         }
         Ok(TxnResponse { revision: self.kv.revision(), succeeded: true, responses: Vec::new() })
     }
@@ -149,10 +149,10 @@ impl Machine {
         self.alarms.iter().any(|a| a.kind == AlarmKind::NoSpace)
     }
 
-    fn note(&mut self, origin: u64, sequence: u64, index: u64) -> bool {
+    fn record(&mut self, origin: u64, sequence: u64, index: u64) -> bool {
         let session = self.sessions.entry(origin).or_default();
         session.last_index = index;
-        let new = session.note(sequence);
+        let new = session.record(sequence);
         if self.sessions.len() > SESSIONS_MAX
             && let Some(idle) = self.sessions.iter().min_by_key(|(o, s)| (s.last_index, **o)).map(|(o, _)| *o)
         {
@@ -219,11 +219,11 @@ mod tests {
     use super::*;
 
     fn put(sequence: u64, fence: Term) -> Command {
-        Command { origin: 9, sequence, fence, kind: Kind::Txn(Txn::of(Op::put("k", sequence.to_string()))) }
+        Command { origin: 9, sequence, fence, kind: CommandKind::Txn(Txn::of(Op::put("k", sequence.to_string()))) }
     }
 
     #[test]
-    fn a_command_that_comes_twice_is_applied_once() {
+    fn duplicate_command_is_applied_once() {
         let mut m = Machine::new();
         assert!(m.apply(1, 1, &put(1, 0)).is_some());
         assert!(m.apply(2, 1, &put(3, 0)).is_some());
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_only_work_of_an_older_term_is_refused() {
+    fn rejects_command_fenced_to_older_term() {
         let mut m = Machine::new();
         let outcome = m.apply(1, 5, &put(1, 4)).unwrap();
         assert!(matches!(outcome.result, Err(Error::Fenced { fence: 4, term: 5 })));
@@ -244,44 +244,44 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_was_removed_does_not_come_back_by_its_key() {
+    fn removed_member_cannot_rejoin_with_its_key() {
         let mut m = Machine::new();
         let mut sequence = 0;
-        let mut say = |m: &mut Machine, id, key: &str| {
+        let mut announce = |m: &mut Machine, id, key: &str| {
             sequence += 1;
-            let kind = Kind::Member(Member { id, key_hash: key.into(), ..Default::default() });
+            let kind = CommandKind::Member(Member { id, key_hash: key.into(), ..Default::default() });
             m.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
         };
-        say(&mut m, 1, "a").unwrap();
+        announce(&mut m, 1, "a").unwrap();
         m.removed_keys.push("gone".into());
         let mut m = Machine::restore(m.header(5), Vec::new());
         assert_eq!((m.members[&1].key_hash.as_str(), &m.removed_keys[..]), ("a", &["gone".to_owned()][..]));
-        assert!(matches!(say(&mut m, 2, "gone"), Err(Error::Member { id: 2, code: MemberCode::NotFound, .. })));
+        assert!(matches!(announce(&mut m, 2, "gone"), Err(Error::Member { id: 2, code: MemberCode::NotFound, .. })));
         assert!(!m.members.contains_key(&2));
-        say(&mut m, 2, "other").unwrap();
-        // Where keys stand for nobody, nobody is kept out.
-        say(&mut m, 3, "").unwrap();
+        announce(&mut m, 2, "other").unwrap();
+        // Without key-based identity, no member is excluded.
+        announce(&mut m, 3, "").unwrap();
     }
 
     #[test]
     fn a_full_store_takes_deletes_and_compaction_only() {
         let mut m = Machine::new();
         let mut sequence = 0;
-        let mut run = |m: &mut Machine, kind: Kind| {
+        let mut run = |m: &mut Machine, kind: CommandKind| {
             sequence += 1;
             m.apply(sequence, 1, &Command { origin: 1, sequence, fence: 0, kind }).unwrap().result
         };
         let alarm = Alarm { member: 1, kind: AlarmKind::NoSpace };
-        run(&mut m, Kind::Txn(Txn::of(Op::put("a", "1")))).unwrap();
-        run(&mut m, Kind::Alarm { alarm, raise: true }).unwrap();
-        assert!(matches!(run(&mut m, Kind::Txn(Txn::of(Op::put("b", "1")))), Err(Error::NoSpace)));
-        assert!(matches!(run(&mut m, Kind::LeaseGrant(Lease { id: 1, ttl_s: 9 })), Err(Error::NoSpace)));
-        run(&mut m, Kind::Txn(Txn::of(Op::delete("a")))).unwrap();
+        run(&mut m, CommandKind::Txn(Txn::of(Op::put("a", "1")))).unwrap();
+        run(&mut m, CommandKind::Alarm { alarm, raise: true }).unwrap();
+        assert!(matches!(run(&mut m, CommandKind::Txn(Txn::of(Op::put("b", "1")))), Err(Error::NoSpace)));
+        assert!(matches!(run(&mut m, CommandKind::LeaseGrant(Lease { id: 1, ttl_s: 9 })), Err(Error::NoSpace)));
+        run(&mut m, CommandKind::Txn(Txn::of(Op::delete("a")))).unwrap();
         let revision = m.kv.revision();
-        run(&mut m, Kind::Compact(revision)).unwrap();
+        run(&mut m, CommandKind::Compact(revision)).unwrap();
         let mut m = Machine::restore(m.header(5), Vec::new());
         assert!(m.is_full(), "a snapshot carries the alarm");
-        run(&mut m, Kind::Alarm { alarm, raise: false }).unwrap();
-        run(&mut m, Kind::Txn(Txn::of(Op::put("b", "1")))).unwrap();
+        run(&mut m, CommandKind::Alarm { alarm, raise: false }).unwrap();
+        run(&mut m, CommandKind::Txn(Txn::of(Op::put("b", "1")))).unwrap();
     }
 }

@@ -1,12 +1,11 @@
-//! What is done with data while no member runs on it: snapshots that were taken away, checks of a data directory, and the way
-//! back after a lost quorum.
+//! Offline tools: snapshot export and restore, data directory verification, and recovery from quorum loss.
 //!
-//! A snapshot that leaves the store is the store's own file, padded to a multiple of 512 bytes, and a SHA-256 of all that behind it:
-//! the frame in which etcd's clients expect one.
+//! An exported snapshot is the store's snapshot file, padded to a multiple of 512 bytes and followed by its SHA-256,
+//! which is the framing that etcd's clients expect.
 
 use crate::command::decode_batch;
-use crate::config::{self, Group, Peer};
-use crate::disk::claim::Claim;
+use crate::config::{self, InitialCluster, Peer};
+use crate::disk::dir_lock::DirLock;
 use crate::disk::files::{Disk, RealDisk};
 use crate::disk::log::Log;
 use crate::kv::sweep::Hasher;
@@ -26,7 +25,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const BLOCK: usize = 512;
 const SUM: usize = 32;
 
-/// Sends a snapshot file in its frame. Each chunk comes with the bytes that follow it.
+/// Streams a snapshot file with its padding and checksum. Each chunk comes with the number of remaining bytes.
 pub(crate) fn stream(
     disk: &dyn Disk,
     name: &str,
@@ -58,11 +57,11 @@ pub(crate) fn stream(
     Ok(())
 }
 
-/// Reads a snapshot that was taken away; checks its sum and every record.
+/// Reads an exported snapshot, verifying its checksum and every record.
 fn load(file: &Path) -> anyhow::Result<Machine> {
     let mut data: Bytes =
         std::fs::read(file).with_context(|| format!("reading the snapshot {}", file.display()))?.into();
-    let damaged = || format!("{} is not a whole snapshot of Skiff's store", file.display());
+    let damaged = || format!("{} is not a complete snapshot of Skiff's store", file.display());
     ensure!(data.len() > SUM && data.len() % BLOCK == SUM, "{}: its size is {} bytes", damaged(), data.len());
     let sum = data.split_off(data.len() - SUM);
     ensure!(Sha256::digest(&data)[..] == *sum, "{}: its checksum is wrong", damaged());
@@ -70,10 +69,10 @@ fn load(file: &Path) -> anyhow::Result<Machine> {
     Ok(Machine::restore(header, pairs))
 }
 
-/// What a snapshot holds.
+/// Summary of a snapshot.
 #[derive(Debug, Clone)]
 pub struct SnapshotStatus {
-    /// Over everything that can be read from it.
+    /// Hash of all readable data.
     pub hash: u32,
     pub revision: Revision,
     pub compacted: Revision,
@@ -83,7 +82,7 @@ pub struct SnapshotStatus {
     pub members: Vec<Member>,
 }
 
-/// Checks a snapshot file and says what it holds.
+/// Verifies a snapshot file and summarizes it.
 pub fn snapshot_status(file: &Path) -> anyhow::Result<SnapshotStatus> {
     let machine = load(file)?;
     Ok(SnapshotStatus {
@@ -109,7 +108,7 @@ fn digest(machine: &Machine) -> u32 {
     hasher.finish()
 }
 
-/// How a snapshot becomes a new cluster.
+/// Options for restoring a snapshot as a new cluster.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// Must not hold a member's data.
@@ -117,33 +116,33 @@ pub struct RestoreOptions {
     /// All members of the new cluster. Each restores the same file with the same list.
     pub initial: Vec<Peer>,
     pub initial_token: String,
-    /// Which of them this is.
+    /// This member's address in `initial`.
     pub peer_addr: String,
-    /// Added to the revision, so that no client meets a revision that it has seen with other contents.
+    /// Added to the revision, so that no client sees a known revision with different contents.
     pub revision_bump: u64,
 }
 
-/// Makes the data of a new cluster's member from a snapshot. All history before it counts as compacted, so that watchers begin
-/// again.
+/// Creates the data directory of a new cluster's member from a snapshot. All earlier history counts as compacted, so
+/// that watchers resync.
 pub fn restore(file: &Path, options: &RestoreOptions) -> anyhow::Result<MemberId> {
     let dir = &options.data_dir;
     ensure!(
         !config::has_data(dir),
-        "{} holds a member's data already; give a directory that does not exist yet",
+        "{} already holds a member's data; specify a directory that does not exist yet",
         dir.display()
     );
     let mut machine = load(file)?;
-    let group = Group::new(&options.initial, &options.initial_token);
+    let group = InitialCluster::new(&options.initial, &options.initial_token);
     let id = group.find(&options.peer_addr)?;
-    machine = forget_past(machine, options.revision_bump);
-    group.begin(&mut machine);
-    begin(dir, machine, group.cluster_id, id)?;
+    machine = drop_history(machine, options.revision_bump);
+    group.seed_machine(&mut machine);
+    init_data_dir(dir, machine, group.cluster_id, id)?;
     Ok(id)
 }
 
-/// The same keys at a later revision, nothing before it, and nobody's unanswered commands. Who was removed from the group before
-/// says nothing of the new one: its members may be machines that keep their keys.
-fn forget_past(machine: Machine, bump: u64) -> Machine {
+/// Bumps the revision and drops history and sessions. Removed members are forgotten too, because the new group's
+/// machines may reuse their keys.
+fn drop_history(machine: Machine, bump: u64) -> Machine {
     let header = machine.header(0);
     let revision = header.revision + bump;
     let header = skiff_proto::store::SnapshotHeader {
@@ -160,54 +159,55 @@ fn forget_past(machine: Machine, bump: u64) -> Machine {
     Machine::restore(header, live)
 }
 
-fn begin(dir: &Path, machine: Machine, cluster_id: u64, id: MemberId) -> anyhow::Result<()> {
-    let disk = RealDisk::new(dir.to_owned()).with_context(|| format!("making the data directory {}", dir.display()))?;
-    snapshot::write_whole(&disk, machine, cluster_id).context("writing the first snapshot")?;
+fn init_data_dir(dir: &Path, machine: Machine, cluster_id: u64, id: MemberId) -> anyhow::Result<()> {
+    let disk =
+        RealDisk::new(dir.to_owned()).with_context(|| format!("creating the data directory {}", dir.display()))?;
+    snapshot::write_owned(&disk, machine, cluster_id).context("writing the first snapshot")?;
     config::write_identity(&disk, cluster_id, id, &[])
 }
 
-/// What a check of a data directory found.
+/// The result of verifying a data directory.
 #[derive(Debug, Clone)]
-pub struct Report {
+pub struct VerifyReport {
     pub cluster_id: u64,
     pub member_id: MemberId,
     /// Of the newest snapshot.
     pub snapshot_index: u64,
-    /// (first, last) entry behind it in the log; None if there is none.
+    /// First and last log entry after the snapshot, if any.
     pub entries: Option<(u64, u64)>,
     pub committed: u64,
     pub term: Term,
-    /// With the whole log applied: a member learns only later what of its end was committed.
+    /// With the entire log applied, since a member learns only later which of its last entries were committed.
     pub revision: Revision,
     pub hash: u32,
-    /// Bytes at the end of the log that a crash left half written; the next start cuts them off.
+    /// Bytes of a torn write at the end of the log; the next start truncates them.
     pub torn_bytes: usize,
 }
 
-/// What lies in a data directory, read without changing anything.
-struct Loaded {
-    report: Report,
+/// The contents of a data directory, loaded read-only.
+struct LoadedDir {
+    report: VerifyReport,
     machine: Machine,
     /// Until this is dropped, no member can start on the directory.
-    _claim: Option<Claim>,
+    _claim: Option<DirLock>,
 }
 
-fn read_dir(dir: &Path) -> anyhow::Result<Loaded> {
+fn read_dir(dir: &Path) -> anyhow::Result<LoadedDir> {
     ensure!(config::has_data(dir), "{} holds no member's data", dir.display());
-    let claim = Claim::look(dir)?;
-    look(dir, claim).with_context(|| format!("the data directory {}", dir.display()))
+    let claim = DirLock::try_acquire(dir)?;
+    inspect(dir, claim).with_context(|| format!("the data directory {}", dir.display()))
 }
 
-fn look(dir: &Path, claim: Option<Claim>) -> anyhow::Result<Loaded> {
+fn inspect(dir: &Path, claim: Option<DirLock>) -> anyhow::Result<LoadedDir> {
     let disk = Arc::new(RealDisk::new(dir.to_owned())?);
     let (cluster_id, member_id) = config::read_identity(&*disk)?;
     let file = snapshot::newest(&*disk)?
-        .context("there is no snapshot, and every member begins with one: files are missing")?;
+        .context("no snapshot found, although every member starts with one: files are missing")?;
     let (header, pairs) = snapshot::read(&*disk, &file)?;
-    ensure!(header.cluster_id == cluster_id, "the snapshot {file} is of another cluster");
+    ensure!(header.cluster_id == cluster_id, "the snapshot {file} belongs to another cluster");
     let mut machine = Machine::restore(header, pairs);
-    let found = Log::look(disk)?;
-    found.check_joins(machine.index)?;
+    let found = Log::inspect(disk)?;
+    found.check_no_gap(machine.index)?;
     let snapshot_index = machine.index;
     let entries: Vec<_> = found.entries.into_iter().filter(|e| e.index > snapshot_index).collect();
     if let Some(first) = entries.first() {
@@ -229,7 +229,7 @@ fn look(dir: &Path, claim: Option<Claim>) -> anyhow::Result<Loaded> {
         }
         (machine.index, machine.term) = (entry.index, entry.term);
     }
-    let report = Report {
+    let report = VerifyReport {
         cluster_id,
         member_id,
         snapshot_index,
@@ -240,34 +240,36 @@ fn look(dir: &Path, claim: Option<Claim>) -> anyhow::Result<Loaded> {
         hash: digest(&machine),
         torn_bytes: found.torn_bytes,
     };
-    Ok(Loaded { report, machine, _claim: claim })
+    Ok(LoadedDir { report, machine, _claim: claim })
 }
 
-/// Reads everything in a data directory that no member runs on, checks every record, and changes nothing.
-pub fn verify(dir: &Path) -> anyhow::Result<Report> {
+/// Verifies every record in a stopped member's data directory without changing anything.
+pub fn verify(dir: &Path) -> anyhow::Result<VerifyReport> {
     read_dir(dir).map(|loaded| loaded.report)
 }
 
-/// What a recovery will do, or did.
+/// The plan or result of a recovery.
 #[derive(Debug, Clone)]
 pub struct Recovery {
-    pub report: Report,
-    /// Where the directory is kept as it was.
+    pub report: VerifyReport,
+    /// Backup location of the original directory.
     pub backup: PathBuf,
     /// Members that will have to join again, with empty directories.
     pub lost: Vec<Member>,
-    /// Entries at the end of the log of which it is not known whether a majority had them. They are kept: some may have been
+    /// Entries at the end of the log that are not known to be committed. They are retained, because some may have been
     /// acknowledged.
     pub uncertain_entries: u64,
 }
 
-/// Makes a group of one from the data of a member whose group has lost its majority for good. With `carry_out` false it only says
-/// what it would do. The new group has a new id, so that survivors of the old one cannot disturb it.
-pub fn recover(dir: &Path, peer_addr: Option<&str>, carry_out: bool) -> anyhow::Result<Recovery> {
-    let Loaded { report, mut machine, _claim } = read_dir(dir)?;
+/// Turns a member's data into a single-member group after permanent quorum loss. With `execute` false it is a dry run.
+/// The new group gets a new id, so that survivors of the old one cannot disturb it.
+pub fn recover(dir: &Path, peer_addr: Option<&str>, execute: bool) -> anyhow::Result<Recovery> {
+    let LoadedDir { report, mut machine, _claim } = read_dir(dir)?;
     let id = report.member_id;
     let mut member = machine.members.get(&id).cloned().with_context(|| {
-        format!("member {id:x} is not in its own group's list of members: it was removed, and its data is no base for a recovery")
+        format!(
+            "member {id:x} is not in its group's member list: it was removed, so its data cannot be used for a recovery"
+        )
     })?;
     if let Some(addr) = peer_addr {
         member.peer_addr = addr.to_owned();
@@ -276,32 +278,32 @@ pub fn recover(dir: &Path, peer_addr: Option<&str>, carry_out: bool) -> anyhow::
     let lost = machine.members.values().filter(|m| m.id != id).cloned().collect();
     let last = report.entries.map_or(report.snapshot_index, |(_, last)| last);
     let recovery =
-        Recovery { backup: free_name(dir)?, lost, uncertain_entries: last.saturating_sub(report.committed), report };
-    if !carry_out {
+        Recovery { backup: backup_path(dir)?, lost, uncertain_entries: last.saturating_sub(report.committed), report };
+    if !execute {
         return Ok(recovery);
     }
     std::fs::rename(dir, &recovery.backup)
-        .with_context(|| format!("keeping {} as {}", dir.display(), recovery.backup.display()))?;
+        .with_context(|| format!("backing up {} as {}", dir.display(), recovery.backup.display()))?;
     let revision = machine.kv.revision();
     machine.conf_state = ConfState { voters: vec![id], ..Default::default() };
     machine.members = [(id, member)].into();
     machine.alarms.clear();
-    // Who joins the new group may come with the key that it had in the old one, removed there or not.
+    // Members of the old group, removed or not, may join with their old keys.
     machine.removed_keys.clear();
-    // A term that nobody has seen, so that nothing of the old group counts as newer.
+    // A new term, so that nothing from the old group counts as newer.
     machine.term = recovery.report.term + 1;
     machine.index += 1;
     let cluster_id = rand::random_range(1..u64::MAX);
-    begin(dir, machine, cluster_id, id).with_context(|| {
+    init_data_dir(dir, machine, cluster_id, id).with_context(|| {
         format!(
-            "the recovery stopped half way at revision {revision}; the data is whole in {}: put it back and try again",
+            "the recovery failed partway at revision {revision}; the data is intact in {}: move it back and try again",
             recovery.backup.display()
         )
     })?;
     Ok(recovery)
 }
 
-fn free_name(dir: &Path) -> anyhow::Result<PathBuf> {
+fn backup_path(dir: &Path) -> anyhow::Result<PathBuf> {
     let name = dir.file_name().and_then(|n| n.to_str()).context("the data directory has no name")?;
     for number in 1..1000 {
         let backup = dir.with_file_name(format!("{name}.before-recovery-{number}"));
@@ -316,7 +318,7 @@ fn free_name(dir: &Path) -> anyhow::Result<PathBuf> {
 mod tests {
     use super::*;
 
-    /// A group in which somebody was removed, of the one member `1`.
+    /// A group with the single member `1`, from which another was removed.
     fn with_a_removed_member() -> Machine {
         let mut machine = Machine::new();
         (machine.index, machine.term) = (1, 1);
@@ -327,17 +329,17 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_removed_may_be_a_member_of_the_restored_group() {
+    fn restore_forgets_removed_members() {
         for bump in [0, 1_000_000] {
-            assert_eq!(forget_past(with_a_removed_member(), bump).removed_keys, Vec::<String>::new());
+            assert_eq!(drop_history(with_a_removed_member(), bump).removed_keys, Vec::<String>::new());
         }
     }
 
     #[test]
-    fn whoever_was_removed_may_join_the_recovered_group() {
+    fn recovery_forgets_removed_members() {
         let base = std::env::temp_dir().join(format!("skiff-store-recover-{}", std::process::id()));
         let dir = base.join("store");
-        begin(&dir, with_a_removed_member(), 7, 1).unwrap();
+        init_data_dir(&dir, with_a_removed_member(), 7, 1).unwrap();
         assert_eq!(read_dir(&dir).unwrap().machine.removed_keys, ["gone"]);
         recover(&dir, None, true).unwrap();
         let machine = read_dir(&dir).unwrap().machine;

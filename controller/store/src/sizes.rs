@@ -1,25 +1,25 @@
-//! How much is done at a time. A simulation has small ones, so that what is rare happens often.
+//! Size settings for the store's write-ahead log segments, snapshots and batches. The simulation uses small values, so
+//! that rare cases occur often.
 
-/// See each field; the default is what members run with.
+/// The defaults are the production values.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// A segment of the log is made of this many zeros, and the slack that the last batch may take.
+    /// A log segment is preallocated with this many zeros, plus slack for its last batch.
     pub segment: usize,
     pub segment_slack: usize,
-    /// The first segment of a member is made while somebody waits.
+    /// Smaller, because startup waits for the first segment.
     pub first_segment_bytes: usize,
     /// A snapshot is taken after this many entries.
     pub snapshot_entries: u64,
-    /// Entries that stay in memory behind a snapshot, for followers that are a little behind.
+    /// Entries retained in memory before a snapshot's index, for slightly lagging followers.
     pub catch_up_entries: u64,
-    /// Bytes of applied entries that stay in memory before a snapshot takes their place, for members that are a little behind; and where there is
-    /// no other member.
+    /// Bytes of applied entries retained in memory for lagging members, and the same limit for a single-member group.
     pub log_bytes: usize,
     pub log_bytes_alone: usize,
-    /// Keys in one record of a snapshot, and bytes of one that are sent to another member at a time.
+    /// Keys per snapshot record, and bytes per chunk of a snapshot transfer.
     pub snapshot_keys: usize,
     pub snapshot_chunk_bytes: usize,
-    /// Compacted revisions swept at once: below a millisecond of work.
+    /// Compacted revisions swept per batch: less than a millisecond of work.
     pub sweep_revisions: usize,
 }
 

@@ -1,11 +1,11 @@
-//! How a member comes to run: its data, its replica and threads, and the tasks beside them.
+//! Store member startup: opens the data directory, then starts the Raft replica, its threads and the background tasks.
 
 use crate::clock::BootClock;
-use crate::config::{Config, Data};
-use crate::disk::claim::Claim;
+use crate::config::{Config, Identity};
+use crate::disk::dir_lock::DirLock;
 use crate::disk::files::{Disk, MemoryDisk, RealDisk};
 use crate::disk::log::Log;
-use crate::group::keeper;
+use crate::group::maintenance;
 use crate::group::membership;
 use crate::group::reconfigure;
 use crate::lock::lock;
@@ -35,7 +35,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 const TICK: Duration = Duration::from_millis(25);
-/// Heartbeats every 100 ms; an election after 500 to 1000 ms of silence.
+/// Heartbeats every 100 ms; an election timeout of 500 to 1000 ms.
 const TIMING: Timing = Timing { heartbeat_ticks: 4, election_ticks: 20 };
 
 impl Store {
@@ -46,7 +46,7 @@ impl Store {
             .unwrap_or_else(|e| panic!("a store in memory cannot fail to start: {e:#}"))
     }
 
-    /// Opens (or makes) this member's data and runs it. With `config.join` and no data yet, it first asks the group to take it in.
+    /// Opens or creates this member's data and runs it. With `config.join` and no data yet, it first joins that group.
     pub async fn start(config: Config) -> anyhow::Result<Store> {
         Store::open(config, None).await
     }
@@ -66,35 +66,35 @@ impl Store {
             (None, None) => Arc::new(MemoryDisk::default()),
         };
         let claim = match &config.dir {
-            Some(dir) => Some(Claim::take(dir).await?),
+            Some(dir) => Some(DirLock::acquire(dir).await?),
             None => None,
         };
         incoming::sweep_unfinished(&*disk)?;
-        let data = Data::open(&*disk, &config).await?;
+        let data = Identity::open(&*disk, &config).await?;
         let seeds: HashMap<_, _> = data.seeds.iter().map(|m| (m.id, m.peer_addr.clone())).collect();
         let (log, raft_log, machine) = load(&disk)?;
         let id = data.member.id;
         let replica =
             Replica::new(id, raft_log, TIMING, Sizes::default()).with_context(|| format!("starting member {id:x}"))?;
         let (inbox, wakes) = channel();
-        let shared = Arc::new(begin(id, data.cluster_id, disk, machine, inbox));
-        lock(&shared.pending).answer_on(tokio::runtime::Handle::current());
+        let shared = Arc::new(initial_state(id, data.cluster_id, disk, machine, inbox));
+        lock(&shared.pending).set_runtime(tokio::runtime::Handle::current());
         let bound = config.tls.as_ref().is_some_and(|tls| tls.bound_key().is_some());
         let transport = Transport::new(config.tls.clone(), seeds);
         transport.attach(&shared);
         let outbox: Arc<dyn Outbox> = Arc::new(transport.clone());
         driver::start(shared.clone(), replica, log, wakes, outbox, TICK, claim)
             .context("starting the store's threads")?;
-        let store = Store::over(shared.clone(), transport.clone(), config.limits);
-        tokio::spawn(transport::carry(shared, transport, store.stopped()));
+        let store = Store::from_replica(shared.clone(), transport.clone(), config.limits);
+        tokio::spawn(transport::deliver_proposals(shared, transport, store.stopped()));
         if let Some(listener) = config.listener {
             store.serve_peers(listener, config.tls)?;
         }
-        tokio::spawn(reconfigure::lead(store.clone()));
-        tokio::spawn(membership::leave_when_removed(store.clone()));
-        tokio::spawn(keeper::count_leases(store.clone()));
-        tokio::spawn(keeper::keep_small(store.clone()));
-        tokio::spawn(keeper::leave_office_when_full(store.clone()));
+        tokio::spawn(reconfigure::auto_promote(store.clone()));
+        tokio::spawn(membership::stop_when_removed(store.clone()));
+        tokio::spawn(maintenance::expire_leases(store.clone()));
+        tokio::spawn(maintenance::compact_and_enforce_quota(store.clone()));
+        tokio::spawn(maintenance::transfer_leadership_when_full(store.clone()));
         tokio::spawn(membership::announce(store.clone(), data.member, bound));
         Ok(store)
     }
@@ -116,27 +116,27 @@ impl Store {
                 let _ = stopped.wait_for(|s| *s).await;
             };
             let serving = server.add_service(service);
-            let ended = match tls {
+            let result = match tls {
                 Some(tls) => serving.serve_with_incoming_shutdown(tls.accept(incoming), stop).await,
                 None => {
                     let incoming = tonic::transport::server::TcpIncoming::from(incoming).with_nodelay(Some(true));
                     serving.serve_with_incoming_shutdown(incoming, stop).await
                 }
             };
-            if let Err(e) = ended {
-                tracing::error!("the peers' listener ended: {e}");
+            if let Err(e) = result {
+                tracing::error!("the peer listener failed: {e}");
             }
         });
         Ok(())
     }
 }
 
-/// What the disk holds: the log, what Raft is to know of it, and the state machine as of the newest snapshot.
+/// Loads the write-ahead log, Raft's view of it, and the state machine from the newest snapshot.
 fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
     let (log, found) = Log::open(disk.clone()).context("opening the store's log")?;
     if found.torn_bytes > 0 {
         tracing::warn!(
-            "the log ended in a torn write of {} bytes (a crash while writing); it was cut off",
+            "truncated a torn write of {} bytes at the end of the log (caused by a crash while writing)",
             found.torn_bytes
         );
     }
@@ -148,13 +148,13 @@ fn load(disk: &Arc<dyn Disk>) -> anyhow::Result<(Log, RaftLog, Machine)> {
         }
         None => (Machine::new(), Default::default()),
     };
-    found.check_joins(machine.index).context("opening the store's log")?;
-    outgoing::tidy(&**disk, &Default::default())?;
+    found.check_no_gap(machine.index).context("opening the store's log")?;
+    outgoing::remove_outdated(&**disk, &Default::default())?;
     Ok((log, RaftLog::new(metadata, found.hard_state, found.entries), machine))
 }
 
-/// A member that has done nothing yet.
-fn begin(id: MemberId, cluster_id: u64, disk: Arc<dyn Disk>, machine: Machine, inbox: Sender<Wake>) -> Shared {
+/// The initial shared state of a member.
+fn initial_state(id: MemberId, cluster_id: u64, disk: Arc<dyn Disk>, machine: Machine, inbox: Sender<Wake>) -> Shared {
     let (index, revision, compacted) = (machine.index, machine.kv.revision(), machine.kv.compacted());
     Shared {
         id,

@@ -1,7 +1,7 @@
-//! The store's requests and answers, in etcd v3's terms: keys, revisions, ranges, transactions, watches.
+//! The store's request and response types, following etcd v3: keys, revisions, ranges, transactions and watches.
 //!
-//! A revision counts the transactions that changed something; every key carries the revision that made it and the one that
-//! changed it last. Values are shared, never copied: a key-value pair is one `Arc` from the log to every reader.
+//! A revision counts the transactions that changed something; every key carries the revisions that created it and last
+//! modified it. Values are shared, never copied: a key-value pair is one `Arc` from the log to every reader.
 
 use crate::serving::memo::Memo;
 use bytes::Bytes;
@@ -27,12 +27,12 @@ pub struct KeyValue {
     pub mod_revision: Revision,
     /// The number of changes since the creation, 1 for a new key.
     pub version: u64,
-    /// The lease whose end deletes the key; 0 for none.
+    /// The lease whose expiry deletes the key; 0 for none.
     pub lease: LeaseId,
 }
 
-/// Keys from `start` (included) to `end` (excluded). As in etcd: an empty `end` means just the key `start`; an `end` of one
-/// zero byte means every key from `start` on.
+/// Keys from `start` (included) to `end` (excluded). As in etcd: an empty `end` means just the key `start`; an `end` of
+/// one zero byte means every key from `start` on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct KeyRange {
     pub start: Bytes,
@@ -45,7 +45,7 @@ impl KeyRange {
         KeyRange { start: key.into(), end: Bytes::new() }
     }
 
-    /// Every key that begins with `prefix`; an empty prefix means all keys.
+    /// Every key that starts with `prefix`; an empty prefix means all keys.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start: Bytes = prefix.into();
         if start.is_empty() {
@@ -67,7 +67,7 @@ impl KeyRange {
         self.end.is_empty()
     }
 
-    /// Whether `key` lies within.
+    /// Whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         if self.is_single() {
             key == &self.start[..]
@@ -87,17 +87,17 @@ pub struct RangeRequest {
     pub revision: Revision,
     pub keys_only: bool,
     pub count_only: bool,
-    /// Answer from this member's state as it is, which may lag behind; otherwise the read is linearizable. Inside a transaction it
-    /// means nothing: the read is at the transaction's revision, after the writes before it (or at `revision`, if that is set).
+    /// Read this member's possibly stale state; otherwise the read is linearizable. Ignored inside a transaction, where
+    /// the read sees the preceding writes (or `revision`, if set).
     pub serializable: bool,
-    /// What the answer is sorted by; by key and ascending costs nothing.
+    /// The sort field. Ascending key order needs no sorting.
     pub sort: SortTarget,
     pub descending: bool,
     /// Pairs outside these bounds are left out of `kvs`, not out of `count`; 0 is no bound.
     pub bounds: Bounds,
 }
 
-/// What a range is sorted by.
+/// The field by which a range is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortTarget {
     #[default]
@@ -118,7 +118,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// Whether a pair with these revisions lies within.
+    /// Whether these revisions are within the bounds.
     pub fn admit(&self, create_revision: Revision, mod_revision: Revision) -> bool {
         mod_revision >= self.min_mod
             && (self.max_mod == 0 || mod_revision <= self.max_mod)
@@ -127,10 +127,10 @@ impl Bounds {
     }
 }
 
-/// What a range held.
+/// The result of a range read.
 #[derive(Clone, Debug, Default)]
 pub struct RangeResponse {
-    /// The store's revision when the read was answered (not the revision asked for).
+    /// The store's revision when the read was served, not the requested one.
     pub revision: Revision,
     /// In order of key.
     pub kvs: Vec<KeyValue>,
@@ -156,7 +156,8 @@ pub enum CompareOp {
     Less,
 }
 
-/// What is compared. A key that does not exist has revision, version and lease 0; a comparison of its value is false.
+/// The compared field and value. A missing key has revision, version and lease 0, and any comparison of its value is
+/// false.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CompareTarget {
     Version(u64),
@@ -216,13 +217,13 @@ impl Op {
     }
 }
 
-/// If every comparison holds, `success` is carried out, otherwise `failure`; all at one revision, or nothing.
+/// An atomic transaction at one revision: runs `success` if every comparison holds, otherwise `failure`.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Txn {
     pub compare: Vec<Compare>,
     pub success: Vec<Op>,
     pub failure: Vec<Op>,
-    /// Refuse the transaction if it is applied in another term than this: the mark of work that only a leader may do.
+    /// Fencing token for leader-only work: the transaction is rejected if it is applied in another term.
     pub fence: Option<Term>,
 }
 
@@ -269,11 +270,11 @@ pub enum OpResponse {
     Txn(TxnResponse),
 }
 
-/// What to watch, and from where.
+/// The range and start revision of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct WatchRequest {
     pub range: KeyRange,
-    /// The first revision whose events are wanted; 0 = only what comes after now.
+    /// The first revision to deliver; 0 for future events only.
     pub start_revision: Revision,
 }
 
@@ -284,7 +285,7 @@ pub struct Event {
     /// For a deletion: the key, the revision of the deletion as `mod_revision`, and an empty value.
     pub kv: Arc<KeyValue>,
     pub prev: Option<Arc<KeyValue>>,
-    /// What those who watch make of it once for all.
+    /// Derived data, computed once and shared by all watchers.
     pub memo: Memo,
 }
 
@@ -300,16 +301,16 @@ pub enum EventKind {
     Delete,
 }
 
-/// Events of one or several whole revisions, in order. A revision is never split between two batches.
+/// Events of one or more complete revisions, in order. A revision is never split between two batches.
 #[derive(Clone, Debug, Default)]
 pub struct WatchBatch {
-    /// Everything up to and with this revision has been delivered on this watch.
+    /// Everything up to and including this revision has been delivered on this watch.
     pub revision: Revision,
-    /// Empty when the batch only says how far the watch has come.
+    /// Empty for a progress notification.
     pub events: Vec<Arc<Event>>,
 }
 
-/// What this member knows of the group.
+/// The current term and leader, as known to this member.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Leadership {
     pub term: Term,
@@ -331,15 +332,15 @@ pub struct Member {
     pub name: String,
     /// `host:port` of its peer listener.
     pub peer_addr: String,
-    /// What the server above the store wants its peers to know (its API address); opaque here.
+    /// The server's API address, advertised to peers; opaque to the store.
     pub client_addr: String,
-    /// It stays without a vote until it is promoted. Any other new member gets its vote when it has caught up.
+    /// A learner has no vote until it is promoted. Any other new member gets its vote once it has caught up.
     pub learner: bool,
-    /// By which key it is known (the hash of its certificate's public key); empty where keys stand for nobody.
+    /// Hash of its certificate's public key, which identifies it; empty if keys are not used as identities.
     pub key_hash: String,
 }
 
-/// A lease as the log knows it. How much of its time is left is the leader's to count.
+/// A replicated lease. Only the leader tracks its remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub id: LeaseId,
@@ -355,7 +356,7 @@ pub struct LeaseTime {
     pub granted_s: i64,
 }
 
-/// A state that a member raised and that holds for the group until it is ended.
+/// A condition raised by a member, which applies to the group until it is cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
     pub member: MemberId,
@@ -369,11 +370,11 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-/// How a member is doing.
+/// A member's status.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     pub leadership: Leadership,
-    /// Agreed on, as far as this member knows.
+    /// The commit index, as known to this member.
     pub committed_index: u64,
     pub applied_index: u64,
     pub revision: Revision,

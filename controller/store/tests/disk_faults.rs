@@ -1,19 +1,20 @@
-//! A member alone, with its real threads, on a disk with each fault there is: it recovers, waits, or stops with a word that says what and
-//! where; it never shows wrong data, and never loses what it acknowledged. The table is in `docs/faults.md`.
+//! Disk fault injection for a single member with its real threads. It must recover, wait, or stop with an error that
+//! names the file and offset, and never serve wrong data or lose an acknowledged write. The table is in
+//! `docs/internals/fault-tests.md`.
 
-use skiff_store::simulation::{Disk, MemoryDisk, Next, next_record};
+use skiff_store::simulation::{Disk, MemoryDisk, ReadResult, next_record};
 use skiff_store::{Config, Error, KeyRange, Op, RangeRequest, Revision, Store, Txn};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Long enough for anything that a busy machine does.
-const SOON: Duration = Duration::from_secs(20);
+/// Generous enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Files in memory, with faults that are switched on and off.
+/// An in-memory disk with switchable faults.
 #[derive(Default, Clone)]
-struct Faulty {
+struct FaultyDisk {
     files: MemoryDisk,
     syncs_fail: Arc<AtomicBool>,
     full: Arc<AtomicBool>,
@@ -23,18 +24,18 @@ struct Faulty {
     short: Arc<AtomicBool>,
 }
 
-impl Faulty {
+impl FaultyDisk {
     fn on(files: MemoryDisk) -> Self {
-        Faulty { files, ..Default::default() }
+        FaultyDisk { files, ..Default::default() }
     }
 
     /// Another disk with the same contents.
-    fn copy(&self) -> Faulty {
+    fn copy(&self) -> FaultyDisk {
         let copy = MemoryDisk::default();
         for name in self.files.list().unwrap() {
             copy.append(&name, &self.files.read(&name).unwrap()).unwrap();
         }
-        Faulty::on(copy)
+        FaultyDisk::on(copy)
     }
 
     fn put(&self, name: &str, contents: &[u8]) {
@@ -49,21 +50,21 @@ impl Faulty {
         (name, contents)
     }
 
-    fn room(&self) -> io::Result<()> {
+    fn check_space(&self) -> io::Result<()> {
         if self.full.load(Ordering::Relaxed) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
 
-struct Short(Box<dyn Read + Send>);
+struct ShortReader(Box<dyn Read + Send>);
 
-impl Read for Short {
+impl Read for ShortReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let most = into.len().min(3);
         self.0.read(&mut into[..most])
     }
 }
 
-impl Disk for Faulty {
+impl Disk for FaultyDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         self.files.list()
     }
@@ -72,31 +73,31 @@ impl Disk for Faulty {
     }
     fn open_read(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
         let whole = self.files.open_read(name)?;
-        Ok(if self.short.load(Ordering::Relaxed) { Box::new(Short(whole)) } else { whole })
+        Ok(if self.short.load(Ordering::Relaxed) { Box::new(ShortReader(whole)) } else { whole })
     }
     fn size(&self, name: &str) -> io::Result<u64> {
         self.files.size(name)
     }
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.files.append(name, data)
     }
-    fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
-        self.room()?;
+    fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
+        self.check_space()?;
         if self.allocation_fails.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.files.make_zeroed(name, len)
+        self.files.create_zeroed(name, len)
     }
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         if self.allocation_fails.load(Ordering::Relaxed) && offset + data.len() as u64 > self.files.size(name)? {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if self.room().is_err() {
-            // As much as there was room for.
+        if self.check_space().is_err() {
+            // A partial write, as on a full disk.
             self.files.write_at(name, offset, &data[..data.len() / 2])?;
         }
-        self.room()?;
+        self.check_space()?;
         self.files.write_at(name, offset, data)
     }
     fn sync(&self, name: &str) -> io::Result<()> {
@@ -117,7 +118,7 @@ impl Disk for Faulty {
     }
 }
 
-async fn start(disk: &Faulty) -> anyhow::Result<Store> {
+async fn start(disk: &FaultyDisk) -> anyhow::Result<Store> {
     Store::start_on(Arc::new(disk.clone()), Config::default()).await
 }
 
@@ -131,39 +132,39 @@ async fn delete(store: &Store, key: &str) -> Result<(), Error> {
     store.txn(txn).await.map(|_| ())
 }
 
-/// All there is, in order.
+/// All pairs, in order.
 async fn all(store: &Store) -> Vec<(String, String)> {
     let request = RangeRequest { range: KeyRange::prefix(""), ..Default::default() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     store.range(request).await.unwrap().kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
-/// What a store holds after so many of its writes.
+/// The expected contents after `count` writes.
 fn expected(count: usize) -> Vec<(String, String)> {
     (0..count).map(|n| (format!("key-{n:02}"), format!("value {n}"))).collect()
 }
 
 const WRITES: usize = 12;
 
-/// A stopped member that acknowledged some writes, each in a record of its own.
-async fn written() -> Faulty {
-    let disk = Faulty::default();
+/// The disk of a stopped member that acknowledged some writes, one per record.
+async fn written() -> FaultyDisk {
+    let disk = FaultyDisk::default();
     let store = start(&disk).await.unwrap();
     for (key, value) in expected(WRITES) {
         put(&store, &key, &value).await.unwrap();
     }
     store.stop().await;
     let copy = disk.copy();
-    // Room that was taken beforehand costs every start of these tests some time.
+    // Drops the preallocated space, which would slow every start in these tests.
     let (name, log) = copy.file("log-");
     copy.put(&name, &log[..records(&log).last().unwrap() + 4096]);
     copy
 }
 
-/// Where the records of a log file begin, and where the last one ends.
+/// The start offsets of a log file's records, and the end offset of the last one.
 fn records(log: &[u8]) -> Vec<usize> {
     let mut ends = vec![0];
-    while let Next::Record(_, after) = next_record(log, ends[ends.len() - 1]) {
+    while let ReadResult::Record(_, after) = next_record(log, ends[ends.len() - 1]) {
         ends.push(after);
     }
     ends
@@ -184,7 +185,7 @@ async fn a_tail_torn_at_any_byte_is_cut_off() {
         let store = start(&torn).await.unwrap_or_else(|e| panic!("cut at {cut}: {e:#}"));
         let found = all(&store).await;
         assert_eq!(found, expected(found.len()), "cut at {cut}");
-        // What is whole is there, and it can go on.
+        // Complete records survive, and the member can continue.
         let whole = ends.iter().filter(|end| **end <= cut).count();
         assert!(found.len() + ends.len() >= WRITES + whole, "cut at {cut}: {} writes of {whole} records", found.len());
         put(&store, "more", "more").await.unwrap();
@@ -195,7 +196,7 @@ async fn a_tail_torn_at_any_byte_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_is_named_by_file_and_byte() {
+async fn flipped_bit_is_reported_with_file_and_offset() {
     let disk = written().await;
     let (log, contents) = disk.file("log-");
     let ends = records(&contents);
@@ -208,7 +209,7 @@ async fn a_flipped_bit_is_named_by_file_and_byte() {
         contents[at] ^= 1 << (at % 8);
         damaged.put(name, &contents);
         let started = start(&damaged).await;
-        // A damaged last record is what a torn write looks like.
+        // A damaged last record is indistinguishable from a torn write.
         if name == &log && at >= last {
             let store = started.unwrap_or_else(|e| panic!("{name}, byte {at}: {e:#}"));
             let found = all(&store).await;
@@ -225,18 +226,18 @@ async fn a_flipped_bit_is_named_by_file_and_byte() {
 
 #[tokio::test]
 async fn a_sync_that_fails_stops_the_member() {
-    let disk = Faulty::default();
+    let disk = FaultyDisk::default();
     let store = start(&disk).await.unwrap();
     put(&store, "key-00", "value 0").await.unwrap();
     disk.syncs_fail.store(true, Ordering::Relaxed);
-    let refused = tokio::time::timeout(SOON, put(&store, "key-01", "value 1")).await.expect("an answer");
+    let refused = tokio::time::timeout(TIMEOUT, put(&store, "key-01", "value 1")).await.expect("a response");
     let Err(Error::Failed(why) | Error::Unknown(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("syncing log-") || why.contains("stopped"), "{why}");
-    // For good: nobody knows what is on the medium.
+    // The failure is permanent, because the state on disk is unknown.
     disk.syncs_fail.store(false, Ordering::Relaxed);
     assert!(put(&store, "key-02", "value 2").await.is_err());
     store.stop().await;
-    // What was acknowledged is there; the other may be.
+    // The acknowledged write is present; the failed one may be.
     let again = start(&disk.copy()).await.unwrap();
     let found = all(&again).await;
     assert!(found == expected(1) || found == expected(2), "{found:?}");
@@ -244,36 +245,36 @@ async fn a_sync_that_fails_stops_the_member() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_waited_for() {
-    let disk = Faulty::default();
+async fn writes_resume_after_disk_is_freed() {
+    let disk = FaultyDisk::default();
     let store = start(&disk).await.unwrap();
     put(&store, "key-00", "value 0").await.unwrap();
     put(&store, "key-01", "value 1").await.unwrap();
     disk.full.store(true, Ordering::Relaxed);
-    // The first may be under way when the disk is found full; it is written later then.
+    // The first write may be in flight when the disk fills up; it is then written later.
     let waits = tokio::spawn({
         let store = store.clone();
         async move { put(&store, "waits", "yes").await }
     });
     let begun = Instant::now();
-    while !matches!(tokio::time::timeout(SOON, put(&store, "refused", "yes")).await, Ok(Err(Error::NoSpace))) {
-        assert!(begun.elapsed() < SOON, "puts are refused");
+    while !matches!(tokio::time::timeout(TIMEOUT, put(&store, "refused", "yes")).await, Ok(Err(Error::NoSpace))) {
+        assert!(begun.elapsed() < TIMEOUT, "puts are rejected");
     }
     assert_eq!(all(&store).await[..2], expected(2), "reads go on");
     disk.full.store(false, Ordering::Relaxed);
     let begun = Instant::now();
-    while tokio::time::timeout(SOON, put(&store, "again", "yes")).await.expect("an answer").is_err() {
-        assert!(begun.elapsed() < SOON, "it goes on by itself");
+    while tokio::time::timeout(TIMEOUT, put(&store, "again", "yes")).await.expect("a response").is_err() {
+        assert!(begun.elapsed() < TIMEOUT, "the store recovers automatically");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let waited = tokio::time::timeout(SOON, waits).await.expect("an answer").unwrap();
+    let waited = tokio::time::timeout(TIMEOUT, waits).await.expect("a response").unwrap();
     delete(&store, "key-01").await.unwrap();
     let found = all(&store).await;
     let is_there = found.iter().any(|(key, _)| key == "waits");
     match waited {
         Ok(_) => assert!(is_there),
         Err(Error::NoSpace) => assert!(!is_there),
-        // It waited for longer than its caller did.
+        // It outlasted its caller's timeout.
         Err(e) => assert!(matches!(e, Error::Unknown(_)), "{e}"),
     }
     store.stop().await;
@@ -285,7 +286,7 @@ async fn a_full_disk_is_waited_for() {
 /// A disk on which allocated blocks can still be overwritten, as on ext4 and XFS.
 #[tokio::test]
 async fn a_full_disk_leaves_the_preallocated_log_to_deletions() {
-    let disk = Faulty::default();
+    let disk = FaultyDisk::default();
     let store = start(&disk).await.unwrap();
     put(&store, "key", "value").await.unwrap();
     disk.allocation_fails.store(true, Ordering::Relaxed);
@@ -296,7 +297,7 @@ async fn a_full_disk_leaves_the_preallocated_log_to_deletions() {
         }
     };
     assert!(matches!(rejection, Error::NoSpace), "{rejection}");
-    assert!(store.lack_of_space().is_some_and(|why| why.contains("disk")));
+    assert!(store.out_of_space_reason().is_some_and(|why| why.contains("disk")));
     store.txn_for_deletion(Txn::of(Op::put("key", "terminating"))).await.unwrap();
     delete(&store, "key").await.unwrap();
     store.stop().await;
@@ -306,18 +307,18 @@ async fn a_full_disk_leaves_the_preallocated_log_to_deletions() {
 async fn a_store_at_its_quota_accepts_the_puts_of_a_deletion() {
     let mut config = Config::default();
     config.limits.quota_bytes = 10_000;
-    let store = Store::start_on(Arc::new(Faulty::default()), config).await.unwrap();
+    let store = Store::start_on(Arc::new(FaultyDisk::default()), config).await.unwrap();
     let large = "x".repeat(20_000);
     assert!(matches!(put(&store, "large", &large).await, Err(Error::NoSpace)));
     store.txn_for_deletion(Txn::of(Op::put("key", large.clone()))).await.unwrap();
     assert!(matches!(put(&store, "other", "value").await, Err(Error::NoSpace)));
-    assert!(store.lack_of_space().is_some_and(|why| why.contains("quota")));
+    assert!(store.out_of_space_reason().is_some_and(|why| why.contains("quota")));
     store.stop().await;
 }
 
 #[tokio::test]
-async fn a_slow_disk_makes_slow_writes_and_nothing_else() {
-    let disk = Faulty::default();
+async fn slow_disk_only_delays_writes() {
+    let disk = FaultyDisk::default();
     let store = start(&disk).await.unwrap();
     put(&store, "key-00", "value 0").await.unwrap();
     let term = store.leadership().borrow().term;
@@ -332,7 +333,7 @@ async fn a_slow_disk_makes_slow_writes_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn short_reads_are_read_on() {
+async fn tolerates_short_reads() {
     let disk = written().await;
     disk.short.store(true, Ordering::Relaxed);
     let store = start(&disk).await.unwrap();

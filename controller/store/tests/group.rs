@@ -1,26 +1,26 @@
-//! One to three members in one process, over real sockets on loopback and real files.
+//! Integration tests of Raft groups of one to three store members in one process, with loopback sockets and real files.
 
 use skiff_store::*;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A folder that goes when the test ends, however it ends.
-struct Dir(PathBuf);
+/// A temporary directory, removed on drop.
+struct TempDir(PathBuf);
 
-impl Dir {
-    fn new(name: &str) -> Dir {
+impl TempDir {
+    fn new(name: &str) -> TempDir {
         let dir = std::env::temp_dir().join(format!("skiff-store-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         std::fs::create_dir_all(&dir).unwrap();
-        Dir(dir)
+        TempDir(dir)
     }
     fn sub(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 }
 
-impl Drop for Dir {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -69,8 +69,8 @@ async fn a_member_alone_writes_reads_and_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_a_restart() {
-    let dir = Dir::new("restart");
+async fn acknowledged_writes_survive_a_restart() {
+    let dir = TempDir::new("restart");
     let (store, _) = member(&dir.sub("1"), "one", &[]).await;
     for i in 0..200 {
         put(&store, &format!("k{i}"), "v").await;
@@ -86,7 +86,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_grows_to_three_and_outlives_its_leader() {
-    let dir = Dir::new("three");
+    let dir = TempDir::new("three");
     let (one, addr) = member(&dir.sub("1"), "one", &[]).await;
     put(&one, "before", "1").await;
     let (two, _) = member(&dir.sub("2"), "two", std::slice::from_ref(&addr)).await;
@@ -123,8 +123,8 @@ async fn work_of_a_past_term_is_fenced_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_the_one_that_is_left_needs_nobody_after_a_restart() {
-    let dir = Dir::new("left");
+async fn last_of_two_members_restarts_alone_after_removal() {
+    let dir = TempDir::new("left");
     let (one, addr) = member(&dir.sub("1"), "one", &[]).await;
     let (two, _) = member(&dir.sub("2"), "two", &[addr]).await;
     while one.members().iter().filter(|m| !m.learner).count() < 2 {

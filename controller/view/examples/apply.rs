@@ -1,7 +1,9 @@
-//! What it costs to take changes in, and to look at the view meanwhile: `cargo run --release -p skiff-view --example apply`.
+//! Benchmark of updating and reading the view (the in-memory cluster cache): `cargo run --release -p skiff-view
+//! --example apply`.
 //!
-//! For 5,000 and 100,000 pods: microseconds for each pod to parse its JSON alone, to fill the view, to change a status (alone, and in batches of 64, each time
-//! with a snapshot held, as readers do; the middle of many), and to walk all pods; and how many kB of memory a pod takes.
+//! For 5,000 and 100,000 pods it prints the microseconds per pod to parse the JSON, fill the view, update a status
+//! (singly and in batches of 64, with a snapshot held, as the median) and iterate over all pods, and the kB of memory
+//! per pod.
 
 use skiff_view::{Key, Resource, View};
 use std::hint::black_box;
@@ -14,7 +16,7 @@ fn key(n: usize) -> Key {
     Key::new(format!("team-{}", n % 20), format!("web-7c9d8b6f5-{n:06}"))
 }
 
-/// A pod as it stands in the store: about 1.5 kB.
+/// A stored pod of about 1.5 kB.
 fn pod(n: usize, version: u64) -> Vec<u8> {
     let Key { namespace, name } = key(n);
     let set = n / 10;
@@ -41,7 +43,7 @@ fn pod(n: usize, version: u64) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Microseconds for each of `count`.
+/// Microseconds per item.
 fn each(took: Duration, count: usize) -> f64 {
     took.as_secs_f64() * 1e6 / count as f64
 }
@@ -88,13 +90,13 @@ fn main() {
     }
 }
 
-/// Memory of this process that is in use, kB; pages are taken to have 4 kB.
+/// This process's resident memory in kB, assuming 4 kB pages.
 fn resident_kb() -> f64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<f64>().ok()).unwrap_or(0.0) * 4.0
 }
 
-/// What a reader holds while the next batch is taken in.
+/// The snapshot that a reader holds while the next batch is applied.
 fn snapshot(view: &View) -> View {
     view.clone()
 }

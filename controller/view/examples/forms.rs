@@ -1,6 +1,8 @@
-//! What a pod costs in each form in which it can be held: as a JSON value, as the whole of upstream's type, as its bytes, and as the view keeps it.
+//! Benchmark of a pod's time and memory cost in each representation: a JSON value, the full upstream type, raw bytes,
+//! and the compact form in the cluster cache.
 //!
-//! `cargo run --release -p skiff-view --example forms`. The best of some rounds over 2,000 different pods. Memory is what the allocator was asked for and still holds.
+//! `cargo run --release -p skiff-view --example forms`. It reports the best of several rounds over 2,000 distinct pods.
+//! Memory is the live allocated bytes.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -13,12 +15,12 @@ use std::time::{Duration, Instant};
 const PODS: usize = 2_000;
 const ROUNDS: usize = 7;
 
-/// Counts what is held.
+/// An allocator that counts live bytes.
 struct Counting;
 
 static HELD: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: every call goes to the system's allocator as it came; the count beside it changes nothing of what that does.
+// SAFETY: every call is forwarded unchanged to the system allocator, and the counter does not affect it.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
@@ -42,7 +44,7 @@ fn main() {
     measure("a JSON value", &pods, each(|json| serde_json::from_slice::<Value>(json).ok()));
     measure("upstream's type", &pods, each(|json| serde_json::from_slice::<Pod>(json).ok().map(Box::new)));
     measure("in the view, with all its indexes", &pods, view);
-    let alone: Vec<Vec<u8>> = (0..PODS).map(|n| of_its_own(n).to_string().into_bytes()).collect();
+    let alone: Vec<Vec<u8>> = (0..PODS).map(|n| unique_pod(n).to_string().into_bytes()).collect();
     measure("the same, where no two have a template", &alone, view);
 }
 
@@ -74,7 +76,7 @@ fn name(n: usize) -> String {
     format!("web-5d59d67564-{n:05}")
 }
 
-/// A pod as a Deployment's looks when it runs.
+/// A typical running pod of a Deployment.
 fn pod(n: usize) -> Value {
     let time = "2026-01-01T00:00:00Z";
     let condition = |name: &str| json!({"type": name, "status": "True", "observedGeneration": 1, "lastProbeTime": null, "lastTransitionTime": time});
@@ -104,7 +106,7 @@ fn pod(n: usize) -> Value {
 }
 
 /// A pod that shares nothing with others but its node.
-fn of_its_own(n: usize) -> Value {
+fn unique_pod(n: usize) -> Value {
     let mut pod = pod(n);
     let meta = &mut pod["metadata"];
     (meta["labels"]["app"], meta["labels"]["pod-template-hash"]) =

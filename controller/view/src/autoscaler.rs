@@ -1,7 +1,7 @@
-//! HorizontalPodAutoscalers stand in the store as they were written, in `autoscaling/v1` or `v2`; whoever decides reads the newer form.
+//! Decodes HPAs, which are stored as `autoscaling/v1` or `v2`, into `v2`.
 
 use crate::metadata::Metadata;
-use crate::row::{Around, Row};
+use crate::row::{Row, RowContext};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
@@ -31,7 +31,7 @@ impl Row for HorizontalPodAutoscaler {
         Metadata::from(&json.0.metadata)
     }
 
-    fn new(json: AutoscalerJson, _: Metadata, _: Around<'_>) -> HorizontalPodAutoscaler {
+    fn new(json: AutoscalerJson, _: Metadata, _: RowContext<'_>) -> HorizontalPodAutoscaler {
         json.0
     }
 }
@@ -42,7 +42,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn both_forms_are_read() {
+    fn reads_v1_and_v2() {
         let check = |version: &str, spec: serde_json::Value| {
             let mut spec = spec;
             spec["scaleTargetRef"] = json!({"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"});

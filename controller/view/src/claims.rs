@@ -1,4 +1,4 @@
-//! What a claim stands for, and which volumes would do for it: the one reading of claims, volumes and classes, by which claims are bound and their pods placed.
+//! PVC state and PV matching, shared by the volume controller and the scheduler.
 //!
 //! Source of the rules: Kubernetes documentation, "Persistent Volumes" and "Storage Classes".
 
@@ -16,24 +16,24 @@ use skiff_api::requirement::{Labels, NodeTerm, Selector};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Before classes had a field, an annotation named them.
+/// The legacy annotation that predates `storageClassName`.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-/// On the class that claims get which name none.
+/// Marks the default StorageClass.
 const DEFAULT_MARK: &str = "storageclass.kubernetes.io/is-default-class";
 
-/// How a claim stands.
+/// The binding state of a PVC.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClaimState<'a> {
-    /// There is none of this name, or it is being deleted.
+    /// It does not exist or is being deleted.
     Missing,
     Bound(&'a Arc<PersistentVolume>),
-    /// Its volume is found, or made, where the first pod with it goes.
+    /// It is bound or provisioned once its first pod is scheduled.
     WaitsForPod(&'a Arc<StorageClass>),
-    /// It is to be bound whatever pods there are, and is not yet.
+    /// It binds immediately, but is not bound yet.
     Unbound,
 }
 
-/// The class that a claim asks for: None where it leaves that open, empty where it wants a volume without one.
+/// A claim's storage class. None if unset, and empty if it requests a volume without a class.
 pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     let old_way = claim.metadata.annotations.as_ref().and_then(|all| all.get(CLASS_ANNOTATION));
     old_way.or(claim.spec.as_ref()?.storage_class_name.as_ref()).map(String::as_str)
@@ -44,32 +44,32 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// The claim that a volume names, whichever had that name.
+/// The claim that a volume references, ignoring its UID.
 pub fn claim_of(volume: &PersistentVolume) -> Option<Key> {
     let reference = volume.spec.as_ref()?.claim_ref.as_ref()?;
     Some(Key::new(reference.namespace.as_deref()?, reference.name.as_deref()?))
 }
 
-/// Whether claims of a class get their volumes only where a pod with them is.
+/// Whether a class has the binding mode `WaitForFirstConsumer`.
 pub fn waits_for_pod(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// Whether a volume says that it is for the claim of this name; one with another uid had the name before.
+/// Whether a `claimRef` references this claim. A different UID means an earlier claim with the same name.
 pub fn is_for(reference: &ObjectReference, key: &Key, uid: Option<&str>) -> bool {
     let names = reference.namespace.as_deref() == Some(&key.namespace) && reference.name.as_deref() == Some(&key.name);
     let is_open = |uid: &&String| !uid.is_empty();
     names && reference.uid.as_ref().filter(is_open).is_none_or(|theirs| Some(theirs.as_str()) == uid)
 }
 
-/// Whether one pod alone may have the claim.
+/// Whether the claim is `ReadWriteOncePod`.
 pub fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
     let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_ref());
     modes.into_iter().flatten().any(|mode| mode == "ReadWriteOncePod")
 }
 
-/// The nodes from which a volume is reached, one of these terms each; None: all of them.
-pub fn reach(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
+/// The node terms from which a volume is accessible. One must match. None means all nodes.
+pub fn node_terms(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     let mut terms = affinity.map(|required| required.node_selector_terms.clone());
     for key in ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"] {
@@ -81,7 +81,7 @@ pub fn reach(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
     Some(terms?.iter().map(NodeTerm::of).collect())
 }
 
-/// The nodes of a term that are in one of the places of a volume's label (`a__b`), and those that do not say where they are.
+/// Restricts a term to nodes in one of a volume label's values (`a__b`), or without that label.
 fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm; 2] {
     [("In", Some(places.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(|(operator, values)| {
         let (mut term, one) =
@@ -91,14 +91,14 @@ fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm
     })
 }
 
-/// The bytes of storage among amounts of resources; none counts as 0.
+/// The `storage` amount in bytes, or 0 if unset.
 pub fn storage(amounts: Option<&BTreeMap<String, Amount>>) -> i64 {
     let amount = amounts.and_then(|amounts| amounts.get("storage"));
     amount.and_then(|amount| Quantity::parse(&amount.0).ok()).map_or(0, |amount| amount.value())
 }
 
-/// Whether a volume is what a claim asks for, whoever else has it.
-pub fn is_fit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+/// Whether a volume satisfies a claim, regardless of its current binding.
+pub fn satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let (Some(has), Some(asks)) = (&volume.spec, &claim.spec) else { return false };
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".into());
     let is_selected = || {
@@ -113,7 +113,7 @@ pub fn is_fit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
 }
 
 impl View {
-    /// The volume that a claim is bound to, as both say; also while the claim is being deleted, which waits for its pods.
+    /// The volume bound to a claim in both directions. This includes a terminating claim that waits for its pods.
     pub fn volume_of(&self, key: &Key) -> Option<&Arc<PersistentVolume>> {
         let claim = self.persistent_volume_claims.get(key)?;
         let volume = self.persistent_volumes.get(&Key::new("", volume_name(claim)?))?;
@@ -121,14 +121,14 @@ impl View {
         is_for(reference, key, claim.metadata.uid.as_deref()).then_some(volume)
     }
 
-    /// A volume of the pod that only one node can reach: it holds the pod to that node.
-    pub fn volume_that_holds(&self, pod: &Pod) -> Option<&Arc<PersistentVolume>> {
+    /// A single-node volume that pins the pod to that node.
+    pub fn pinning_volume(&self, pod: &Pod) -> Option<&Arc<PersistentVolume>> {
         let claims = pod.claims.iter().map(|claim| Key::new(&pod.identity.key.namespace, &**claim));
         let mut volumes = claims.filter_map(|claim| self.volume_of(&claim));
         volumes.find(|volume| only_node(volume).is_some())
     }
 
-    /// Whether a pod must never run twice: it has a name of its own, or a volume that one pod alone may write to.
+    /// Whether a pod must never run twice, because it has a stable identity or a single-writer volume.
     pub fn runs_once(&self, pod: &Pod) -> bool {
         let claims = pod.claims.iter().map(|claim| Key::new(&pod.identity.key.namespace, &**claim));
         pod.identity.controller().is_some_and(|owner| runs_once(&owner.kind))
@@ -151,37 +151,37 @@ impl View {
         }
     }
 
-    /// The claims that have no volume yet.
-    pub fn open_claims(&self) -> impl Iterator<Item = &Key> {
+    /// The unbound claims.
+    pub fn unbound_claims(&self) -> impl Iterator<Item = &Key> {
         self.persistent_volume_claims.iter().filter(|(_, claim)| volume_name(claim).is_none()).map(|(key, _)| key)
     }
 
-    /// The volumes that a claim may be bound to, the best first: those that are kept for it, and the smaller ones.
+    /// The volumes that a claim can bind to, best first: pre-bound ones, then the smallest.
     pub fn volumes_for(&self, key: &Key, claim: &PersistentVolumeClaim) -> Vec<&Arc<PersistentVolume>> {
         let uid = claim.metadata.uid.as_deref();
         let ranked = self.persistent_volumes.values().filter_map(|volume| {
             let spec = volume.spec.as_ref()?;
-            let is_kept = spec.claim_ref.as_ref().map(|reference| is_for(reference, key, uid));
+            let is_reserved = spec.claim_ref.as_ref().map(|reference| is_for(reference, key, uid));
             let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-            let is_free =
-                is_kept.unwrap_or(matches!(phase, "Available" | "Pending")) || skiff_api::bug!("volumes_given_twice");
-            let (is_kept, is_there) = (is_kept == Some(true), volume.metadata.deletion_timestamp.is_none());
-            let rank = (!is_kept, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
-            (is_free && is_there && is_fit(volume, claim)).then_some((rank, volume))
+            let is_free = is_reserved.unwrap_or(matches!(phase, "Available" | "Pending"))
+                || skiff_api::bug!("volumes_given_twice");
+            let (is_reserved, is_there) = (is_reserved == Some(true), volume.metadata.deletion_timestamp.is_none());
+            let rank = (!is_reserved, storage(spec.capacity.as_ref()), volume.metadata.name.as_ref());
+            (is_free && is_there && satisfies(volume, claim)).then_some((rank, volume))
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.into_iter().map(|(_, volume)| volume).collect()
     }
 
-    /// The class for claims that name none: the newest that is marked.
+    /// The newest class marked as the default.
     pub fn default_class(&self) -> Option<&Arc<StorageClass>> {
         let is_marked = |class: &&Arc<StorageClass>| {
             class.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT_MARK)).is_some_and(|mark| mark == "true")
         };
-        let made = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|at| at.0);
+        let created = |class: &Arc<StorageClass>| class.metadata.creation_timestamp.as_ref().map(|at| at.0);
         let marked = self.storage_classes.values().filter(is_marked);
-        marked.max_by(|a, b| made(a).cmp(&made(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name)))
+        marked.max_by(|a, b| created(a).cmp(&created(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name)))
     }
 }
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_volume_that_will_do() {
+    fn prefers_smallest_matching_volume() {
         let volume = |size: &str, rest: Value| {
             let mut spec = json!({"accessModes": ["ReadWriteOnce", "ReadOnlyMany"], "capacity": {"storage": size}});
             rest.as_object().unwrap().iter().for_each(|(field, value)| spec[field] = value.clone());
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_claim_stands() {
+    fn derives_claim_state() {
         let class = |mode: &str| json!({"provisioner": "p", "volumeBindingMode": mode});
         let reference = |uid: &str| json!({"spec": {"claimRef": {"namespace": "d", "name": "c", "uid": uid}}});
         let check = |claim: Value, expect: &str| {

@@ -1,4 +1,4 @@
-//! Which ResourceClaims a pod has: its spec names some, and its status those that were made for it.
+//! A pod's ResourceClaims: those named in its spec, and those generated for it and listed in its status.
 
 use serde::Deserialize;
 
@@ -6,19 +6,20 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct DeviceClaim {
-    /// Within the pod.
+    /// The entry's name within the pod.
     pub name: String,
-    /// None until it is made.
+    /// None until the claim is generated.
     #[serde(rename = "resourceClaimName")]
     pub claim: Option<String>,
     #[serde(rename = "resourceClaimTemplateName")]
     pub template: Option<String>,
 }
 
-/// The entries of a spec, with the names that the status has for those from templates.
-pub(crate) fn named(mut wanted: Vec<DeviceClaim>, made: &[DeviceClaim]) -> Box<[DeviceClaim]> {
+/// The spec's entries, with generated claim names filled in from the status.
+pub(crate) fn resolve_names(mut wanted: Vec<DeviceClaim>, generated: &[DeviceClaim]) -> Box<[DeviceClaim]> {
     for one in wanted.iter_mut().filter(|one| one.template.is_some()) {
-        one.claim = made.iter().find(|made| made.name == one.name).and_then(|made| made.claim.clone());
+        one.claim =
+            generated.iter().find(|generated| generated.name == one.name).and_then(|generated| generated.claim.clone());
     }
     wanted.into()
 }

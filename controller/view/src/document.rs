@@ -1,14 +1,15 @@
-//! Objects that are kept as their JSON: those by which volume drivers and Gateways are steered, of which some are of kinds that users define.
+//! `Document`: an API object cached as an untyped JSON value. Used for CSI and Gateway API kinds, some of which are
+//! CRDs.
 
 use crate::identity::Identity;
 use crate::metadata::Metadata;
-use crate::row::{Around, Row};
+use crate::row::{Row, RowContext};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};
 use skiff_types::read::Decode;
 use std::sync::Arc;
 
-/// An object, but for who wrote which field.
+/// An object without `managedFields`.
 #[derive(Debug)]
 pub struct Document {
     pub identity: Arc<Identity>,
@@ -26,7 +27,7 @@ impl Row for Document {
         Metadata::from(&ObjectMeta::decode(metadata.to_string().as_bytes()).unwrap_or_default())
     }
 
-    fn new(json: Self::Json, _: Metadata, around: Around<'_>) -> Document {
+    fn new(json: Self::Json, _: Metadata, around: RowContext<'_>) -> Document {
         Document { identity: around.identity, json: Value::Object(json) }
     }
 }

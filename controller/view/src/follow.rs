@@ -1,47 +1,52 @@
-//! The task that takes the store's feed in, batch by batch, and hands the news to whoever decides.
+//! The task that keeps the view (the in-memory cluster cache) current: it applies the store's watch events in batches
+//! and notifies readers.
 
-use crate::news::{Change, Changes};
+use crate::changes::{Change, Changes};
 use crate::shared::Publisher;
 use crate::view::View;
 use futures_util::{Stream, StreamExt as _};
 use skiff_api::bug;
-use skiff_api::object::{Key, News, Resource};
+use skiff_api::object::{FeedEvent, Key, Resource};
 use std::sync::Arc;
 
-/// Runs work on one object, and gives false where it panicked: such an object is left out, the others are not.
+/// Runs the work for one object and returns false if it panicked. Only that object is skipped.
 pub type Guard = fn(&Key, &mut dyn FnMut()) -> bool;
 
-/// Takes in `feed` until it ends.
-pub async fn follow(feed: impl Stream<Item = News> + Send, publisher: Arc<Publisher>, guard: Guard) {
+/// Applies `feed` until it ends.
+pub async fn follow(feed: impl Stream<Item = FeedEvent> + Send, publisher: Arc<Publisher>, guard: Guard) {
     let mut feed = std::pin::pin!(feed);
     let mut batch = Vec::new();
     let mut fresh = false;
     let mut kinds = None;
     while let Some(one) = feed.next().await {
         match one {
-            News::Reset => {
+            FeedEvent::Reset => {
                 batch.clear();
                 fresh = true;
             }
-            News::Object { resource, key, json } => batch.push((resource, key, json)),
-            News::Kinds(these) => kinds = Some(these),
-            News::Reached(reached) => {
+            FeedEvent::Object { resource, key, json } => batch.push((resource, key, json)),
+            FeedEvent::Kinds(these) => kinds = Some(these),
+            FeedEvent::Reached(reached) => {
                 let mut view = if fresh { View::default() } else { publisher.last() };
-                let changes = take(&mut view, batch.drain(..), guard);
+                let changes = apply_batch(&mut view, batch.drain(..), guard);
                 view.revision = reached;
-                // With their objects, never before.
+                // Publish new kinds together with their objects, never earlier.
                 kinds.take().into_iter().for_each(|kinds| view.set_kinds(kinds));
-                let news = match std::mem::take(&mut fresh) {
+                let notification = match std::mem::take(&mut fresh) {
                     true => Some(Changes::Everything),
                     false => Some(changes).filter(|c| !c.is_empty()).map(|c| Changes::These(c.into())),
                 };
-                publisher.publish(view, news);
+                publisher.publish(view, notification);
             }
         }
     }
 }
 
-fn take(view: &mut View, batch: impl Iterator<Item = (Resource, Key, Option<Vec<u8>>)>, guard: Guard) -> Vec<Change> {
+fn apply_batch(
+    view: &mut View,
+    batch: impl Iterator<Item = (Resource, Key, Option<Vec<u8>>)>,
+    guard: Guard,
+) -> Vec<Change> {
     let mut changes = Vec::new();
     for (resource, key, json) in batch {
         guard(&key, &mut || {
@@ -63,25 +68,25 @@ mod tests {
     use crate::shared::SharedView;
     use tokio::sync::broadcast::error::TryRecvError;
 
-    fn map(name: &str, json: Option<&str>) -> News {
+    fn map(name: &str, json: Option<&str>) -> FeedEvent {
         let json = json.map(|json| json.as_bytes().to_vec());
-        News::Object { resource: Resource::new("", "v1", "configmaps"), key: Key::new("d", name), json }
+        FeedEvent::Object { resource: Resource::new("", "v1", "configmaps"), key: Key::new("d", name), json }
     }
 
-    /// Each line: what the feed brings, the names that are in the view then, and the news of it.
+    /// Each row has the feed's items, the resulting names in the view, and the published changes.
     #[tokio::test]
-    async fn a_batch_shows_whole_and_its_news_come_after_it() {
-        let (shared, publisher, news) = SharedView::new();
-        let (publisher, mut news) = (Arc::new(publisher), news.subscribe());
+    async fn batch_is_atomic_and_published_before_its_changes() {
+        let (shared, publisher, notification) = SharedView::new();
+        let (publisher, mut notification) = (Arc::new(publisher), notification.subscribe());
         let object = Some(r#"{"metadata": {"uid": "u"}}"#);
         let script = [
-            (vec![News::Reset, map("a", object), map("b", object), News::Reached(5)], "a b", "everything"),
-            (vec![map("c", object), map("a", None), News::Reached(7)], "b c", "c a"),
-            (vec![News::Reached(8)], "b c", ""),
-            // Never told whole: nobody sees it.
+            (vec![FeedEvent::Reset, map("a", object), map("b", object), FeedEvent::Reached(5)], "a b", "everything"),
+            (vec![map("c", object), map("a", None), FeedEvent::Reached(7)], "b c", "c a"),
+            (vec![FeedEvent::Reached(8)], "b c", ""),
+            // An incomplete batch is never visible.
             (vec![map("x", object)], "b c", ""),
-            (vec![map("b", Some("7")), News::Reached(9)], "b c", "b"),
-            (vec![News::Reset, map("d", object), News::Reached(9)], "d", "everything"),
+            (vec![map("b", Some("7")), FeedEvent::Reached(9)], "b c", "b"),
+            (vec![FeedEvent::Reset, map("d", object), FeedEvent::Reached(9)], "d", "everything"),
         ];
         for (feed, names, told) in script {
             let line = format!("{feed:?}");
@@ -92,12 +97,12 @@ mod tests {
                 true
             })
             .await;
-            assert_eq!(before.revision, held, "who holds a view keeps it");
+            assert_eq!(before.revision, held, "a held view does not change");
             let view = shared.read();
             let are: Vec<_> = view.config_maps.iter().map(|(k, _)| k.name.as_str()).collect();
             assert_eq!(are.join(" "), names, "{line}");
             assert_eq!(*shared.revision.borrow(), view.revision, "{line}");
-            let heard = match news.try_recv() {
+            let heard = match notification.try_recv() {
                 Ok(Changes::Everything) => "everything".into(),
                 Ok(Changes::These(list)) => list.iter().map(|c| c.key.name.as_str()).collect::<Vec<_>>().join(" "),
                 Err(TryRecvError::Empty) => String::new(),

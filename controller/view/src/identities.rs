@@ -1,38 +1,38 @@
-//! Every object of every kind, by where it stands and by its uid, and who depends on whom.
+//! Index of the metadata of all API objects, by resource, namespace and name and by UID, with their owner references.
 //!
-//! Which kinds there are is nobody's business here: custom kinds come while the process runs. The version that a resource is named with does not count either,
-//! because an object is stored once, whatever the version that somebody asks for.
+//! It is independent of the set of kinds, because CRDs are added at runtime. It ignores API versions, because each
+//! object is stored once.
 
-use crate::identity::{Identity, Place};
+use crate::identity::{Identity, Location};
 use crate::index::Index;
 use imbl::OrdMap;
 use skiff_api::object::{Key, Resource};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// See the module.
+/// The identities of all objects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identities {
-    /// By [`place`].
-    places: OrdMap<Arc<str>, Arc<Identity>>,
-    /// By uid: the place. There is one place for each, unless somebody restored what never was.
+    /// By [`location_key`].
+    by_location: OrdMap<Arc<str>, Arc<Identity>>,
+    /// Locations by UID. Each UID has one, except after an inconsistent restore.
     uids: Index<Arc<str>>,
-    /// By the uid of the owner: the dependent's place.
+    /// The dependents' locations, by owner UID.
     dependents: Index<Arc<str>>,
 }
 
-/// Namespace first, so that a namespace's objects stand together. No part holds a zero byte.
-fn place(resource: &Resource, key: &Key) -> String {
+/// The namespace comes first, so a namespace's objects are adjacent. No part contains a zero byte.
+fn location_key(resource: &Resource, key: &Key) -> String {
     format!("{}\0{}\0{}\0{}", key.namespace, resource.group, resource.plural, key.name)
 }
 
 impl Identities {
-    /// Puts an identity in its place, or takes what is there away; gives what was there.
-    pub fn set(&mut self, at: &Place, new: Option<Arc<Identity>>) -> Option<Arc<Identity>> {
-        let place: Arc<str> = place(&at.resource, &at.key).into();
+    /// Inserts or removes an identity, and returns the previous one.
+    pub fn set(&mut self, at: &Location, new: Option<Arc<Identity>>) -> Option<Arc<Identity>> {
+        let place: Arc<str> = location_key(&at.resource, &at.key).into();
         let before = match &new {
-            Some(new) => self.places.insert(place.clone(), new.clone()),
-            None => self.places.remove(&*place),
+            Some(new) => self.by_location.insert(place.clone(), new.clone()),
+            None => self.by_location.remove(&*place),
         };
         let owners = |identity: &Option<Arc<Identity>>| identity.as_ref().map(|i| i.owners.clone()).unwrap_or_default();
         let (had, has) = (owners(&before), owners(&new));
@@ -53,24 +53,24 @@ impl Identities {
     }
 
     pub fn by_uid(&self, uid: &str) -> Option<&Arc<Identity>> {
-        self.uids.find(uid).find_map(|place| self.places.get(place))
+        self.uids.find(uid).find_map(|location_key| self.by_location.get(location_key))
     }
 
     pub fn at(&self, resource: &Resource, key: &Key) -> Option<&Arc<Identity>> {
-        self.places.get(place(resource, key).as_str())
+        self.by_location.get(location_key(resource, key).as_str())
     }
 
     pub fn dependents<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = &'a Arc<Identity>> {
-        self.dependents.find(uid).filter_map(|place| self.places.get(place))
+        self.dependents.find(uid).filter_map(|location_key| self.by_location.get(location_key))
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Arc<Identity>> {
-        self.places.values()
+        self.by_location.values()
     }
 
     pub fn namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Identity>> {
         let first = format!("{namespace}\0");
-        let from = self.places.range::<_, str>((Bound::Included(first.as_str()), Bound::Unbounded));
+        let from = self.by_location.range::<_, str>((Bound::Included(first.as_str()), Bound::Unbounded));
         from.map(|(_, identity)| identity).take_while(move |identity| identity.key.namespace == namespace)
     }
 }

@@ -1,54 +1,55 @@
-//! What every object has, whatever its kind: where it stands, who owns it, what holds it. Garbage collection and the end of namespaces need no more.
+//! `Identity`: an API object's key, owner references and finalizers, cached for every kind. Garbage collection and
+//! namespace deletion need nothing else.
 
-use crate::metadata::{JustMetadata, Metadata};
+use crate::metadata::{Metadata, MetadataOnly};
 use crate::owner::Owner;
 use crate::shared_parts::SharedParts;
 use skiff_api::object::{Key, Resource};
 use skiff_types::read::Decode;
 use std::sync::Arc;
 
-/// What garbage collection and namespace deletion need to know of any object, whatever its kind.
+/// The metadata that garbage collection and namespace deletion need for any object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Identity {
     pub resource: Arc<Resource>,
     pub key: Arc<Key>,
-    /// Empty for an object whose metadata could never be read.
+    /// Empty if the object's metadata could never be decoded.
     pub uid: String,
-    /// As it was when this was read: a write that names it fails if somebody was faster.
+    /// The version that was read, for use as a write precondition.
     pub resource_version: String,
-    /// Objects with the same owners share them.
+    /// Shared between objects with the same owners.
     pub owners: Arc<[Owner]>,
     pub finalizers: Vec<String>,
     pub deleting: bool,
 }
 
 impl Identity {
-    /// The identity of an object whose metadata was read already; what it has for itself is taken out of that.
-    pub(crate) fn of(place: &Place, metadata: &mut Metadata, shared: &SharedParts) -> Identity {
+    /// Builds the identity from decoded metadata, moving the fields out of it.
+    pub(crate) fn of(location: &Location, metadata: &mut Metadata, shared: &SharedParts) -> Identity {
         Identity {
-            resource: place.resource.clone(),
-            key: place.key.clone(),
+            resource: location.resource.clone(),
+            key: location.key.clone(),
             uid: std::mem::take(&mut metadata.uid),
             resource_version: std::mem::take(&mut metadata.resource_version),
-            owners: shared.owners.share(std::mem::take(&mut metadata.owner_references)),
+            owners: shared.owners.intern(std::mem::take(&mut metadata.owner_references)),
             finalizers: std::mem::take(&mut metadata.finalizers),
             deleting: metadata.deletion_timestamp.is_some(),
         }
     }
 
-    /// The identity of an object as it stands in the store, of whatever kind.
+    /// Decodes the identity of a stored object of any kind.
     ///
     /// # Errors
-    /// Bytes that are no object.
-    pub(crate) fn read(place: &Place, json: &[u8], shared: &SharedParts) -> Result<Identity, serde_json::Error> {
-        Ok(Identity::of(place, &mut JustMetadata::decode(json)?.metadata, shared))
+    /// The bytes are not an object.
+    pub(crate) fn read(location: &Location, json: &[u8], shared: &SharedParts) -> Result<Identity, serde_json::Error> {
+        Ok(Identity::of(location, &mut MetadataOnly::decode(json)?.metadata, shared))
     }
 
-    /// What is known of an object that nobody can read: that it is there.
-    pub(crate) fn unknown(place: &Place) -> Identity {
+    /// A placeholder for an object that exists but cannot be decoded.
+    pub(crate) fn unknown(location: &Location) -> Identity {
         Identity {
-            resource: place.resource.clone(),
-            key: place.key.clone(),
+            resource: location.resource.clone(),
+            key: location.key.clone(),
             uid: String::new(),
             resource_version: String::new(),
             owners: Arc::default(),
@@ -63,8 +64,8 @@ impl Identity {
     }
 }
 
-/// Where an object stands.
-pub(crate) struct Place {
+/// An object's resource and key.
+pub(crate) struct Location {
     pub resource: Arc<Resource>,
     pub key: Arc<Key>,
 }

@@ -1,4 +1,4 @@
-//! What is found by what: pairs in order, as a value whose copies share what they have in common.
+//! An ordered multimap with copy-on-write structural sharing, used for the cluster cache's secondary indexes.
 
 use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Finds any number of `V` by a text.
+/// Maps a string to any number of `V`.
 #[derive(Clone, Debug)]
 pub struct Index<V: Ord + Clone>(OrdSet<Entry<V>>);
 
@@ -16,7 +16,7 @@ struct Entry<V> {
     found: V,
 }
 
-/// Stands before all entries of a text.
+/// A search key that sorts before all entries of a string.
 struct Before<'a>(&'a str);
 
 impl<V> Equivalent<Entry<V>> for Before<'_> {
@@ -38,7 +38,7 @@ impl<V: Ord + Clone> Default for Index<V> {
 }
 
 impl<V: Ord + Clone> Index<V> {
-    /// In order.
+    /// The values for a key, in order.
     pub fn find<'a>(&'a self, by: &str) -> impl Iterator<Item = &'a V> {
         self.entries(by).map(|entry| &entry.found)
     }
@@ -50,7 +50,7 @@ impl<V: Ord + Clone> Index<V> {
     }
 
     pub fn insert(&mut self, by: &str, found: V) {
-        // What many are found by is kept once.
+        // Entries with the same key share one string.
         let kept = self.entries(by).next().map(|entry| entry.by.clone());
         self.0.insert(Entry { by: kept.unwrap_or_else(|| by.into()), found });
     }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_text_finds_its_own() {
+    fn finds_values_by_key() {
         let mut index = Index::default();
         for (by, found) in [("b", 2), ("a", 1), ("b", 1), ("c", 1), ("b", 2), ("", 5)] {
             index.insert(by, found);

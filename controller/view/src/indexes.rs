@@ -1,4 +1,4 @@
-//! The indexes over typed objects that decisions walk, kept in step with their tables.
+//! Secondary indexes over pods and EndpointSlices, updated with their tables.
 
 use crate::index::Index;
 use crate::metadata::Labels;
@@ -7,34 +7,33 @@ use skiff_api::object::Key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The label by which a slice names its Service.
+/// The label that names a slice's Service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
-/// See [`View`](crate::View) for what each finds.
+/// See [`View`](crate::View) for the query that each serves.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Indexes {
     pub pods_by_node: Index<Arc<Key>>,
     /// By the uid of the controlling owner.
     pub pods_by_controller: Index<Arc<Key>>,
-    /// By namespace: the pods that nobody controls.
+    /// Pods without a controller, by namespace.
     pub orphans: Index<Arc<Key>>,
     /// By namespace, label and value.
     pub pods_by_label: Index<Arc<Key>>,
-    /// By namespace and name of the claims that their volumes stand for.
+    /// By the namespace and name of their PVCs.
     pub pods_by_claim: Index<Arc<Key>>,
-    /// The same of their claims of devices.
+    /// By the namespace and name of their ResourceClaims.
     pub pods_by_devices: Index<Arc<Key>>,
     /// By namespace and name of the Service.
     pub slices_by_service: Index<Arc<Key>>,
 }
 
-/// What pods of a namespace with a label are found by. Neither part holds a slash but for a label's prefix, which is told from the namespace by being
-/// second.
+/// The index key for a pod label. It is unambiguous, because a namespace contains no slash.
 pub(crate) fn by_label(namespace: &str, label: &str, value: &str) -> String {
     format!("{namespace}/{label}={value}")
 }
 
-/// What is found by an object of the same namespace.
+/// The index key for a namespaced object.
 pub(crate) fn by_name(namespace: &str, name: &str) -> String {
     format!("{namespace}/{name}")
 }
@@ -49,7 +48,7 @@ fn controller(pod: &Pod) -> Option<&str> {
 }
 
 impl Indexes {
-    /// A pod came, changed or went. Nothing is touched that stays as it is: most changes are of a pod's status.
+    /// Updates the indexes for a pod change. Unchanged entries are skipped, because most changes only touch the status.
     pub fn pod(&mut self, key: &Arc<Key>, before: Option<&Pod>, after: Option<&Pod>) {
         let was_and_is = |of: fn(&Pod) -> Option<&str>| [before.and_then(of), after.and_then(of)];
         update_one(&mut self.pods_by_node, key, was_and_is(node));
@@ -79,7 +78,7 @@ impl Indexes {
         }
     }
 
-    /// A slice with these labels came, changed or went.
+    /// Updates the index for a slice change, given its old and new labels.
     pub fn slice(&mut self, key: &Arc<Key>, before: Option<&Labels>, after: Option<&Labels>) {
         let service = |labels: &Labels| Some(by_name(&key.namespace, labels.get(SERVICE_LABEL)?));
         let [was, is] = [before, after].map(|labels| labels.and_then(service));
@@ -87,7 +86,7 @@ impl Indexes {
     }
 }
 
-/// What an object was found by, and is found by now, where that is one text at most.
+/// Moves an object from its old index key to its new one.
 fn update_one(index: &mut Index<Arc<Key>>, key: &Arc<Key>, [before, after]: [Option<&str>; 2]) {
     if before == after {
         return;
@@ -96,7 +95,7 @@ fn update_one(index: &mut Index<Arc<Key>>, key: &Arc<Key>, [before, after]: [Opt
     after.iter().for_each(|by| index.insert(by, key.clone()));
 }
 
-/// The same for any number of texts.
+/// The same for sets of index keys.
 fn update(index: &mut Index<Arc<Key>>, key: &Arc<Key>, [before, after]: [BTreeSet<String>; 2]) {
     before.difference(&after).for_each(|by| index.remove(by, key));
     after.difference(&before).for_each(|by| index.insert(by, key.clone()));

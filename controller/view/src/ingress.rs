@@ -1,4 +1,4 @@
-//! Which Ingresses are the nodes' own to serve: those of a class that names this cluster's controller.
+//! Selects the Ingresses that Skiff's built-in ingress controller serves, by their IngressClass.
 
 use crate::view::View;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -7,7 +7,7 @@ use skiff_api::object::Key;
 use std::sync::Arc;
 
 impl View {
-    /// Whether the nodes serve an Ingress. One without a class is older than the default class, and belongs to that.
+    /// Whether the nodes serve an Ingress. One without a class predates the default class and belongs to it.
     pub fn is_served(&self, ingress: &Ingress) -> bool {
         let is_ours = |class: &Arc<IngressClass>| {
             class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)

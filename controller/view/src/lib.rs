@@ -1,31 +1,31 @@
-//! The control plane's view: an ordered prefix of what the store holds, as typed tables, identities of every object of every kind, and the indexes that
-//! decisions walk.
+//! The view: the control plane's in-memory cache of the cluster. It reflects an ordered prefix of the store's history,
+//! as typed tables, identities of all objects, and indexes.
 //!
-//! One stream of changes feeds it; everything that decides (controllers, scheduler, what a node should know) reads it and nothing else.
+//! One change stream feeds it. Controllers, the scheduler and node updates read nothing else.
 //!
 //! ```text
-//!   feed (the store's changes in order) -> follow -> View, a value -> SharedView: who decides takes it as it is
-//!                                            \-> Changes: who decides is woken by them
+//!   feed (the store's changes in order) -> follow -> View, a value -> SharedView: readers take snapshots
+//!                                            \-> Changes: wake the readers
 //! ```
 //!
-//! | module | is |
+//! | module | content |
 //! |---|---|
-//! | `view` | the tables (one line a kind) and what is asked of them |
-//! | `table`, `index` | persistent maps: a copy costs nothing, and shares what did not change |
-//! | `indexes`, `identities` | what is found by what |
-//! | `identity`, `owner`, `metadata` | what every object has, whatever its kind |
-//! | `pod`, `spec`, `sets`, `small`, `network_policy`, `bytes` | what is kept of an object: what is decided by, or its bytes |
-//! | `devices` | which claims of devices a pod has |
-//! | `claims` | what a claim of storage stands for |
+//! | `view` | the tables (one line per kind) and their queries |
+//! | `table`, `index` | persistent maps with cheap, structurally shared copies |
+//! | `indexes`, `identities` | secondary indexes |
+//! | `identity`, `owner`, `metadata` | metadata common to all kinds |
+//! | `pod`, `spec`, `replica_set`, `summaries`, `network_policy`, `packed` | the cached form of objects |
+//! | `devices` | a pod's ResourceClaims |
+//! | `claims` | PVC state and PV matching |
 //! | `ingress` | which Ingresses the nodes serve |
-//! | `pool`, `shared_parts` | what many objects have in common is kept once |
-//! | `news` | what a change touched |
-//! | `shared`, `follow` | the process's one view, and the task that takes changes in |
+//! | `pool`, `shared_parts` | interning of values that many objects share |
+//! | `changes` | change notifications |
+//! | `shared`, `follow` | the process-wide view, and the task that applies changes |
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod autoscaler;
-mod bytes;
+mod changes;
 pub mod claims;
 mod devices;
 mod document;
@@ -37,20 +37,20 @@ mod indexes;
 mod ingress;
 mod metadata;
 mod network_policy;
-mod news;
 mod owner;
+mod packed;
 mod pod;
 mod pool;
+mod replica_set;
 mod row;
-mod sets;
 mod shared;
 mod shared_parts;
-mod small;
 mod spec;
+mod summaries;
 mod table;
 mod view;
 
-pub use bytes::{Packed, without};
+pub use changes::{Change, Changes};
 pub use claims::ClaimState;
 pub use devices::DeviceClaim;
 pub use document::Document;
@@ -58,13 +58,13 @@ pub use follow::{Guard, follow};
 pub use identity::Identity;
 pub use metadata::Labels;
 pub use network_policy::NetworkPolicy;
-pub use news::{Change, Changes};
 pub use owner::Owner;
-pub use pod::{Condition, End, Lease, Pod};
-pub use sets::ReplicaSet;
+pub use packed::{Packed, without_metadata_fields};
+pub use pod::{Condition, Lease, Pod, Termination};
+pub use replica_set::ReplicaSet;
 pub use shared::{Publisher, SharedView};
 pub use skiff_api::object::{Key, Resource};
-pub use small::{ConfigMap, Credential, Event, Purpose, Secret};
 pub use spec::{Container, PodSpec};
+pub use summaries::{ConfigMap, Credential, Event, Purpose, Secret};
 pub use table::Table;
 pub use view::{Unreadable, View};

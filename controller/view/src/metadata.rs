@@ -1,4 +1,4 @@
-//! The metadata of any object, as far as somebody decides by it.
+//! The object metadata fields that the control plane reads.
 
 use crate::owner::Owner;
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// Labels, or annotations.
 pub type Labels = BTreeMap<String, String>;
 
-/// What is read of an object's metadata; the rest is passed over.
+/// The decoded metadata fields. Others are skipped.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Metadata {
@@ -24,27 +24,27 @@ pub(crate) struct Metadata {
     pub finalizers: Vec<String>,
     #[serde(deserialize_with = "time")]
     pub creation_timestamp: Option<Timestamp>,
-    /// That it is there says that the object is being deleted, whatever time it is.
+    /// Only its presence matters: it means that the object is being deleted.
     pub deletion_timestamp: Option<String>,
     pub deletion_grace_period_seconds: Option<i64>,
 }
 
-/// An object of which nothing but the metadata is read.
+/// Decodes only an object's metadata.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct JustMetadata {
+pub(crate) struct MetadataOnly {
     pub metadata: Metadata,
 }
 
-impl Decode for JustMetadata {}
+impl Decode for MetadataOnly {}
 
-/// A time; one that cannot be read is absent.
+/// Decodes a timestamp, treating an invalid one as absent.
 pub(crate) fn time<'de, D: Deserializer<'de>>(decoder: D) -> Result<Option<Timestamp>, D::Error> {
     let text = Option::<String>::deserialize(decoder)?;
     Ok(text.as_deref().and_then(parse_time))
 }
 
-/// What makes an identity, of an object that is kept in upstream's type.
+/// Extracts the identity fields from an object that is cached in its upstream type.
 impl From<&ObjectMeta> for Metadata {
     fn from(meta: &ObjectMeta) -> Metadata {
         Metadata {

@@ -1,19 +1,19 @@
-//! NetworkPolicies: what they mean stands beside the bytes, which nodes are told as they are.
+//! The cached form of a NetworkPolicy: its compiled rules, plus the raw bytes that are sent to nodes.
 
-use crate::bytes::Packed;
 use crate::metadata::Metadata;
-use crate::row::{Around, Row};
+use crate::packed::Packed;
+use crate::row::{Row, RowContext};
 use k8s_openapi::api::networking::v1;
 use serde::Deserialize;
 use serde_json::Value;
 use skiff_api::network_policy::NetworkPolicy as Meaning;
 use skiff_types::read::Decode;
 
-/// A NetworkPolicy as its bytes.
+/// A cached NetworkPolicy.
 #[derive(Clone, Debug)]
 pub struct NetworkPolicy {
-    pub whole: Packed<v1::NetworkPolicy>,
-    pub means: Meaning,
+    pub packed: Packed<v1::NetworkPolicy>,
+    pub compiled: Meaning,
 }
 
 #[derive(Default, Deserialize)]
@@ -32,8 +32,8 @@ impl Row for NetworkPolicy {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: PolicyJson, rest: Metadata, around: Around<'_>) -> NetworkPolicy {
-        let means = Meaning::new(&around.identity.key.namespace, &json.spec);
-        NetworkPolicy { whole: Packed::of(rest.labels, around), means }
+    fn new(json: PolicyJson, rest: Metadata, around: RowContext<'_>) -> NetworkPolicy {
+        let compiled = Meaning::new(&around.identity.key.namespace, &json.spec);
+        NetworkPolicy { packed: Packed::of(rest.labels, around), compiled }
     }
 }

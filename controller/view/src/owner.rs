@@ -1,9 +1,9 @@
-//! References to owners, as every object has them.
+//! The cached form of an object's `metadata.ownerReferences` entries.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{Deserialize, Serialize};
 
-/// A reference to an owner; in JSON as the API has it.
+/// An owner reference. It serializes as in the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Owner {

@@ -1,9 +1,9 @@
-//! A pod, as far as somebody decides by it. Who needs it whole reads its bytes.
+//! The cached form of a pod, with only the fields that the control plane reads.
 
 use crate::devices::{self, DeviceClaim};
 use crate::identity::Identity;
 use crate::metadata::{Labels, Metadata, time};
-use crate::row::{Around, Row};
+use crate::row::{Row, RowContext};
 use crate::spec::PodSpec;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
@@ -15,12 +15,12 @@ use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What its owner says that its deletion costs.
+/// The pod deletion cost annotation.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-/// How often pods failed in whose place it stands: of a Job's index, and of a DaemonSet's node.
+/// Annotations with the failure count of its predecessors, for a Job index or another slot.
 const FAILURES: [&str; 2] = ["batch.kubernetes.io/job-index-failure-count", "skiff.dev/failures"];
 
-/// See the module. What most pods have in common with others is shared.
+/// A cached pod. Parts that many pods have in common are interned.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pod {
     pub identity: Arc<Identity>,
@@ -28,42 +28,42 @@ pub struct Pod {
     pub generation: Option<i64>,
     pub created: Option<Timestamp>,
     pub deletion_grace_seconds: Option<i64>,
-    /// By the annotation `controller.kubernetes.io/pod-deletion-cost`.
+    /// From the annotation `controller.kubernetes.io/pod-deletion-cost`.
     pub deletion_cost: i64,
-    /// What its template says.
+    /// The fields that come from its template.
     pub spec: Arc<PodSpec>,
     /// The node that it is bound to; never empty.
     pub node: Option<Arc<str>>,
     pub hostname: Option<Box<str>>,
-    /// Names of the claims that its volumes stand for.
+    /// The names of the PVCs that its volumes use.
     pub claims: Box<[Box<str>]>,
-    /// Those among them that are made for it, and how.
+    /// The names and templates of its generic ephemeral PVCs.
     pub ephemeral: Box<[(Box<str>, PersistentVolumeClaimTemplate)]>,
     pub devices: Box<[DeviceClaim]>,
     pub phase: Arc<str>,
     /// Never empty.
     pub ip: Option<Box<str>>,
-    /// Of the other family.
+    /// The address of the other IP family.
     pub second_ip: Option<Box<str>>,
-    /// Of its containers, the one that was restarted most often.
+    /// The highest restart count of any container.
     pub restarts: i32,
-    /// Of all its containers together.
+    /// The total restart count of all containers.
     pub all_restarts: i32,
-    /// How many pods failed before it in the same place, as who made it noted.
+    /// The number of failed predecessors in its slot, as annotated by its controller.
     pub failures_before: i32,
     /// None while it may still run.
-    pub end: Option<Box<End>>,
+    pub end: Option<Box<Termination>>,
     pub ready: Option<Condition>,
-    /// Whether it has been ready, now or before.
-    pub has_served: bool,
-    /// That it was told that it ends for the sake of something else, and why (`DisruptionTarget`).
+    /// Whether it has ever been ready.
+    pub was_ready: bool,
+    /// The `DisruptionTarget` condition, if it is true.
     pub disrupted: Option<Box<Condition>>,
-    /// Whether it was told that no node can take it (`PodScheduled` is false).
+    /// Whether `PodScheduled` is false.
     pub is_unschedulable: bool,
     /// The annotation `skiff.dev/failover`.
     pub failover: Option<Arc<str>>,
     pub lease: Lease,
-    /// The uid of the pod on a lost node that this one was created to stand in for.
+    /// The UID of the pod on a lost node that this pod replaces.
     pub spare_for: Option<Box<str>>,
 }
 
@@ -76,7 +76,7 @@ pub enum Lease {
     Armed,
 }
 
-/// A condition as it stands.
+/// A pod condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
     pub holds: bool,
@@ -84,18 +84,18 @@ pub struct Condition {
     pub reason: Option<Arc<str>>,
 }
 
-/// How a pod ended: what the rules of Jobs ask for.
+/// A pod's termination details, for Job failure policies.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct End {
-    /// When its last container did; None where none ever ran.
+pub struct Termination {
+    /// The time at which its last container exited. None if none ran.
     pub at: Option<Timestamp>,
-    /// Its containers by name, init containers among them, with what they returned.
+    /// Exit codes by container name, including init containers.
     pub exits: Vec<(String, i32)>,
     /// Type and status of its conditions.
     pub conditions: Vec<(String, String)>,
 }
 
-/// The part of a pod's JSON that is read.
+/// The decoded fields of a pod's JSON.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodJson {
@@ -172,12 +172,12 @@ impl Status {
         self.init_container_statuses.iter().chain(&self.container_statuses)
     }
 
-    fn end(&self) -> Option<Box<End>> {
-        if !has_ended(&self.phase) {
+    fn end(&self) -> Option<Box<Termination>> {
+        if !is_terminal(&self.phase) {
             return None;
         }
         let ended = || self.containers().filter_map(|one| Some((one, one.state.terminated.as_ref()?)));
-        Some(Box::new(End {
+        Some(Box::new(Termination {
             at: ended().filter_map(|(_, how)| how.finished_at).max(),
             exits: ended().map(|(one, how)| (one.name.clone(), how.exit_code)).collect(),
             conditions: self.conditions.iter().map(|one| (one.kind.clone(), one.status.clone())).collect(),
@@ -185,32 +185,33 @@ impl Status {
     }
 }
 
-/// The first thing that a node says of a pod is that it is not ready; a pod that stopped being ready did so later than this after its start.
-const BEGINNING: SignedDuration = SignedDuration::from_secs(2);
+/// A node first reports every pod as not ready. A transition later than this after the start means that the pod had
+/// been ready.
+const INITIAL_STATUS_WINDOW: SignedDuration = SignedDuration::from_secs(2);
 
-/// While a resize is not done, the larger of what a container has and what it asks for counts; what its node can never give does not (Kubernetes
-/// documentation, "Resize CPU and Memory Resources assigned to Containers").
-fn count_what_is_held(spec: &mut PodSpec, status: &Status) {
+/// During a resize, counts the larger of a container's allocated and requested resources, ignoring infeasible requests
+/// (Kubernetes documentation, "Resize CPU and Memory Resources assigned to Containers").
+fn apply_pending_resize(spec: &mut PodSpec, status: &Status) {
     let infeasible =
         status.conditions.iter().any(|c| c.kind == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
         let has = status.containers().find(|one| one.name == container.name).map(|one| &one.allocated_resources);
-        let Some(asked) = container.resources.as_mut().and_then(|all| all.requests.as_mut()) else { continue };
+        let Some(requested) = container.resources.as_mut().and_then(|all| all.requests.as_mut()) else { continue };
         for (name, has) in has.into_iter().flatten() {
-            let Some(asked) = asked.get_mut(name).filter(|asked| *asked != has) else { continue };
-            let amounts = Quantity::parse(&has.0).ok().zip(Quantity::parse(&asked.0).ok());
-            if amounts.is_some_and(|(has, asked)| infeasible || has > asked) {
-                asked.clone_from(has);
+            let Some(requested) = requested.get_mut(name).filter(|requested| *requested != has) else { continue };
+            let amounts = Quantity::parse(&has.0).ok().zip(Quantity::parse(&requested.0).ok());
+            if amounts.is_some_and(|(has, requested)| infeasible || has > requested) {
+                requested.clone_from(has);
             }
         }
     }
 }
 
 fn is_later(at: Option<Timestamp>, start: Option<Timestamp>) -> bool {
-    at.zip(start).is_some_and(|(at, start)| at.duration_since(start) > BEGINNING)
+    at.zip(start).is_some_and(|(at, start)| at.duration_since(start) > INITIAL_STATUS_WINDOW)
 }
 
-fn has_ended(phase: &str) -> bool {
+fn is_terminal(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
@@ -221,7 +222,7 @@ impl Row for Pod {
         std::mem::take(&mut json.metadata)
     }
 
-    fn new(json: PodJson, rest: Metadata, Around { identity, shared, .. }: Around<'_>) -> Pod {
+    fn new(json: PodJson, rest: Metadata, RowContext { identity, shared, .. }: RowContext<'_>) -> Pod {
         let PodJson { mut spec, mut status, .. } = json;
         let some = |text: Option<String>| text.filter(|text| !text.is_empty());
         let is = |kind: &str, wanted: &str| status.conditions.iter().any(|c| c.kind == kind && c.status == wanted);
@@ -229,44 +230,44 @@ impl Row for Pod {
             status.conditions.iter().find(|condition| condition.kind == kind).map(|found| Condition {
                 holds: found.status == "True",
                 since: found.last_transition_time,
-                reason: some(found.reason.clone()).map(|reason| shared.words.share(reason)),
+                reason: some(found.reason.clone()).map(|reason| shared.strings.intern(reason)),
             })
         };
         let ready = condition("Ready");
-        let disrupted = condition("DisruptionTarget").filter(|told| told.holds).map(Box::new);
+        let disrupted = condition("DisruptionTarget").filter(|target| target.holds).map(Box::new);
         let volumes = std::mem::take(&mut spec.volumes);
-        count_what_is_held(&mut spec, &status);
+        apply_pending_resize(&mut spec, &status);
         let spare_for = rest.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
         if spare_for.is_some() {
-            // A spare may be gone in seconds, so no running pod is stopped to make room for it.
+            // A spare may be gone in seconds, so it never preempts a running pod.
             spec.preemption_policy = Some("Never".into());
         }
         Pod {
-            failover: rest.annotations.get(FAILOVER).map(|policy| shared.words.share(policy.clone())),
+            failover: rest.annotations.get(FAILOVER).map(|policy| shared.strings.intern(policy.clone())),
             lease: status.lease(rest.annotations.get(LEASE)),
             spare_for,
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
-            devices: devices::named(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),
-            labels: shared.labels.share(rest.labels),
+            devices: devices::resolve_names(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),
+            labels: shared.labels.intern(rest.labels),
             generation: rest.generation,
             created: rest.creation_timestamp,
             deletion_grace_seconds: rest.deletion_grace_period_seconds,
             deletion_cost: rest.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
-            node: some(spec.node_name.take()).map(|node| shared.words.share(node)),
+            node: some(spec.node_name.take()).map(|node| shared.strings.intern(node)),
             hostname: some(spec.hostname.take()).map(String::into_boxed_str),
-            spec: shared.specs.share(spec),
+            spec: shared.specs.intern(spec),
             ip: some(Some(std::mem::take(&mut status.pod_ip))).map(String::into_boxed_str),
             second_ip: some(status.pod_ips.get(1).map(|second| second.ip.clone())).map(String::into_boxed_str),
             restarts: status.container_statuses.iter().map(|one| one.restart_count).max().unwrap_or(0),
             all_restarts: status.containers().map(|one| one.restart_count).fold(0, i32::saturating_add),
             failures_before: FAILURES.iter().find_map(|name| rest.annotations.get(*name)?.parse().ok()).unwrap_or(0),
             end: status.end(),
-            has_served: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
+            was_ready: ready.as_ref().is_some_and(|ready| ready.holds || is_later(ready.since, status.start_time)),
             ready,
             disrupted,
             is_unschedulable: is("PodScheduled", "False"),
-            phase: shared.words.share(if status.phase.is_empty() { "Pending".to_owned() } else { status.phase }),
+            phase: shared.strings.intern(if status.phase.is_empty() { "Pending".to_owned() } else { status.phase }),
             identity,
         }
     }
@@ -278,7 +279,7 @@ impl Pod {
         self.ip.as_deref().into_iter().chain(self.second_ip.as_deref())
     }
 
-    /// Its address of `IPv4` or of `IPv6`.
+    /// Its address of the family `IPv4` or `IPv6`.
     pub fn ip_of(&self, family: &str) -> Option<&str> {
         self.ips().find(|ip| ip.contains(':') == (family == "IPv6"))
     }
@@ -291,9 +292,9 @@ impl Pod {
         self.identity.deleting
     }
 
-    /// Ended, and will not run again.
+    /// Whether it is in a terminal phase.
     pub fn is_finished(&self) -> bool {
-        has_ended(&self.phase)
+        is_terminal(&self.phase)
     }
 }
 
@@ -303,16 +304,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_resize_that_is_not_done_counts_as_the_larger() {
-        let check = |asked: &str, has: &str, reason: &str, expect: &str| {
+    fn pending_resize_counts_as_the_larger_amount() {
+        let check = |requested: &str, has: &str, reason: &str, expect: &str| {
             let mut pod: PodJson = serde_json::from_value(json!({
-                "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": asked}}}]},
+                "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]},
                 "status": {"conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
                     "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}}))
             .unwrap();
-            count_what_is_held(&mut pod.spec, &pod.status);
+            apply_pending_resize(&mut pod.spec, &pod.status);
             let resources = pod.spec.containers[0].resources.as_ref().unwrap();
-            assert_eq!(resources.requests.as_ref().unwrap()["cpu"].0, expect, "{asked} {has} {reason}");
+            assert_eq!(resources.requests.as_ref().unwrap()["cpu"].0, expect, "{requested} {has} {reason}");
         };
         check("2", "1", "", "2");
         check("1", "2", "", "2");

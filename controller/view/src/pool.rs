@@ -1,14 +1,15 @@
-//! Equal parts are kept once: the pods of one template have the same specs, labels and owners.
+//! An interning pool that deduplicates equal values in the cluster cache. Pods of one template share their specs,
+//! labels and owners.
 
 use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The fewest parts that are looked through for those that nobody holds.
+/// The minimum pool size at which unused values are swept.
 const SWEEP_MIN: usize = 64;
 
-/// Parts that are shared by all who have equal ones. It forgets what nobody else holds: there are never more than twice as many as at the last look.
+/// Interns equal values. Unused ones are swept whenever the pool has doubled since the last sweep.
 #[derive(Debug)]
 pub(crate) struct Pool<T: ?Sized + Eq + Hash>(Mutex<Parts<T>>);
 
@@ -25,8 +26,8 @@ impl<T: ?Sized + Eq + Hash> Default for Pool<T> {
 }
 
 impl<T: ?Sized + Eq + Hash> Pool<T> {
-    /// The one that everybody has who has an equal one.
-    pub fn share(&self, part: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
+    /// Returns the shared copy of a value.
+    pub fn intern(&self, part: impl Borrow<T> + Into<Arc<T>>) -> Arc<T> {
         let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = parts.all.get(part.borrow()) {
             return known.clone();
@@ -34,8 +35,8 @@ impl<T: ?Sized + Eq + Hash> Pool<T> {
         if parts.all.len() >= parts.sweep_at {
             parts.all.retain(|part| Arc::strong_count(part) > 1);
             parts.sweep_at = SWEEP_MIN.max(parts.all.len() * 2);
-            let room = parts.sweep_at;
-            parts.all.shrink_to(room);
+            let capacity = parts.sweep_at;
+            parts.all.shrink_to(capacity);
         }
         let part = part.into();
         parts.all.insert(part.clone());
@@ -48,14 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_parts_are_one_and_nothing_is_kept_for_nobody() {
+    fn interns_equal_values_and_drops_unused_ones() {
         let pool = Pool::<str>::default();
-        let (one, other) = (pool.share("a"), pool.share("a".to_owned()));
+        let (one, other) = (pool.intern("a"), pool.intern("a".to_owned()));
         assert!(Arc::ptr_eq(&one, &other));
         for n in 0..10 * SWEEP_MIN {
-            pool.share(n.to_string());
+            pool.intern(n.to_string());
         }
         assert!(pool.0.lock().unwrap().all.len() <= 2 * SWEEP_MIN);
-        assert!(Arc::ptr_eq(&one, &pool.share("a")));
+        assert!(Arc::ptr_eq(&one, &pool.intern("a")));
     }
 }

@@ -1,4 +1,4 @@
-//! How an object of a kind with a table is kept: as what its kind's row makes of its JSON.
+//! The `Row` trait: converts an API object's JSON into the form that the in-memory cluster cache holds.
 
 use crate::identity::Identity;
 use crate::metadata::Metadata;
@@ -6,20 +6,20 @@ use crate::shared_parts::SharedParts;
 use skiff_types::read::Decode;
 use std::sync::Arc;
 
-/// What a table keeps of an object.
+/// The cached form of an object in a table.
 pub(crate) trait Row: Sized {
-    /// What is read of its JSON.
+    /// The type that its JSON is decoded into.
     type Json: Decode;
 
-    /// Its metadata, of which the identity is made.
+    /// Extracts the metadata for the identity.
     fn metadata(json: &mut Self::Json) -> Metadata;
 
-    /// The row; `rest` is what the identity left of the metadata.
-    fn new(json: Self::Json, rest: Metadata, around: Around<'_>) -> Self;
+    /// Builds the row. `rest` is the metadata that the identity did not take.
+    fn new(json: Self::Json, rest: Metadata, context: RowContext<'_>) -> Self;
 }
 
-/// What a row is made with, beside what was read.
-pub(crate) struct Around<'a> {
+/// The inputs for building a row, apart from the decoded JSON.
+pub(crate) struct RowContext<'a> {
     pub identity: Arc<Identity>,
     pub bytes: &'a [u8],
     pub shared: &'a SharedParts,

@@ -1,58 +1,59 @@
-//! The one view of a process: its one writer publishes it, everybody else takes it as it is.
+//! `SharedView`: the process-wide handle to the in-memory cluster cache, which one writer updates and readers take
+//! snapshots of.
 
-use crate::news::Changes;
+use crate::changes::Changes;
 use crate::view::View;
 use arc_swap::ArcSwap;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
 
-/// Batches that a slow reader may lag behind before it must look at everything again.
-const NEWS_MAX: usize = 4096;
+/// The number of batches that a reader may lag before it must resync.
+const BATCHES_MAX: usize = 4096;
 
-/// The view as everybody shares it, and the news that it changed.
+/// A reader's handle to the view.
 #[derive(Clone)]
 pub struct SharedView {
     view: Arc<ArcSwap<View>>,
-    /// The view's revision, after each change. 0 before the first view is there.
+    /// The view's current revision, or 0 before the first view is published.
     pub revision: watch::Receiver<u64>,
 }
 
-/// The other end of a [`SharedView`]: where its one writer publishes.
+/// The writer's handle to a [`SharedView`].
 pub struct Publisher {
     view: Arc<ArcSwap<View>>,
     revision: watch::Sender<u64>,
-    news: broadcast::Sender<Changes>,
+    changes_tx: broadcast::Sender<Changes>,
 }
 
 impl SharedView {
-    /// An empty view, its writer's end, and where news of it is told.
+    /// Returns an empty view, its publisher and its change channel.
     pub fn new() -> (SharedView, Publisher, broadcast::Sender<Changes>) {
         let (sender, revision) = watch::channel(0);
-        let (news, _) = broadcast::channel(NEWS_MAX);
+        let (changes_tx, _) = broadcast::channel(BATCHES_MAX);
         let view = Arc::new(ArcSwap::from_pointee(View::default()));
-        let publisher = Publisher { view: view.clone(), revision: sender, news: news.clone() };
-        (SharedView { view, revision }, publisher, news)
+        let publisher = Publisher { view: view.clone(), revision: sender, changes_tx: changes_tx.clone() };
+        (SharedView { view, revision }, publisher, changes_tx)
     }
 
-    /// The cluster as it is now. It stays as it is for as long as it is held, and keeps nobody waiting.
+    /// An immutable snapshot of the cluster. Holding it never blocks the writer.
     pub fn read(&self) -> Arc<View> {
         self.view.load_full()
     }
 }
 
 impl Publisher {
-    /// What was published last.
+    /// The last published view.
     pub(crate) fn last(&self) -> View {
         View::clone(&self.view.load())
     }
 
-    /// Whoever hears of the news, or of the revision, finds a view that has them.
+    /// Stores the view first, so a reader that receives the changes or the revision finds them in it.
     pub(crate) fn publish(&self, view: View, changes: Option<Changes>) {
         let revision = view.revision;
         self.view.store(Arc::new(view));
         if let Some(changes) = changes {
-            // Nobody may listen.
-            let _ = self.news.send(changes);
+            // There may be no subscribers.
+            let _ = self.changes_tx.send(changes);
         }
         self.revision.send_replace(revision);
     }

@@ -1,4 +1,4 @@
-//! The parts that many objects have in common.
+//! The cluster cache's interning pools for values that many objects share, such as pod specs and labels.
 
 use crate::metadata::Labels;
 use crate::owner::Owner;
@@ -6,13 +6,13 @@ use crate::pool::Pool;
 use crate::spec::PodSpec;
 use skiff_api::object::Resource;
 
-/// One pool for each sort of part. A view and all that come after it have the same.
+/// One pool per type, shared by a view and all its successors.
 #[derive(Debug, Default)]
 pub(crate) struct SharedParts {
     pub resources: Pool<Resource>,
     pub owners: Pool<[Owner]>,
     pub labels: Pool<Labels>,
     pub specs: Pool<PodSpec>,
-    /// Names of nodes, phases, reasons.
-    pub words: Pool<str>,
+    /// Node names, phases and reasons.
+    pub strings: Pool<str>,
 }

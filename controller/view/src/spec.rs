@@ -1,4 +1,4 @@
-//! What of a pod comes from its template, as far as somebody decides by it: equal for all pods of a template, and kept once for all of them.
+//! The cached pod spec: the template fields that the control plane reads. Pods of one template share one copy.
 
 use crate::devices::DeviceClaim;
 use crate::metadata::Labels;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
-/// What scheduling, eviction, quotas and endpoints read of a pod's spec; in JSON as the API has it.
+/// The spec fields that scheduling, eviction, quotas and endpoints read. It serializes as in the API.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSpec {
@@ -20,7 +20,7 @@ pub struct PodSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Box<Affinity>>,
     pub containers: Vec<Container>,
-    /// Whether it has its node's own network, and no address of its own.
+    /// Whether it uses the node's network namespace and address.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -47,7 +47,7 @@ pub struct PodSpec {
     pub tolerations: Vec<Toleration>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// Each pod's own: it is taken out before the rest is shared.
+    /// Per-pod fields, which are moved out before the rest is interned.
     #[serde(skip_serializing)]
     pub(crate) node_name: Option<String>,
     #[serde(skip_serializing)]
@@ -58,7 +58,7 @@ pub struct PodSpec {
     pub(crate) resource_claims: Vec<DeviceClaim>,
 }
 
-/// A volume, as far as it stands for a claim.
+/// The PVC-related fields of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Volume {
@@ -80,13 +80,13 @@ struct Claim {
 }
 
 impl Volume {
-    /// The claim that is to be made for it, where it says how.
+    /// The name and template of its ephemeral PVC, if it has one.
     pub fn template(&self, pod: &str) -> Option<(Box<str>, PersistentVolumeClaimTemplate)> {
         let template = self.ephemeral.as_ref()?.volume_claim_template.clone();
         Some((format!("{pod}-{}", self.name).into(), template))
     }
 
-    /// The claim that it stands for, in a pod of this name.
+    /// The name of its PVC, in a pod with this name.
     pub fn claim(self, pod: &str) -> Option<Box<str>> {
         let own = self.ephemeral.map(|_| format!("{pod}-{}", self.name));
         self.persistent_volume_claim.map(|claim| claim.claim_name).or(own).map(String::into_boxed_str)
@@ -109,10 +109,10 @@ pub struct Container {
     pub restart_policy: Option<String>,
 }
 
-// There is no number in it that differs from itself.
+// It contains no floats, so equality is reflexive.
 impl Eq for PodSpec {}
 
-/// By what mostly tells specs apart.
+/// Hashes the fields that usually differ between specs.
 impl Hash for PodSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.node_selector, self.priority, &self.scheduler_name, &self.subdomain).hash(state);

@@ -1,7 +1,7 @@
-//! One kind's objects, in order of namespace and name: a value, whose copies share what they have in common.
+//! `Table`: the cached objects of one kind, in a copy-on-write map ordered by namespace and name.
 
-use crate::identity::{Identity, Place};
-use crate::row::{Around, Row};
+use crate::identity::{Identity, Location};
+use crate::row::{Row, RowContext};
 use crate::shared_parts::SharedParts;
 use imbl::OrdMap;
 use skiff_api::object::Key;
@@ -9,7 +9,7 @@ use skiff_types::read::Decode;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// One kind's objects, in order of key. A copy costs as much as copying a pointer; a change costs the path to it.
+/// One kind's objects, ordered by key. Cloning copies a pointer, and a change copies one path of the tree.
 #[derive(Debug)]
 pub struct Table<T>(OrdMap<Arc<Key>, Arc<T>>);
 
@@ -58,25 +58,35 @@ impl<T> Table<T> {
     }
 }
 
-/// What the view does to a table without knowing its kind.
-pub(crate) trait Take {
-    /// Reads an object, once, and puts it in its place; its identity comes along.
+/// The type-erased write interface of a table.
+pub(crate) trait AnyTable {
+    /// Decodes an object once, inserts it, and returns its identity.
     ///
     /// # Errors
-    /// Bytes that are no object. What stood there before stays: a table without it would say that the object is gone, by which pods are stopped and nodes taken
-    /// out, and what is old does less harm.
-    fn put(&mut self, place: &Place, json: &[u8], shared: &SharedParts) -> Result<Arc<Identity>, serde_json::Error>;
+    /// The bytes are not an object. The old entry stays, because a missing one would look like a deletion and stop pods
+    /// or remove nodes. Stale data does less harm.
+    fn put(
+        &mut self,
+        location: &Location,
+        json: &[u8],
+        shared: &SharedParts,
+    ) -> Result<Arc<Identity>, serde_json::Error>;
 
     fn remove(&mut self, key: &Key);
 }
 
-impl<T: Row> Take for Table<T> {
-    fn put(&mut self, place: &Place, json: &[u8], shared: &SharedParts) -> Result<Arc<Identity>, serde_json::Error> {
+impl<T: Row> AnyTable for Table<T> {
+    fn put(
+        &mut self,
+        location: &Location,
+        json: &[u8],
+        shared: &SharedParts,
+    ) -> Result<Arc<Identity>, serde_json::Error> {
         let mut object = T::Json::decode(json)?;
         let mut metadata = T::metadata(&mut object);
-        let identity = Arc::new(Identity::of(place, &mut metadata, shared));
-        let row = T::new(object, metadata, Around { identity: identity.clone(), bytes: json, shared });
-        self.0.insert(place.key.clone(), Arc::new(row));
+        let identity = Arc::new(Identity::of(location, &mut metadata, shared));
+        let row = T::new(object, metadata, RowContext { identity: identity.clone(), bytes: json, shared });
+        self.0.insert(location.key.clone(), Arc::new(row));
         Ok(identity)
     }
 

@@ -1,22 +1,22 @@
-//! The view itself: tables and indexes as one value.
+//! `View`: an immutable snapshot of the in-memory cluster cache, with one table per kind and their indexes.
 //!
-//! Whoever holds a view reads the cluster as it was at one revision, for as long as it likes, and holds up nobody: the tables are persistent maps, which
-//! share with the next view what did not change.
+//! A reader sees the cluster at one revision for as long as it holds the view, and never blocks the writer. The tables
+//! are persistent maps that share unchanged data with the next view.
 
-use crate::bytes::Packed;
+use crate::changes::Change;
 use crate::document::Document;
 use crate::identities::Identities;
-use crate::identity::{Identity, Place};
+use crate::identity::{Identity, Location};
 use crate::indexes::{Indexes, by_label, by_name, node};
 use crate::metadata::Metadata;
 use crate::network_policy::NetworkPolicy;
-use crate::news::Change;
+use crate::packed::Packed;
 use crate::pod::Pod;
-use crate::row::{Around, Row};
-use crate::sets::ReplicaSet;
+use crate::replica_set::ReplicaSet;
+use crate::row::{Row, RowContext};
 use crate::shared_parts::SharedParts;
-use crate::small::{ConfigMap, Event, Secret};
-use crate::table::{Table, Take};
+use crate::summaries::{ConfigMap, Event, Secret};
+use crate::table::{AnyTable, Table};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -33,15 +33,15 @@ use skiff_api::object::{Key, Resource};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Declares the typed tables: a kind that somebody decides about is one line here. All other kinds are known by their identities.
+/// Declares the typed tables, one line per kind. All other kinds are cached as identities only.
 macro_rules! tables {
     ($($table:ident: $kind:ty = ($group:literal, $plural:literal),)*) => {
-        /// See the module. A copy costs some dozens of nanoseconds.
+        /// A snapshot of the cluster. Cloning takes some tens of nanoseconds.
         #[derive(Clone, Debug, Default)]
         pub struct View {
-            /// Everything up to this revision of the store is in here.
+            /// The view includes all changes up to this store revision.
             pub revision: u64,
-            /// None: the built-in ones.
+            /// None means the built-in kinds.
             kinds: Option<Arc<Registry>>,
             $(pub $table: Table<$kind>,)*
             identities: Identities,
@@ -50,7 +50,7 @@ macro_rules! tables {
         }
 
         impl View {
-            fn table(&mut self, resource: &Resource) -> Option<&mut dyn Take> {
+            fn table(&mut self, resource: &Resource) -> Option<&mut dyn AnyTable> {
                 match (resource.group.as_str(), resource.plural.as_str()) {
                     $(($group, $plural) => Some(&mut self.$table),)*
                     _ => None,
@@ -111,19 +111,20 @@ tables! {
     events: Event = ("", "events"),
 }
 
-/// Kinds of which there are few are kept in upstream's type.
+/// Kinds with few objects are cached in their upstream types.
 macro_rules! whole {
     ($($kind:ty),*) => {
         $(impl Row for $kind {
             type Json = $kind;
 
             fn metadata(object: &mut $kind) -> Metadata {
-                // Nobody decides by who wrote which field; it is a third of many an object. A write without it leaves it as it is.
+                // `managedFields` is unused and often a third of the object. An update that omits it leaves it
+                // unchanged.
                 object.metadata.managed_fields = None;
                 Metadata::from(&object.metadata)
             }
 
-            fn new(object: $kind, _: Metadata, _: Around<'_>) -> $kind {
+            fn new(object: $kind, _: Metadata, _: RowContext<'_>) -> $kind {
                 object
             }
         })*
@@ -134,7 +135,8 @@ whole!(Namespace, Node, Service, ClusterRole, ResourceQuota, PodDisruptionBudget
 whole!(Deployment, StatefulSet, DaemonSet, ReplicationController, CronJob);
 whole!(PersistentVolume, PersistentVolumeClaim, StorageClass, Ingress, IngressClass);
 
-/// Bytes that are no object, which the API server never wrote. It was taken in as far as it can be: it has an identity, and its table holds what stood there before.
+/// Stored bytes that are not a valid object, which the API server never writes. The object still has an identity, and
+/// its table retains the previous version.
 #[derive(Debug)]
 pub struct Unreadable {
     pub change: Box<Change>,
@@ -146,7 +148,7 @@ impl std::fmt::Display for Unreadable {
         let Change { resource, key, .. } = &*self.change;
         write!(
             f,
-            "reading {} {key} from the store: {}; it is left out of what is decided until somebody writes it anew",
+            "failed to decode {} {key} from the store: {}; this version is ignored until the object is written again",
             resource.plural, self.error
         )
     }
@@ -159,13 +161,13 @@ impl std::error::Error for Unreadable {
 }
 
 impl View {
-    /// Takes in one change: the object's JSON, or None where it went away. Objects of kinds without a table are known by their identity only.
+    /// Applies one change: the object's JSON, or None for a deletion. Kinds without a table get only an identity.
     ///
     /// # Errors
-    /// JSON that is not an object of that kind: it is decided by what it was before, and nobody takes it to be gone.
+    /// The JSON is not an object of that kind. The previous version stays in effect, so it does not look deleted.
     pub fn apply(&mut self, resource: &Resource, key: &Key, json: Option<&[u8]>) -> Result<Change, Unreadable> {
         let shared = self.shared.clone();
-        let place = Place { resource: shared.resources.share(resource.clone()), key: Arc::new(key.clone()) };
+        let location = Location { resource: shared.resources.intern(resource.clone()), key: Arc::new(key.clone()) };
         let is = |group: &str, plural: &str| resource.group == group && resource.plural == plural;
         let pod = is("", "pods").then(|| self.pods.get(key).cloned()).flatten();
         let slice = is("discovery.k8s.io", "endpointslices").then(|| self.endpoint_slices.get(key).cloned()).flatten();
@@ -174,33 +176,33 @@ impl View {
                 table.into_iter().for_each(|table| table.remove(key));
                 None
             }
-            (Some(json), Some(table)) => Some(table.put(&place, json, &shared)),
-            (Some(json), None) => Some(Identity::read(&place, json, &shared).map(Arc::new)),
+            (Some(json), Some(table)) => Some(table.put(&location, json, &shared)),
+            (Some(json), None) => Some(Identity::read(&location, json, &shared).map(Arc::new)),
         };
         let mut unreadable = None;
         let after = read.map(|read| {
             read.unwrap_or_else(|error| {
                 unreadable = Some(error);
-                // As it was last known: its dependents are not orphans because of it.
+                // Retain the last known identity, so its dependents are not garbage collected.
                 let known = self.identities.at(resource, key).cloned();
-                known.unwrap_or_else(|| Arc::new(Identity::unknown(&place)))
+                known.unwrap_or_else(|| Arc::new(Identity::unknown(&location)))
             })
         });
         let mut change = Change {
             gone: json.is_none(),
-            before: self.identities.set(&place, after.clone()),
+            before: self.identities.set(&location, after.clone()),
             after,
-            ..Change::beside_the_store(resource.clone(), key.clone())
+            ..Change::synthetic(resource.clone(), key.clone())
         };
         if is("", "pods") {
             let new = self.pods.get(key).cloned();
             change.nodes = [&pod, &new].map(|pod| pod.as_deref().and_then(node).map(str::to_owned));
-            self.indexes.pod(&place.key, pod.as_deref(), new.as_deref());
+            self.indexes.pod(&location.key, pod.as_deref(), new.as_deref());
             change.labels_before = pod.map(|pod| pod.labels.clone());
         } else if is("discovery.k8s.io", "endpointslices") {
             let new = self.endpoint_slices.get(key).cloned();
             let labels = [&slice, &new].map(|slice| slice.as_ref().map(|slice| &*slice.labels));
-            self.indexes.slice(&place.key, labels[0], labels[1]);
+            self.indexes.slice(&location.key, labels[0], labels[1]);
         }
         match unreadable {
             None => Ok(change),
@@ -208,18 +210,19 @@ impl View {
         }
     }
 
-    /// The kinds whose objects are all in here. Of another kind nobody can say that an object is not there.
+    /// The kinds that are fully cached. For any other kind, absence from the view proves nothing.
     pub fn kinds(&self) -> &Arc<Registry> {
         self.kinds.as_ref().unwrap_or_else(|| kinds::builtin())
     }
 
-    /// An object of a kind that is served no more may go without a word: it is known no longer, until its kind comes again with its objects.
+    /// Drops objects of kinds that are no longer served, because their deletions would go unnoticed. They return if the
+    /// kind does.
     pub(crate) fn set_kinds(&mut self, kinds: Arc<Registry>) {
         let is_served = |one: &Identity| kinds.stored(&one.resource.group, &one.resource.plural).is_some();
         let left: Vec<_> = self.identities.all().filter(|one| !is_served(one)).cloned().collect();
         for one in left {
             self.table(&one.resource).into_iter().for_each(|table| table.remove(&one.key));
-            self.identities.set(&Place { resource: one.resource.clone(), key: one.key.clone() }, None);
+            self.identities.set(&Location { resource: one.resource.clone(), key: one.key.clone() }, None);
         }
         self.kinds = Some(kinds);
     }
@@ -229,7 +232,7 @@ impl View {
         self.identities.by_uid(uid)
     }
 
-    /// The object in this place; the resource's version does not count.
+    /// The object with this resource and key, in any API version.
     pub fn identity_at(&self, resource: &Resource, key: &Key) -> Option<&Arc<Identity>> {
         self.identities.at(resource, key)
     }
@@ -239,44 +242,45 @@ impl View {
         self.identities.dependents(uid)
     }
 
-    /// Every object there is.
+    /// All objects.
     pub fn identities(&self) -> impl Iterator<Item = &Arc<Identity>> {
         self.identities.all()
     }
 
-    /// Every object of a namespace (of none, for the empty name).
+    /// All objects in a namespace. The empty name selects cluster-scoped objects.
     pub fn identities_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Identity>> {
         self.identities.namespace(namespace)
     }
 
     /// The pods that are bound to a node.
     pub fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        self.these(self.indexes.pods_by_node.find(node))
+        self.pods_by_key(self.indexes.pods_by_node.find(node))
     }
 
     /// The pods that the owner with this uid controls.
     pub fn pods_of<'a>(&'a self, controller: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        self.these(self.indexes.pods_by_controller.find(controller))
+        self.pods_by_key(self.indexes.pods_by_controller.find(controller))
     }
 
-    /// The pods of a namespace that nobody controls.
+    /// The pods in a namespace that have no controller.
     pub fn orphans<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
-        self.these(self.indexes.orphans.find(namespace))
+        self.pods_by_key(self.indexes.orphans.find(namespace))
     }
 
-    /// The pods whose volumes stand for a claim.
-    pub fn pods_with<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
+    /// The pods that use a PVC.
+    pub fn pods_with_claim<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         let found: Vec<_> = self.indexes.pods_by_claim.find(&by_name(&claim.namespace, &claim.name)).collect();
-        self.these(found.into_iter())
+        self.pods_by_key(found.into_iter())
     }
 
-    /// The pods that name a claim of devices.
+    /// The pods that use a ResourceClaim.
     pub fn pods_with_devices<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         let found: Vec<_> = self.indexes.pods_by_devices.find(&by_name(&claim.namespace, &claim.name)).collect();
-        self.these(found.into_iter())
+        self.pods_by_key(found.into_iter())
     }
 
-    /// The pods of a namespace that have all of these labels, in order; none where no label is asked for, as a Service without a selector has none.
+    /// The pods in a namespace that have all these labels, in order. An empty set matches none, like a Service without
+    /// a selector.
     pub fn pods_labelled<'a>(
         &'a self,
         namespace: &str,
@@ -284,17 +288,20 @@ impl View {
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         let first = labels.iter().next().map(|(label, value)| by_label(namespace, label, value));
         let some = first.into_iter().flat_map(|by| self.indexes.pods_by_label.find(&by).collect::<Vec<_>>());
-        self.these(some).filter(|(_, pod)| {
+        self.pods_by_key(some).filter(|(_, pod)| {
             let has = |(label, value)| pod.labels.get(label) == Some(value);
             labels.iter().all(has)
         })
     }
 
-    fn these<'a>(&'a self, keys: impl Iterator<Item = &'a Arc<Key>>) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
+    fn pods_by_key<'a>(
+        &'a self,
+        keys: impl Iterator<Item = &'a Arc<Key>>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         keys.filter_map(|key| self.pods.get_key_value(key))
     }
 
-    /// The slices that name a Service, whoever made them.
+    /// All EndpointSlices of a Service, regardless of their manager.
     pub fn slices_of(&self, service: &Key) -> Vec<&Arc<Packed<EndpointSlice>>> {
         let by = by_name(&service.namespace, &service.name);
         self.indexes.slices_by_service.find(&by).filter_map(|key| self.endpoint_slices.get(key)).collect()

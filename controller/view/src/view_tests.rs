@@ -1,4 +1,4 @@
-//! What a view knows after changes, as tables.
+//! Table tests for applying watch events to the view (the in-memory cluster cache) and its indexes.
 
 use super::*;
 use crate::metadata::Labels;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 fn resource(plural: &str) -> Resource {
     match plural {
         "endpointslices" => Resource::new("discovery.k8s.io", "v1", plural),
-        // No table, and no version that anybody here has heard of.
+        // A kind with no table and an unknown version.
         "boats" => Resource::new("example.com", "v1alpha7", plural),
         plural => Resource::new("", "v1", plural),
     }
@@ -31,7 +31,7 @@ fn pod(node: Option<&str>, owner: Option<&str>, app: &str) -> Value {
     pod
 }
 
-/// By which of these the pod is found: its node, its controller, nobody's, its label, its owner's dependents.
+/// Which indexes find the pod: by node, by controller, as an orphan, by label, and as a dependent.
 fn found(view: &View) -> String {
     let count = |n: usize| if n == 0 { '-' } else { 'x' };
     let labelled = |app| {
@@ -60,7 +60,7 @@ fn the_indexes_follow_the_pods() {
         (Some(pod(Some("n2"), Some("rs"), "db")), "-xx--xx"),
         (Some(pod(Some("n2"), None, "db")), "-x-x-x-"),
         (Some(pod(Some("n2"), Some("other"), "web")), "-x--x--"),
-        // Unreadable: it is decided by what it was.
+        // Undecodable, so the previous version stays in effect.
         (Some(json!(7)), "-x--x--"),
         (Some(pod(Some("n1"), Some("rs"), "web")), "x-x-x-x"),
         (None, "-------"),
@@ -75,7 +75,7 @@ fn the_indexes_follow_the_pods() {
 }
 
 #[test]
-fn a_change_says_where_a_pod_was_and_what_it_was_called() {
+fn change_has_previous_node_and_labels() {
     let mut view = View::default();
     apply(&mut view, "pods", "p", Some(pod(None, None, "web"))).unwrap();
     let change = apply(&mut view, "pods", "p", Some(pod(Some("n1"), None, "db"))).unwrap();
@@ -104,7 +104,7 @@ fn slices_are_found_by_their_service() {
     check("s1", None, 0);
 }
 
-/// A kind that nobody here knows, and bytes that are no object: each has its identity, and none is taken to be gone.
+/// Objects of unknown kinds and undecodable objects have identities and do not look deleted.
 #[test]
 fn every_object_has_an_identity() {
     let owned = json!([{"apiVersion": "example.com/v1", "kind": "Boat", "name": "b", "uid": "owner"}]);
@@ -121,7 +121,7 @@ fn every_object_has_an_identity() {
         assert_eq!(view.identities_in("d").count(), 1, "{what}");
         assert_eq!(view.identities_in("").count() + view.identities_in("c").count(), 0, "{what}");
         assert_eq!(view.config_maps.len(), usize::from(held), "{what}");
-        // Any version of a kind leads to the same object.
+        // Any API version finds the same object.
         let other = Resource { version: "v9".into(), ..resource(plural) };
         assert!(view.identity_at(&other, &Key::new("d", "x")).is_some(), "{what}");
         apply(&mut view, plural, "x", None).unwrap();
@@ -134,13 +134,13 @@ fn every_object_has_an_identity() {
     check("an ordinary one", "configmaps", &[&good], "u f 1", true, true);
     check("of a custom kind", "boats", &[&good], "u f 1", true, false);
     check("there is something odd in it", "configmaps", &[&good, &odd], "u g 1", true, true);
-    check("it is none", "boats", &[&none], "  0", false, false);
+    check("not a valid object", "boats", &[&none], "  0", false, false);
     check("it was one before", "boats", &[&good, &none], "u f 1", false, false);
     check("it stays as it was", "configmaps", &[&good, &none], "u f 1", false, true);
 }
 
 #[test]
-fn two_objects_with_one_uid_do_not_take_each_other_away() {
+fn objects_with_the_same_uid_are_independent() {
     let mut view = View::default();
     for name in ["x", "y"] {
         apply(&mut view, "boats", name, Some(json!({"metadata": {"uid": "same"}}))).unwrap();
@@ -150,9 +150,9 @@ fn two_objects_with_one_uid_do_not_take_each_other_away() {
     assert_eq!(view.identities().count(), 1);
 }
 
-/// Who wrote which field is not kept: nobody decides by it.
+/// `managedFields` is not cached.
 #[test]
-fn what_nobody_decides_by_is_not_kept() {
+fn drops_managed_fields() {
     let mut view = View::default();
     let managed = json!([{"manager": "m", "fieldsV1": {"f:data": {}}}]);
     for plural in ["services", "endpointslices"] {
@@ -163,7 +163,7 @@ fn what_nobody_decides_by_is_not_kept() {
     assert_eq!(view.endpoint_slices.get(&key).unwrap().json(), r#"{"metadata":{"uid":"u"}}"#);
 }
 
-/// Pods of one template differ in what is theirs, and share the rest.
+/// Pods of one template share all but their per-pod fields.
 #[test]
 fn pods_of_one_template_share_it() {
     let mut view = View::default();
@@ -179,7 +179,7 @@ fn pods_of_one_template_share_it() {
     assert_eq!([&a.node, &b.node, &c.node].map(|node| node.as_deref()), [Some("n1"), Some("n2"), None]);
 }
 
-/// Numbers that look random, and are the same each time.
+/// Deterministic pseudo-random numbers.
 fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed.wrapping_mul(2).wrapping_add(1);
     move |below| {
@@ -188,9 +188,9 @@ fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
-/// Whatever happened, an index finds what a walk over everything finds.
+/// After any sequence of changes, each index matches a full scan.
 #[test]
-fn indexes_find_what_walks_find() {
+fn indexes_match_full_scans() {
     for seed in 0..20 {
         let (mut view, mut dice) = (View::default(), dice(seed));
         for step in 0..300 {
@@ -253,9 +253,9 @@ fn indexes_find_what_walks_find() {
     }
 }
 
-/// What becomes of its objects is not heard any more; and of their owners and namespaces nothing may be said because of them.
+/// Changes to its objects are no longer observed, so they must not affect decisions about owners and namespaces.
 #[test]
-fn objects_of_a_kind_that_left_are_known_no_longer() {
+fn drops_objects_of_removed_kind() {
     let mut view = View::default();
     let object = |uid: &str| {
         Some(

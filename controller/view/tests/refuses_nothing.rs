@@ -1,4 +1,5 @@
-//! What the API server takes, the view can read, whatever odd values are in it.
+//! Checks that the view (the in-memory cluster cache) decodes every object that the API server accepts, however unusual
+//! its values.
 
 mod odd;
 
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use skiff_view::{Key, Resource, View};
 
 #[test]
-fn whatever_the_schemas_allow_is_read() {
+fn decodes_everything_the_schemas_allow() {
     for seed in 0..300 {
         let (mut view, mut odd) = (View::default(), Odd::new(seed));
         for (n, kind) in KINDS.into_iter().enumerate() {
@@ -22,9 +23,9 @@ fn whatever_the_schemas_allow_is_read() {
     }
 }
 
-/// One odd field takes nothing else with it.
+/// One unusual field does not affect the others.
 #[test]
-fn what_is_not_odd_is_as_it_was_written() {
+fn odd_field_leaves_other_fields_intact() {
     let read = |change: Value| {
         let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u", "labels": {"a": "b"}},
             "spec": {"nodeName": "n", "priority": 7, "containers": [{"resources": {"requests": {"cpu": "1"}}}]},

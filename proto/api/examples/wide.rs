@@ -1,7 +1,8 @@
-//! Whether a write costs in proportion to its size: every list and map of every built-in kind is made long, and goes through all that a write does.
+//! Checks that the CPU cost of an API write is linear in object size, by enlarging every list and map of every built-in
+//! kind and running each write step.
 //!
-//! `cargo run --release -p skiff-api --example wide`. A body may have 3 MB, which are some hundred thousand items: a rule that looks at every pair of them holds a
-//! server's thread for minutes. Prints each step whose time grows much faster than its list, and fails if there is one.
+//! `cargo run --release -p skiff-api --example wide`. A 3 MB body can hold hundreds of thousands of items, so a
+//! quadratic rule would block a server thread for minutes. Prints each superlinear step, and fails if there is one.
 
 use serde_json::{Value, json};
 use skiff_api::schema::{ListOwnership, Shape, TypeDef};
@@ -12,14 +13,14 @@ use std::time::{Duration, Instant};
 
 const FEW: usize = 1000;
 const MANY: usize = 8 * FEW;
-/// Eight times the items take eight times as long, or 64 times where pairs are looked at.
+/// Eight times the items take 8 times as long if linear, and 64 times if quadratic.
 const GROWTH_MAX: u32 = 28;
-/// What is quicker than this is not measured well.
-const NOTICED: Duration = Duration::from_millis(30);
+/// Shorter times are too noisy to measure.
+const MEASURABLE_MIN: Duration = Duration::from_millis(30);
 
 type Step = fn(&Kind, &TypeDef, &Value, Value);
 
-/// Each gets an old object and a new one, in which the list is turned round and half of it is other items.
+/// Each step gets an old and a new object. The new list is reversed, with half its items replaced.
 const STEPS: &[(&str, Step)] = &[
     ("create", |kind, _, _, mut new| {
         defaults::apply_defaults(kind, &mut new);
@@ -40,15 +41,15 @@ const STEPS: &[(&str, Step)] = &[
     }),
 ];
 
-/// The paths to lists and maps; those of a type that many kinds share only once.
-fn places<'a>(def: &'a TypeDef, path: &[&'a str], seen: &mut HashSet<&'a str>, found: &mut Vec<Vec<&'a str>>) {
+/// Collects the paths to lists and maps, visiting shared types only once.
+fn collect_paths<'a>(def: &'a TypeDef, path: &[&'a str], seen: &mut HashSet<&'a str>, found: &mut Vec<Vec<&'a str>>) {
     if !seen.insert(&def.name) {
         return;
     }
     for field in &def.fields {
         let path = [path, &[&field.name]].concat();
         if let Some(below) = field.shape.item().object() {
-            places(below, &path, seen, found);
+            collect_paths(below, &path, seen, found);
         }
         if matches!(field.shape, Shape::List(_) | Shape::Map(_)) {
             found.push(path);
@@ -56,7 +57,7 @@ fn places<'a>(def: &'a TypeDef, path: &[&'a str], seen: &mut HashSet<&'a str>, f
     }
 }
 
-/// A value that differs from those of other numbers; of an object what it must have, and its `keys`.
+/// A value unique to `n`. Objects get their required fields and `keys`.
 fn item(shape: &Shape, keys: &[&str], n: usize) -> Value {
     match shape {
         Shape::Object(def) => {
@@ -70,7 +71,7 @@ fn item(shape: &Shape, keys: &[&str], n: usize) -> Value {
     }
 }
 
-/// A value of a shape that has an item for each number at the end of the path.
+/// A value with one item per number at the end of the path.
 fn widened(shape: &Shape, path: &[&str], numbers: &[usize]) -> Value {
     match (shape, path) {
         (Shape::List(list), []) => {
@@ -104,12 +105,12 @@ fn main() -> ExitCode {
     let (mut seen, mut tried, mut steep) = (HashSet::new(), 0, 0);
     for (kind, schema) in kinds::builtin().served().iter().filter_map(|kind| Some((kind, kind.schema()?))) {
         let mut found = Vec::new();
-        places(schema, &[], &mut seen, &mut found);
+        collect_paths(schema, &[], &mut seen, &mut found);
         tried += found.len();
         for (path, (name, step)) in found.iter().flat_map(|path| STEPS.iter().map(move |step| (path, step))) {
             let time = |count| time(kind, schema, path, *step, count);
-            let is_steep = |many| many > NOTICED && many > time(FEW) * GROWTH_MAX;
-            // Machines are shared: it must be so each time.
+            let is_steep = |many| many > MEASURABLE_MIN && many > time(FEW) * GROWTH_MAX;
+            // The machine may be busy, so the result must repeat.
             if (0..3).all(|_| is_steep(time(MANY))) {
                 println!("{} {} {name}: {:.0?}, then {:.0?}", kind.kind, path.join("."), time(FEW), time(MANY));
                 steep += 1;

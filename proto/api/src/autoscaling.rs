@@ -1,7 +1,8 @@
-//! The two forms of a HorizontalPodAutoscaler. `autoscaling/v1` knows one metric, the CPU's utilization; what else `v2` says rides along in annotations, in the
-//! words of v1's internal metric types, so that whoever writes an object back loses nothing.
+//! Conversion between `autoscaling/v1` and `autoscaling/v2` HPAs. v1 has only CPU utilization, so other v2 fields are
+//! stored in annotations, using v1's internal metric types, to make round trips lossless.
 //!
-//! Source: Kubernetes documentation, "Horizontal Pod Autoscaling", "API Object"; the annotations' names and forms are part of `autoscaling/v1`.
+//! Source: Kubernetes documentation, "Horizontal Pod Autoscaling", "API Object". The annotation names and formats are
+//! part of `autoscaling/v1`.
 
 use crate::meta;
 use serde_json::{Map, Value, json};
@@ -45,33 +46,33 @@ pub fn to_v2(object: &mut Value) {
         set(object, "spec", "behavior", behavior);
     }
     for name in [METRICS, CURRENT, CONDITIONS, BEHAVIOR] {
-        forget(object, name);
+        remove_annotation(object, name);
     }
 }
 
 /// The `v1` form of a `v2` object.
 pub fn to_v1(object: &mut Value) {
     let wanted = list(take(object, "spec", "metrics"));
-    let (cpu, others) = apart(wanted, "target");
+    let (cpu, others) = split_cpu(wanted, "target");
     if let Some(percent) = cpu {
         set(object, "spec", "targetCPUUtilizationPercentage", percent);
     }
-    keep(object, METRICS, others.iter().map(|m| flat(m, true)).collect());
+    store_annotation(object, METRICS, others.iter().map(|m| flat(m, true)).collect());
     let seen = list(take(object, "status", "currentMetrics"));
-    let (cpu, others) = apart(seen, "current");
+    let (cpu, others) = split_cpu(seen, "current");
     if let Some(percent) = cpu {
         set(object, "status", "currentCPUUtilizationPercentage", percent);
     }
-    keep(object, CURRENT, others.iter().map(|m| flat(m, false)).collect());
+    store_annotation(object, CURRENT, others.iter().map(|m| flat(m, false)).collect());
     let conditions = list(take(object, "status", "conditions"));
-    keep(object, CONDITIONS, conditions);
+    store_annotation(object, CONDITIONS, conditions);
     if let Some(behavior) = take(object, "spec", "behavior").filter(|b| !b.is_null()) {
         meta::set_annotation(object, BEHAVIOR, &behavior.to_string());
     }
 }
 
-/// The CPU's utilization, and the other metrics. `part` is `target` or `current`.
-fn apart(metrics: Vec<Value>, part: &str) -> (Option<Value>, Vec<Value>) {
+/// Splits the CPU utilization from the other metrics. `part` is `target` or `current`.
+fn split_cpu(metrics: Vec<Value>, part: &str) -> (Option<Value>, Vec<Value>) {
     let mut cpu = None;
     let mut others = Vec::new();
     for metric in metrics {
@@ -85,14 +86,14 @@ fn apart(metrics: Vec<Value>, part: &str) -> (Option<Value>, Vec<Value>) {
     (cpu, others)
 }
 
-/// The field of a metric that is named by its type: `ContainerResource` has `containerResource`.
+/// The field that a metric's type names: `containerResource` for `ContainerResource`.
 fn field_of(metric: &Value) -> String {
     let kind = meta::str_at(metric, &["type"]);
     let mut letters = kind.chars();
     letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
 }
 
-/// Names of the values in a target or a current value, here and in the flat form.
+/// The value field names of a target or current value, in v2 and in the annotation.
 fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
     let average = match (field, wanted) {
         ("object", _) => "averageValue",
@@ -109,14 +110,14 @@ fn names(field: &str, wanted: bool) -> [(&'static str, &'static str); 3] {
     }
 }
 
-/// A metric as the annotation has it: its values beside its name.
+/// Converts a v2 metric to the flat annotation form.
 fn flat(metric: &Value, wanted: bool) -> Value {
     let field = field_of(metric);
     let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
     let mut values = inner.remove(if wanted { "target" } else { "current" }).unwrap_or_default();
-    for (here, there) in names(&field, wanted) {
-        if let Some(value) = values.get_mut(here).map(Value::take).filter(|v| !v.is_null()) {
-            inner.insert(there.into(), value);
+    for (v2_name, flat_name) in names(&field, wanted) {
+        if let Some(value) = values.get_mut(v2_name).map(Value::take).filter(|v| !v.is_null()) {
+            inner.insert(flat_name.into(), value);
         }
     }
     if let Some(mut identifier) = inner.remove("metric") {
@@ -131,7 +132,7 @@ fn flat(metric: &Value, wanted: bool) -> Value {
     json!({"type": metric["type"], field: inner})
 }
 
-/// A metric of the annotation as `v2` has it.
+/// Converts an annotation metric to v2.
 fn source(metric: &Value, wanted: bool) -> Value {
     let field = field_of(metric);
     let Some(Value::Object(mut inner)) = metric.get(&field).cloned() else { return metric.clone() };
@@ -139,9 +140,9 @@ fn source(metric: &Value, wanted: bool) -> Value {
         inner.insert("describedObject".into(), described);
     }
     let mut values = Map::new();
-    for (here, there) in names(&field, wanted) {
-        if let Some(value) = inner.remove(there) {
-            values.insert(here.into(), value);
+    for (v2_name, flat_name) in names(&field, wanted) {
+        if let Some(value) = inner.remove(flat_name) {
+            values.insert(v2_name.into(), value);
         }
     }
     if wanted {
@@ -182,18 +183,18 @@ fn set(object: &mut Value, part: &str, field: &str, value: Value) {
     }
 }
 
-/// The JSON of an annotation; null when there is none, or none that can be read.
+/// Parses an annotation as JSON. Null if it is missing or invalid.
 fn read(object: &Value, name: &str) -> Value {
     meta::annotation(object, name).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
-fn keep(object: &mut Value, name: &str, values: Vec<Value>) {
+fn store_annotation(object: &mut Value, name: &str, values: Vec<Value>) {
     if !values.is_empty() {
         meta::set_annotation(object, name, &Value::from(values).to_string());
     }
 }
 
-fn forget(object: &mut Value, name: &str) {
+fn remove_annotation(object: &mut Value, name: &str) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
         annotations.shift_remove(name);
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_on_the_way_through_v1() {
+    fn round_trip_through_v1_is_lossless() {
         let metric = |name: &str| json!({"name": name, "selector": {"matchLabels": {"a": "b"}}});
         let v2 = json!({
             "metadata": {"name": "h", "annotations": {"mine": "stays"}},

@@ -1,7 +1,8 @@
-//! Schedules in cron's form, as CronJobs have them: whether one can be read, and when it comes next.
+//! Cron schedule parsing and evaluation for CronJobs.
 //!
-//! Source of the form: Kubernetes documentation, "CronJob", "Schedule syntax". Days by month and by week are one or the other where both are limited. An hour that
-//! a change of the clocks leaves out has no times, and of one that comes twice the first counts for schedules that name hours.
+//! Source: Kubernetes documentation, "CronJob", "Schedule syntax". If both day of month and day of week are restricted,
+//! either may match. An hour skipped by a DST change never fires. In a repeated hour, schedules that specify hours fire
+//! only the first time.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -12,16 +13,16 @@ skiff_types::message_error! {
     InvalidSchedule
 }
 
-/// When something is to happen, again and again.
+/// A recurring schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Schedule {
-    /// Minutes of days.
+    /// A five-field cron expression.
     Times(Box<Times>),
-    /// So long after the last one.
+    /// A fixed interval after the last run.
     Every(SignedDuration),
 }
 
-/// A bit for each value that a field allows.
+/// One bit per allowed value of each field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Times {
     minutes: u64,
@@ -29,12 +30,12 @@ pub struct Times {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// The field allows any: then only the other one of the two counts.
+    /// The field is a wildcard, so only the other day field applies.
     is_any_day: bool,
     is_any_weekday: bool,
 }
 
-/// A field's least and greatest value, and the words for them.
+/// A field's minimum, maximum and value names.
 type Field = (i64, i64, &'static [&'static str]);
 
 const FIELDS: [Field; 5] = [
@@ -45,14 +46,14 @@ const FIELDS: [Field; 5] = [
     (0, 6, &["sun", "mon", "tue", "wed", "thu", "fri", "sat"]),
 ];
 
-/// Schedules that never come are looked for no further than this.
+/// Search limit for schedules that never fire.
 const YEARS_MAX: i16 = 5;
 
 impl Schedule {
-    /// Five fields, or a word such as `@hourly`, or `@every 1h30m`.
+    /// Parses five fields, a descriptor such as `@hourly`, or `@every 1h30m`.
     ///
     /// # Errors
-    /// Why it cannot be read, in the words of the API.
+    /// The syntax error, in the API's wording.
     pub fn read(text: &str) -> Result<Schedule, InvalidSchedule> {
         let form = match text.strip_prefix('@') {
             None => text,
@@ -88,12 +89,12 @@ impl Schedule {
         Ok(Schedule::Times(Box::new(Times { minutes, hours, days, months, weekdays, is_any_day, is_any_weekday })))
     }
 
-    /// The first time after `last`; None where there is none within years, such as on the 30th of February.
+    /// The first time after `last`. `None` if there is none within the search limit, as for February 30.
     pub fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
             Schedule::Every(pause) => {
-                let whole = Timestamp::from_second(last.as_second()).ok()?;
-                whole.checked_add(*pause).ok()
+                let truncated = Timestamp::from_second(last.as_second()).ok()?;
+                truncated.checked_add(*pause).ok()
             }
             Schedule::Times(times) => times.next(last, zone),
         }
@@ -106,7 +107,7 @@ impl Schedule {
             let more = until.duration_since(first).as_secs() / pause.as_secs().max(1);
             return first.checked_add(SignedDuration::from_secs(more * pause.as_secs())).ok();
         }
-        // Further and further back, until there is one: from there it is not far to the last.
+        // Search backwards with a doubling window, then step forward to the last match.
         let mut back = SignedDuration::from_mins(1);
         loop {
             let start = until.checked_sub(back).unwrap_or(from).max(from);
@@ -123,7 +124,7 @@ impl Schedule {
     }
 }
 
-/// A duration of at least a second, in whole seconds: `1h30m`.
+/// Parses a duration such as `1h30m`, truncated to seconds and at least one second.
 fn every(text: &str) -> Option<SignedDuration> {
     let mut all = 0_f64;
     let mut rest = text.trim();
@@ -147,10 +148,10 @@ fn every(text: &str) -> Option<SignedDuration> {
     (!text.trim().is_empty()).then(|| SignedDuration::from_secs((all as i64).max(1)))
 }
 
-/// The values that a part of a field allows, and whether it stands for any.
-fn read_part(part: &str, (low, high, words): Field) -> Result<(u64, bool), String> {
+/// The values that part of a field allows, and whether it is a wildcard.
+fn read_part(part: &str, (low, high, names): Field) -> Result<(u64, bool), String> {
     let number = |text: &str| -> Result<i64, String> {
-        if let Some(at) = words.iter().position(|w| w.eq_ignore_ascii_case(text)) {
+        if let Some(at) = names.iter().position(|w| w.eq_ignore_ascii_case(text)) {
             return Ok(at as i64 + low);
         }
         text.parse()
@@ -205,13 +206,13 @@ impl Times {
     fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         const HOURS: u64 = (1 << 24) - 1;
         let from = zone.to_datetime(last).with().second(0).subsec_nanosecond(0).build().ok()?;
-        // An hour that comes twice is over once, and then the second time counts.
+        // In a repeated hour, use the second occurrence once the first has passed.
         let first = |at| {
             let both = zone.to_ambiguous_timestamp(at);
             both.earlier().ok().filter(|first| *first > last).or_else(|| both.later().ok())
         };
         let found = self.search(from.checked_add(1.minute()).ok()?, last, first, zone);
-        // A schedule for every hour goes on through an hour that the clocks show again.
+        // A schedule for all hours also fires during a repeated hour.
         let change = zone.following(last).next().map(|change| change.timestamp()).filter(|_| self.hours == HOURS);
         match change.filter(|change| found.is_some_and(|found| *change <= found)) {
             Some(again) => {
@@ -222,7 +223,7 @@ impl Times {
         }
     }
 
-    /// By the clock on the wall, a field at a time from the month down; each time is checked against what the clocks really show.
+    /// Searches in wall-clock time, field by field from the month down, and checks that each result exists in the zone.
     fn search(
         &self,
         mut at: DateTime,
@@ -242,7 +243,7 @@ impl Times {
                 at = at.checked_add(1.minute()).ok()?;
             } else {
                 let found = timestamp(at)?;
-                // Clocks that went forward never showed it.
+                // A time skipped by a DST change does not round-trip.
                 if zone.to_datetime(found) == at && found > last {
                     return Some(found);
                 }
@@ -258,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_read_and_why_not() {
+    fn parses_schedules_and_reports_errors() {
         for good in ["* * * * *", "*/5 1-3 1,15 jan-mar mon", "@hourly", "@every 1h", "@every 90s"] {
             assert!(Schedule::read(good).is_ok(), "{good}");
         }
@@ -274,7 +275,7 @@ mod tests {
         }
     }
 
-    /// The times that follow each other, by the clock of the zone.
+    /// Checks consecutive times, in the zone's local time.
     fn check(schedule: &str, zone: &str, from: &str, expect: &[&str]) {
         let (zone, schedule) = (TimeZone::get(zone).unwrap(), Schedule::read(schedule).unwrap());
         let mut at: Timestamp = from.parse().unwrap();
@@ -285,12 +286,12 @@ mod tests {
     }
 
     #[test]
-    fn times_follow_each_other() {
+    fn computes_next_times() {
         let new_year = "2026-12-31T23:58:30Z";
         check("* * * * *", "UTC", new_year, &["2026-12-31 23:59 UTC", "2027-01-01 00:00 UTC"]);
         check("0 0 29 2 *", "UTC", new_year, &["2028-02-29 00:00 UTC"]);
         check("30 8 * * mon-fri", "UTC", new_year, &["2027-01-01 08:30 UTC", "2027-01-04 08:30 UTC"]);
-        // Either day, where both are limited; both, where one is not.
+        // Either day field may match if both are restricted; otherwise both must.
         check(
             "0 0 13 * fri",
             "UTC",
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_time_is_found_however_long_ago_it_was() {
+    fn finds_last_time_over_long_ranges() {
         let check = |schedule: &str, from: &str, until: &str, expect: Option<&str>| {
             let [from, until] = [from, until].map(|at| at.parse().unwrap());
             let last = Schedule::read(schedule).unwrap().last(from, until, &TimeZone::UTC);
@@ -323,9 +324,9 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_change_lose_no_day_and_double_none() {
+    fn handles_dst_transitions() {
         let berlin = "Europe/Berlin";
-        // 02:30 is left out on the 28th of March 2027, and comes twice on the 31st of October.
+        // 02:30 is skipped on 28 March 2027 and repeated on 31 October.
         check("30 2 * * *", berlin, "2027-03-26T12:00:00Z", &["2027-03-27 02:30 CET", "2027-03-29 02:30 CEST"]);
         check("30 2 * * *", berlin, "2027-10-30T12:00:00Z", &["2027-10-31 02:30 CEST", "2027-11-01 02:30 CET"]);
         let through = ["2027-10-31 02:30 CEST", "2027-10-31 02:00 CET", "2027-10-31 02:30 CET", "2027-10-31 03:00 CET"];

@@ -1,4 +1,5 @@
-//! Claims of devices, as the scheduler, their controller and nodes all read them. Source: Kubernetes API reference, `resource.k8s.io/v1`.
+//! ResourceClaim accessors shared by the scheduler, the claim controller and nodes. Source: Kubernetes API reference,
+//! `resource.k8s.io/v1`.
 
 use crate::meta;
 use crate::requirement::{Labels, NodeTerm};
@@ -8,27 +9,27 @@ use serde_json::{Value, json};
 
 pub use crate::cel::DeviceSelectors;
 
-/// Holds a claim for as long as it has devices, or may get some.
+/// The finalizer on a claim that has, or may get, devices.
 pub const PROTECTION: &str = "resource.kubernetes.io/delete-protection";
-/// How many a claim can be reserved for.
+/// Maximum consumers of one claim.
 pub const USERS_MAX: usize = 256;
 
-/// Driver, pool and name: no two devices of a cluster have the same.
+/// Driver, pool and device name, unique within a cluster.
 pub type DeviceId = [String; 3];
 
-/// The devices that an allocation keeps from others.
-pub fn held(allocation: &Value) -> impl Iterator<Item = DeviceId> {
+/// The devices that an allocation holds exclusively.
+pub fn allocated_devices(allocation: &Value) -> impl Iterator<Item = DeviceId> {
     let results = meta::list_at(allocation, &["devices", "results"]).iter().filter(|one| one["adminAccess"] != true);
     results.map(|one| ["driver", "pool", "device"].map(|field| meta::str_at(one, &[field]).to_owned()))
 }
 
-/// Whether the `nodeSelector` of an allocation, a slice or a device means a node. Without one, all are meant.
-pub fn reaches(what: &Value, node: &str, labels: &Labels) -> bool {
+/// Whether the `nodeSelector` of an allocation, slice or device matches a node. A missing selector matches all.
+pub fn matches_node(what: &Value, node: &str, labels: &Labels) -> bool {
     let means = |all: NodeSelector| all.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(node, labels));
     what["nodeSelector"].is_null() || NodeSelector::deserialize(&what["nodeSelector"]).is_ok_and(means)
 }
 
-/// Those for whom a claim is reserved.
+/// The consumers that a claim is reserved for.
 pub fn users(claim: &Value) -> &[Value] {
     meta::list_at(claim, &["status", "reservedFor"])
 }

@@ -1,15 +1,16 @@
-//! The two forms of an Event: that of `v1`, and that of `events.k8s.io/v1`, which is the same under other names. An object may be held in either, whichever kind asks for it.
+//! Conversion between `v1` and `events.k8s.io/v1` Events, which differ only in field names. An event may be stored in
+//! either form and read through either group.
 //!
 //! Source: Kubernetes API reference, "Event" of both groups.
 
 use crate::meta;
-use crate::selector::places;
+use crate::selector::field_paths;
 use crate::table::cells::{number, since, text};
-use crate::table::{Column, heads};
+use crate::table::{Column, columns_from_specs};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// Names in `v1` and in `events.k8s.io/v1`; what is not listed has one name.
+/// Field names in `v1` and in `events.k8s.io/v1`. Unlisted fields have the same name in both.
 const NAMES: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -37,7 +38,7 @@ fn rename(object: &mut Value, name: impl Fn(&str) -> Option<&'static str>) {
     }
 }
 
-/// What events of `v1` are found by.
+/// The selectable fields of `v1` events.
 pub(crate) const CORE_FIELDS: [&str; 11] = [
     "reason",
     "reportingComponent",
@@ -52,7 +53,7 @@ pub(crate) const CORE_FIELDS: [&str; 11] = [
     "involvedObject.fieldPath",
 ];
 
-/// What events of `events.k8s.io/v1` are found by.
+/// The selectable fields of `events.k8s.io/v1` events.
 pub(crate) const NEW_FIELDS: [&str; 10] = [
     "reason",
     "reportingController",
@@ -66,7 +67,7 @@ pub(crate) const NEW_FIELDS: [&str; 10] = [
     "regarding.fieldPath",
 ];
 
-/// A stored event may be asked for by the names of either form.
+/// A stored event can be selected by the field names of either form.
 pub(crate) fn stored_fields() -> Vec<&'static str> {
     let mut both = [&CORE_FIELDS[..], &NEW_FIELDS].concat();
     both.sort_unstable();
@@ -74,10 +75,10 @@ pub(crate) fn stored_fields() -> Vec<&'static str> {
     both
 }
 
-/// Where the values of those fields are, in either form.
+/// The JSON paths of those fields, in either form.
 pub(crate) fn field_paths() -> Vec<Vec<&'static str>> {
-    let whole = ["involvedObject", "regarding", "source", "deprecatedSource"].map(|name| vec![name]);
-    stored_fields().into_iter().map(places::path).chain(whole).collect()
+    let parents = ["involvedObject", "regarding", "source", "deprecatedSource"].map(|name| vec![name]);
+    stored_fields().into_iter().map(field_paths::path).chain(parents).collect()
 }
 
 /// The value of a selectable field, by its name in either form.
@@ -93,7 +94,7 @@ pub(crate) fn field(object: &Value, field: &str) -> String {
             if component.is_empty() { reporter(object) } else { component }
         }
         "reportingComponent" | "reportingController" => reporter(object),
-        _ => places::text(object, field),
+        _ => field_paths::text(object, field),
     }
 }
 
@@ -106,16 +107,16 @@ fn reporter(event: &Value) -> String {
     either(event, &["reportingController"], &["reportingComponent"])
 }
 
-/// An event's name tells nobody anything: it stands last, and only when asked for.
+/// The name is uninformative, so it comes last and only in wide output.
 pub(crate) fn columns() -> Vec<Column> {
-    heads(&[
+    columns_from_specs(&[
         ("Last Seen", "string", 0, "Time since it last happened"),
         ("Type", "string", 0, "Normal or Warning"),
-        ("Reason", "string", 0, "Why it happened, in a word"),
-        ("Object", "string", 0, "What it happened to"),
+        ("Reason", "string", 0, "Short reason for the event"),
+        ("Object", "string", 0, "The involved object"),
         ("Subobject", "string", 1, "Part of the object"),
-        ("Source", "string", 1, "Who tells"),
-        ("Message", "string", 0, "What happened"),
+        ("Source", "string", 1, "The reporting component"),
+        ("Message", "string", 0, "Description of the event"),
         ("First Seen", "string", 1, "Time since it first happened"),
         ("Count", "string", 1, "How often it happened"),
         ("Name", "string", 1, "Name of the event"),
@@ -123,7 +124,7 @@ pub(crate) fn columns() -> Vec<Column> {
 }
 
 pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
-    // Held in the core form or in that of events.k8s.io.
+    // The event may be stored in either form.
     let either = |a: &[&str], b: &[&str]| {
         let found = meta::str_at(obj, a);
         if found.is_empty() { meta::str_at(obj, b) } else { found }.to_string()
@@ -139,7 +140,7 @@ pub(crate) fn cells(obj: &Value, now: Timestamp) -> Vec<Value> {
         last_seen = micro(&["series", "lastObservedTime"]);
         count = number(obj, &["series", "count"]);
     } else if count == 0 {
-        // Written in the new form, with no count: it happened once.
+        // An `events.k8s.io` event without a count happened once.
         count = 1;
     }
     let reference = if obj.get("regarding").is_some() { "regarding" } else { "involvedObject" };
@@ -175,7 +176,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn forms_go_there_and_back() {
+    fn conversion_round_trips() {
         let core = json!({"metadata": {"name": "e"}, "involvedObject": {"name": "x"}, "message": "m", "count": 2, "reason": "r"});
         let new = json!({"metadata": {"name": "e"}, "regarding": {"name": "x"}, "note": "m", "deprecatedCount": 2, "reason": "r"});
         let mut object = core.clone();

@@ -1,8 +1,10 @@
-//! Expressions in a server's own configuration: what the claims of a token come to, which users are let in, which requests a webhook is asked about.
+//! CEL expressions in the API server's authentication and authorization configuration: JWT claim mappings, user
+//! validation rules and webhook match conditions.
 //!
-//! Source: Kubernetes API reference, `AuthenticationConfiguration` and `AuthorizationConfiguration` of apiserver.config.k8s.io/v1.
+//! Source: Kubernetes API reference, `AuthenticationConfiguration` and `AuthorizationConfiguration` of
+//! apiserver.config.k8s.io/v1.
 
-use crate::cel::{Free, Program, Scope, Type, UNITS, of_json, to_json, typed};
+use crate::cel::{Program, Scope, Type, UNITS, Untyped, compile_typed, from_json, to_json};
 use serde_json::Value;
 
 skiff_types::message_error! {
@@ -10,40 +12,40 @@ skiff_types::message_error! {
     ExpressionError
 }
 
-/// What an expression looks at, which decides by which name it does.
+/// The input variable of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Over {
-    /// `claims`: those of a token.
+pub enum ExpressionInput {
+    /// `claims`: a token's claims.
     Claims,
-    /// `user`: the UserInfo that a token comes to.
+    /// `user`: the UserInfo derived from a token.
     User,
     /// `request`: the spec of a SubjectAccessReview.
     Access,
 }
 
-/// What an expression must come to.
+/// The required result type of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gives {
+pub enum ResultType {
     Bool,
-    Text,
-    /// A text, a list of texts, or nothing.
-    Texts,
+    String,
+    /// A string, a list of strings, or null.
+    Strings,
 }
 
-/// An expression that was read, and can be asked again and again.
+/// A compiled, reusable expression.
 #[derive(Debug)]
 pub struct Expression {
     text: String,
     program: Program,
-    over: Over,
+    input_kind: ExpressionInput,
 }
 
-impl Over {
+impl ExpressionInput {
     fn name(self) -> &'static str {
         match self {
-            Over::Claims => "claims",
-            Over::User => "user",
-            Over::Access => "request",
+            ExpressionInput::Claims => "claims",
+            ExpressionInput::User => "user",
+            ExpressionInput::Access => "request",
         }
     }
 
@@ -53,9 +55,9 @@ impl Over {
             vec![(name, Type::String), ("uid", Type::String), ("groups", Type::list(Type::String)), ("extra", extra)]
         };
         match self {
-            Over::Claims => Type::map(Type::Dyn),
-            Over::User => Type::object("kubernetes.UserInfo", user("username")),
-            Over::Access => {
+            ExpressionInput::Claims => Type::map(Type::Dyn),
+            ExpressionInput::User => Type::object("kubernetes.UserInfo", user("username")),
+            ExpressionInput::Access => {
                 let texts = |names: &[&'static str]| names.iter().map(|name| (*name, Type::String)).collect::<Vec<_>>();
                 let mut resource = texts(&["namespace", "verb", "group", "version", "resource", "subresource", "name"]);
                 resource.extend([("fieldSelector", Type::Dyn), ("labelSelector", Type::Dyn)]);
@@ -69,49 +71,53 @@ impl Over {
     }
 }
 
-impl Gives {
-    /// What is said of an expression of another type.
-    fn refuses(self, found: &Type<'_>) -> Option<String> {
+impl ResultType {
+    /// The error for an expression of the wrong type.
+    fn mismatch(self, found: &Type<'_>) -> Option<String> {
         let (is_right, wanted) = match (self, found) {
             (_, Type::Dyn) => (true, ""),
-            (Gives::Bool, found) => (*found == Type::Bool, "bool"),
-            (Gives::Text, found) => (*found == Type::String, "string"),
-            (Gives::Texts, Type::String | Type::Null) => (true, ""),
-            (Gives::Texts, Type::List(item)) => {
+            (ResultType::Bool, found) => (*found == Type::Bool, "bool"),
+            (ResultType::String, found) => (*found == Type::String, "string"),
+            (ResultType::Strings, Type::String | Type::Null) => (true, ""),
+            (ResultType::Strings, Type::List(item)) => {
                 (matches!(**item, Type::String | Type::Dyn | Type::Null), "list(string)")
             }
-            (Gives::Texts, _) => (false, "string or list(string)"),
+            (ResultType::Strings, _) => (false, "string or list(string)"),
         };
         (!is_right).then(|| format!("must evaluate to {wanted} but got {found}"))
     }
 }
 
 impl Expression {
-    /// Reads an expression.
+    /// Compiles an expression.
     ///
     /// # Errors
-    /// What is wrong with it, in upstream's words.
-    pub fn read(text: &str, over: Over, gives: Gives) -> Result<Expression, ExpressionError> {
-        let names = vec![(over.name().to_owned(), over.kind())];
-        let (program, found) = typed(text, &names).map_err(|why| format!("compilation failed: {why}"))?;
-        match gives.refuses(&found) {
-            Some(why) => Err(why.into()),
-            None => Ok(Expression { text: text.to_owned(), program, over }),
+    /// The compilation error, in upstream's wording.
+    pub fn compile(
+        text: &str,
+        input_kind: ExpressionInput,
+        result_type: ResultType,
+    ) -> Result<Expression, ExpressionError> {
+        let names = vec![(input_kind.name().to_owned(), input_kind.kind())];
+        let (program, found) = compile_typed(text, &names).map_err(|reason| format!("compilation failed: {reason}"))?;
+        match result_type.mismatch(&found) {
+            Some(reason) => Err(reason.into()),
+            None => Ok(Expression { text: text.to_owned(), program, input_kind }),
         }
     }
 
-    /// What it comes to for this input.
+    /// Evaluates the expression.
     ///
     /// # Errors
-    /// With the expression: why it comes to nothing, or that it costs too much.
+    /// Evaluation fails or exceeds the cost limit. The message includes the expression.
     pub fn value(&self, input: &Value) -> Result<Value, ExpressionError> {
         let mut scope = Scope::new(UNITS);
-        scope.set(self.over.name(), of_json(input, &Free));
-        let value = self.program.ask(&scope, |value| to_json(value));
-        Ok(value.map_err(|why| format!("expression '{}' resulted in error: {why}", self.text))?)
+        scope.set(self.input_kind.name(), from_json(input, &Untyped));
+        let value = self.program.evaluate(&scope, |value| to_json(value));
+        Ok(value.map_err(|reason| format!("expression '{}' resulted in error: {reason}", self.text))?)
     }
 
-    /// Whether it looks at this claim by its name.
+    /// Whether the expression references this claim by name.
     pub fn uses_claim(&self, claim: &str) -> bool {
         let word = |rest: &str| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
         ["claims.", "claims.?"].iter().any(|before| {
@@ -127,49 +133,51 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_expressions_come_to() {
+    fn evaluates_expressions() {
         let claims =
             json!({"sub": "ann", "roles": ["a", "b"], "email": "ann@example.com", "deep": {"x": 1}, "none": null});
-        let check = |text: &str, gives: Gives, expect: Result<Value, &str>| {
-            let found = Expression::read(text, Over::Claims, gives).and_then(|read| read.value(&claims));
+        let check = |text: &str, result_type: ResultType, expect: Result<Value, &str>| {
+            let found = Expression::compile(text, ExpressionInput::Claims, result_type)
+                .and_then(|compile| compile.value(&claims));
             match expect {
                 Ok(value) => assert_eq!(found, Ok(value), "{text}"),
-                Err(part) => assert!(found.as_ref().is_err_and(|why| why.0.contains(part)), "{text}: {found:?}"),
+                Err(part) => assert!(found.as_ref().is_err_and(|reason| reason.0.contains(part)), "{text}: {found:?}"),
             }
         };
-        check("'x:' + claims.sub", Gives::Text, Ok(json!("x:ann")));
-        check("claims.roles.map(r, 'team-' + r)", Gives::Texts, Ok(json!(["team-a", "team-b"])));
-        check("claims.?none.orValue('')", Gives::Texts, Ok(Value::Null));
-        check("claims.?email_verified.orValue(true) == true", Gives::Bool, Ok(json!(true)));
-        check("claims.deep.x == 1 && !has(claims.gone)", Gives::Bool, Ok(json!(true)));
-        check("claims.gone", Gives::Text, Err("no such key: gone"));
-        check("1 + 1", Gives::Text, Err("must evaluate to string but got int"));
-        check("user.username", Gives::Text, Err("undeclared reference to 'user'"));
-        check("claims.sub +", Gives::Text, Err("compilation failed"));
+        check("'x:' + claims.sub", ResultType::String, Ok(json!("x:ann")));
+        check("claims.roles.map(r, 'team-' + r)", ResultType::Strings, Ok(json!(["team-a", "team-b"])));
+        check("claims.?none.orValue('')", ResultType::Strings, Ok(Value::Null));
+        check("claims.?email_verified.orValue(true) == true", ResultType::Bool, Ok(json!(true)));
+        check("claims.deep.x == 1 && !has(claims.gone)", ResultType::Bool, Ok(json!(true)));
+        check("claims.gone", ResultType::String, Err("no such key: gone"));
+        check("1 + 1", ResultType::String, Err("must evaluate to string but got int"));
+        check("user.username", ResultType::String, Err("undeclared reference to 'user'"));
+        check("claims.sub +", ResultType::String, Err("compilation failed"));
     }
 
     #[test]
     fn users_and_requests_have_their_fields() {
-        let check = |over: Over, text: &str, input: Value, expect: Option<bool>| {
-            let found = Expression::read(text, over, Gives::Bool).and_then(|read| read.value(&input));
+        let check = |input_kind: ExpressionInput, text: &str, input: Value, expect: Option<bool>| {
+            let found =
+                Expression::compile(text, input_kind, ResultType::Bool).and_then(|compile| compile.value(&input));
             assert_eq!(found.ok(), expect.map(Value::Bool), "{text}");
         };
         let user = json!({"username": "system:x", "uid": "", "groups": [], "extra": {}});
-        check(Over::User, "!user.username.startsWith('system:')", user.clone(), Some(false));
-        check(Over::User, "user.groups.all(g, !g.startsWith('system:'))", user.clone(), Some(true));
-        check(Over::User, "user.name == ''", user, None);
+        check(ExpressionInput::User, "!user.username.startsWith('system:')", user.clone(), Some(false));
+        check(ExpressionInput::User, "user.groups.all(g, !g.startsWith('system:'))", user.clone(), Some(true));
+        check(ExpressionInput::User, "user.name == ''", user, None);
         let request =
             json!({"user": "ann", "groups": ["devs"], "resourceAttributes": {"namespace": "shop", "verb": "get"}});
         let text = "has(request.resourceAttributes) && request.resourceAttributes.namespace == 'shop' && 'devs' in request.groups";
-        check(Over::Access, text, request.clone(), Some(true));
-        check(Over::Access, "has(request.nonResourceAttributes)", request, Some(false));
+        check(ExpressionInput::Access, text, request.clone(), Some(true));
+        check(ExpressionInput::Access, "has(request.nonResourceAttributes)", request, Some(false));
     }
 
     #[test]
-    fn claims_that_are_looked_at() {
+    fn detects_referenced_claims() {
         let check = |text: &str, claim: &str, expect: bool| {
-            let read = Expression::read(text, Over::Claims, Gives::Texts).unwrap();
-            assert_eq!(read.uses_claim(claim), expect, "{text}");
+            let compile = Expression::compile(text, ExpressionInput::Claims, ResultType::Strings).unwrap();
+            assert_eq!(compile.uses_claim(claim), expect, "{text}");
         };
         check("claims.email", "email", true);
         check("claims.?email.orValue('')", "email", true);

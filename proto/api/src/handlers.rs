@@ -1,4 +1,5 @@
-//! The handlers that a RuntimeClass can name: the API warns of others, and nodes refuse them.
+//! The supported RuntimeClass handlers. The API warns about others, and nodes reject them.
 
-/// All are the node's own runtime. It answers to the names of those that promise what it does, and never to one that promises more, as a virtual machine.
+/// All are aliases of the built-in runtime. Handlers that imply stronger isolation, such as a VM, are deliberately
+/// excluded.
 pub const HANDLERS: [&str; 3] = ["skiff", "runc", "crun"];

@@ -1,35 +1,36 @@
-//! Ingresses that the cluster's own nodes serve: by which names the class, the nodes and the controllers know each other.
+//! Well-known class names, annotations and labels of the built-in ingress controller, and the checks on them that nodes
+//! and controllers share.
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 use skiff_types::read::Decode as _;
 
-/// The class that every cluster begins with.
+/// The IngressClass of a new cluster.
 pub const CLASS: &str = "skiff";
-/// Who serves it: an IngressClass that names this controller is served by the nodes, whatever it is called.
+/// The controller name. Nodes serve every IngressClass that specifies it.
 pub const CONTROLLER: &str = "skiff.dev/ingress";
-/// On a Node, by its agent: the ports on which it serves Ingresses, with a comma between. Empty where it was told to serve none.
+/// Node annotation, set by the agent: its comma-separated Ingress ports. Empty if Ingress is disabled.
 pub const PORTS: &str = "skiff.dev/ingress-ports";
-/// A Node's condition, there while there is something to serve: whether it listens on all these ports.
+/// Node condition, present while there are routes: whether the node listens on all its Ingress ports.
 pub const READY: &str = "IngressReady";
-/// A Node with this label takes no traffic from outside. Source: Kubernetes documentation, "Well-Known Labels".
+/// A Node with this label receives no external traffic. Source: Kubernetes documentation, "Well-Known Labels".
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// A Node with this label serves no Ingress, and so gets no certificate. A node cannot take a label of this prefix off itself.
-/// Source: Kubernetes documentation, "Using Admission Controllers", "NodeRestriction".
+/// A Node with this label serves no Ingress and gets no certificates. A node cannot remove labels with this prefix from
+/// itself. Source: Kubernetes documentation, "Using Admission Controllers", "NodeRestriction".
 pub const WITHHELD: &str = "node-restriction.kubernetes.io/no-ingress";
-/// How a class was named before `ingressClassName` was there.
+/// The legacy annotation that preceded `ingressClassName`.
 const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 
-/// Marks the class of Ingresses that name none.
+/// Marks the default IngressClass.
 pub const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 
-/// The `loadBalancerClass` of Services that get addresses of their own, out of the servers' `--load-balancer-pool`.
+/// The `loadBalancerClass` of Services that get dedicated addresses from `--load-balancer-pool`.
 pub const POOL: &str = "skiff.dev/pool";
-/// Such a Service's condition: while it is true, its message is the name of the node that answers for these addresses.
+/// Condition of such a Service. While true, its message is the name of the announcing node.
 pub const ANNOUNCED: &str = "Announced";
 
-/// Whether a Service is to have addresses of the pool.
+/// Whether a Service gets addresses from the pool.
 pub fn is_pooled(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.is_some_and(|spec| {
@@ -37,13 +38,13 @@ pub fn is_pooled(service: &Service) -> bool {
     })
 }
 
-/// The node that answers for a Service's addresses of the pool.
+/// The node that announces a Service's pool addresses.
 pub fn announcer(service: &Service) -> Option<&str> {
     let mut conditions = service.status.as_ref().filter(|_| is_pooled(service))?.conditions.iter().flatten();
     conditions.find(|one| one.type_ == ANNOUNCED && one.status == "True").map(|one| one.message.as_str())
 }
 
-/// The class as a new cluster gets it.
+/// The initial IngressClass object.
 pub fn class() -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
@@ -55,7 +56,7 @@ pub fn class() -> Value {
     })
 }
 
-/// The class that an Ingress asks for.
+/// The class that an Ingress specifies.
 pub fn class_of(ingress: &Ingress) -> Option<&str> {
     let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     named.or_else(|| ingress.metadata.annotations.as_ref()?.get(OLD_CLASS).map(String::as_str))
@@ -71,24 +72,24 @@ fn has_label(node: &Node, label: &str) -> bool {
     node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(label))
 }
 
-/// Whether a node takes traffic from outside.
+/// Whether a node accepts external traffic.
 pub fn is_open(node: &Node) -> bool {
     !has_label(node, EXCLUDED)
 }
 
-/// The ports on which a node serves Ingresses; none where it serves none, and then it is told of no certificates.
+/// The node's Ingress ports. A node without any receives no certificates.
 pub fn ports(node: &Node) -> Vec<u16> {
     let serves = is_open(node) && !has_label(node, WITHHELD);
-    let said = node.metadata.annotations.as_ref().and_then(|all| all.get(PORTS)).filter(|_| serves);
-    said.into_iter().flat_map(|text| text.split(',')).filter_map(|port| port.trim().parse().ok()).collect()
+    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(PORTS)).filter(|_| serves);
+    annotation.into_iter().flat_map(|text| text.split(',')).filter_map(|port| port.trim().parse().ok()).collect()
 }
 
-/// For who has objects as the store has them, JSON, and asks whether a Secret holds a certificate that a node needs: whether the node serves Ingresses at all.
+/// Whether a node, given as stored JSON, serves Ingresses. Used to authorize its access to TLS Secrets.
 pub fn node_serves(node: &[u8]) -> bool {
     Node::decode_exact(node).is_ok_and(|node| !ports(&node).is_empty())
 }
 
-/// The class of an Ingress whose certificate is in this Secret; None for every other Ingress.
+/// The class of an Ingress if it uses this Secret, otherwise `None`.
 pub fn class_with_secret(ingress: &[u8], secret: &str) -> Option<String> {
     let ingress = Ingress::decode_exact(ingress).ok()?;
     secrets(&ingress).any(|name| name == secret).then(|| class_of(&ingress).map(str::to_owned))?
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_serves_on_the_ports_that_it_says() {
+    fn reads_node_ingress_ports() {
         let check = |metadata: Value, expect: &[u16]| {
             let node: Node = serde_json::from_value(json!({"metadata": metadata})).unwrap();
             assert_eq!(ports(&node), expect, "{metadata}");

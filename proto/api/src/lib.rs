@@ -1,52 +1,50 @@
-//! Kubernetes objects as pure functions over JSON values.
+//! Kubernetes API semantics as pure functions over JSON values.
 //!
-//! Everything here is a synchronous, deterministic function: no tokio, no sockets, no files, no clock (a caller
-//! passes `now`). The API server, the reconcilers and the agents share these rules, so they cannot drift apart.
+//! Everything here is synchronous and deterministic, with no tokio, sockets, files or clock (callers pass `now`). The
+//! API server, reconcilers and agents share these rules, so they cannot diverge.
 //!
-//! An object is a [`serde_json::Value`]. The crate reads downwards:
+//! An object is a [`serde_json::Value`].
 //!
-//! | module | answers |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`object`] | where an object stands: resource, namespace, name; and the news of it |
-//! | [`kinds`] | which kinds exist, under which names, with which verbs and subresources |
-//! | [`custom`] | which kinds a custom resource definition stands for |
-//! | [`aggregation`] | who answers for which group |
-//! | [`schema`] | which fields a kind has, of which type; unknown fields, type errors |
-//! | [`openapi`] | how the kinds are published |
-//! | [`defaults`] | what a field is when nobody set it |
-//! | [`strategy`] | what a write may change, and what the server sets itself |
-//! | [`validate`] | what is wrong with an object or with a change of it |
-//! | [`patch`], [`apply`] | how a document changes, and who owns which field |
-//! | [`admission`] | what a namespace allows: limits, quotas, security levels; how webhooks are asked |
-//! | [`webhook`] | where a webhook is |
-//! | [`fairness`] | which requests are answered at once, and which wait |
-//! | [`selector`], [`quantity`], [`cron`], [`expand`], [`meta`] | the small languages inside objects |
-//! | [`read`] | objects as types, of which nothing is refused |
-//! | [`devices`] | what a claim of devices has, and what a selector says of a device |
-//! | [`reads`] | what a pod reads of other objects |
-//! | [`ingress`] | which Ingresses and ports are the nodes' own |
-//! | [`network_policy`] | which pods a NetworkPolicy isolates, and who may reach them |
-//! | [`requirement`] | what is asked of labels, of nodes and of pods |
-//! | [`table`] | what `kubectl get` prints |
-//! | [`warnings`] | what the writer of a valid object should hear |
-//! | [`correlator`] | which events are told, and which are counted |
-//! | [`status`] | how each failure is told |
+//! | [`object`] | object keys (resource, namespace, name) and watch events |
+//! | [`kinds`] | the kind registry: names, verbs and subresources |
+//! | [`custom`] | custom resources defined by CRDs |
+//! | [`aggregation`] | API aggregation: the server for each group |
+//! | [`schema`] | field schemas, unknown fields and type errors |
+//! | [`openapi`] | OpenAPI documents |
+//! | [`defaults`] | defaulting |
+//! | [`strategy`] | fields that a write may change, and fields that the server sets |
+//! | [`validate`] | validation of objects and updates |
+//! | [`patch`], [`apply`] | patches, server-side apply and field ownership |
+//! | [`admission`] | limits, quotas, pod security and webhook requests |
+//! | [`webhook`] | webhook addresses |
+//! | [`fairness`] | API Priority and Fairness |
+//! | [`selector`], [`quantity`], [`cron`], [`expand`], [`meta`] | parsers and accessors for values in objects |
+//! | [`read`] | lenient deserialization into typed objects |
+//! | [`devices`] | ResourceClaim allocations and device selectors |
+//! | [`reads`] | the objects that a pod references |
+//! | [`ingress`] | the Ingresses and ports that nodes serve |
+//! | [`network_policy`] | NetworkPolicy pod and peer selection |
+//! | [`requirement`] | label, node and pod selector requirements |
+//! | [`table`] | `kubectl get` output |
+//! | [`warnings`] | API warnings for valid objects |
+//! | [`correlator`] | event deduplication and rate limiting |
+//! | [`status`] | error responses |
 //!
-//! A write passes through them in this order: [`schema::TypeDef::type_error`] and [`schema::TypeDef::prune`] read the
-//! document, [`defaults::apply_defaults`] completes it, [`apply::track_update`] notes who wrote what (or
-//! [`apply::apply`] merges), admission and allocation have their say, [`strategy`] keeps what the path may not change,
-//! [`validate`] judges the outcome.
+//! A write passes through them in this order: [`schema::TypeDef::type_error`] and [`schema::TypeDef::prune`],
+//! [`defaults::apply_defaults`], [`apply::track_update`] (or [`apply::apply`]), admission and allocation, [`strategy`],
+//! and finally [`validate`].
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(
     clippy::result_large_err,
-    reason = "a Status is made once, on the way out of a request: boxing it buys nothing"
+    reason = "a Status is created once, as a request returns, so boxing it gains nothing"
 )]
 
 pub mod admission;
 pub mod aggregation;
 pub mod apply;
-pub mod asked;
 pub mod autoscaling;
 mod cel;
 pub mod correlator;
@@ -59,6 +57,7 @@ pub mod expression;
 pub mod fairness;
 mod go_regex;
 pub mod handlers;
+pub mod hpa_queries;
 pub mod ingress;
 pub mod kinds;
 pub mod network_policy;

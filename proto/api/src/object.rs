@@ -1,9 +1,10 @@
-//! Where an object stands, and what is told of it: the words that the API server's feed and whoever follows it have in common.
+//! Object keys (namespace and name), resource identifiers and watch events, shared by the API server and the consumers
+//! of its change stream.
 
 use crate::kinds::Registry;
 use std::sync::Arc;
 
-/// Namespace (empty for what has none) and name.
+/// Namespace (empty if cluster-scoped) and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Key {
     pub namespace: String,
@@ -22,7 +23,7 @@ impl std::fmt::Display for Key {
     }
 }
 
-/// Which table of the API an object stands in.
+/// An API resource: group, version and plural.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource {
     pub group: String,
@@ -37,15 +38,15 @@ impl Resource {
     }
 }
 
-/// One thing that a follower of the store takes in, in the store's order.
+/// An event in the store's change feed, in revision order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum News {
-    /// Forget everything: what there is follows, up to the next [`News::Reached`].
+pub enum FeedEvent {
+    /// Discard all state. A full snapshot follows, up to the next [`FeedEvent::Reached`].
     Reset,
-    /// An object as it stands (JSON with its resourceVersion), or None where it went away.
+    /// An object's current JSON with its resourceVersion, or `None` if it was deleted.
     Object { resource: Resource, key: Key, json: Option<Vec<u8>> },
-    /// The kinds whose objects have all been told. Of an object of any other kind nobody can say that it is not there.
+    /// The kinds that are fully synced. For other kinds, a missing object may still exist.
     Kinds(Arc<Registry>),
-    /// Everything up to this revision of the store has been told.
+    /// All changes up to this revision have been delivered.
     Reached(u64),
 }

@@ -1,7 +1,7 @@
-//! The OpenAPI v3 documents, made from the schema.
+//! Generates OpenAPI v3 documents from the schema.
 //!
-//! Clients read the types of fields from them (validation, `kubectl explain`). The paths are added by the server that
-//! answers them. Descriptions are our own, short, and by group (`schema/words/`).
+//! Clients use them for validation and `kubectl explain`. The server adds the paths. Descriptions are Skiff's own, one
+//! file per group in `schema/words/`.
 
 use crate::kinds::{self, Kind, Registry};
 use crate::schema::{self, Absent, Field, ListMerge, ListOwnership, ListShape, Schema, Shape, TypeDef};
@@ -11,19 +11,19 @@ use std::sync::{Arc, LazyLock};
 
 /// The OpenAPI v3 document of one group and version (`v1`, `apps/v1`) of a registry, without its paths.
 pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
-    let publisher = Publisher { registry, words: words() };
+    let publisher = Publisher { registry, descriptions: descriptions() };
     let mut schemas: BTreeMap<String, Value> = BTreeMap::new();
     let mut wanted: Vec<&TypeDef> = Vec::new();
     let mut of_subresources: Vec<Arc<Kind>> = Vec::new();
     for kind in registry.served().iter().filter(|k| k.api_version() == group_version) {
         match &kind.schema {
             kinds::Schema::Document(document) => {
-                schemas.insert(kind.openapi_name(), as_given(kind, document.schema()));
+                schemas.insert(kind.openapi_name(), custom_schema(kind, document.schema()));
                 wanted.extend(Schema::by_name("meta.v1.ObjectMeta"));
             }
             kinds::Schema::BuiltIn(def) => wanted.push(def),
             kinds::Schema::Any => {
-                schemas.insert(kind.openapi_name(), publisher.of_kind(kind, &TypeDef::of_anything()));
+                schemas.insert(kind.openapi_name(), publisher.of_kind(kind, &TypeDef::any()));
             }
         }
         if kind.has_verb("list") {
@@ -33,7 +33,7 @@ pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
         for sub in &kind.subresources {
             let group = if sub.group.is_empty() { &kind.group } else { &sub.group };
             let version = if sub.version.is_empty() { &kind.version } else { &sub.version };
-            of_subresources.extend(registry.spoken(group, version, &sub.kind));
+            of_subresources.extend(registry.for_subresource(group, version, &sub.kind));
         }
     }
     wanted.extend(of_subresources.iter().filter_map(|kind| built_in(kind)));
@@ -55,7 +55,7 @@ pub fn openapi_v3(group_version: &str, registry: &Registry) -> Value {
     })
 }
 
-/// The type of a kind of Kubernetes' own.
+/// The type definition of a built-in kind.
 fn built_in(kind: &Kind) -> Option<&TypeDef> {
     match &kind.schema {
         kinds::Schema::BuiltIn(def) => Some(def),
@@ -63,8 +63,8 @@ fn built_in(kind: &Kind) -> Option<&TypeDef> {
     }
 }
 
-/// A schema of a user's own: as it was given, but for what every object has.
-fn as_given(kind: &Kind, mut schema: Value) -> Value {
+/// A CRD's schema as given, plus the standard object fields.
+fn custom_schema(kind: &Kind, mut schema: Value) -> Value {
     if !schema.is_object() {
         schema = json!({"type": "object"});
     }
@@ -72,7 +72,7 @@ fn as_given(kind: &Kind, mut schema: Value) -> Value {
     if !properties.is_object() {
         *properties = json!({});
     }
-    // Upstream's conformance test of `kubectl explain` looks for the first words of these descriptions.
+    // Upstream's conformance test of `kubectl explain` matches the start of these descriptions.
     let version = format!("APIVersion defines the group and version of this object: {}.", kind.api_version());
     properties["apiVersion"] = json!({"type": "string", "description": version});
     properties["kind"] = json!({"type": "string", "description": format!("Kind of the object: {}.", kind.kind)});
@@ -83,7 +83,7 @@ fn as_given(kind: &Kind, mut schema: Value) -> Value {
     schema
 }
 
-/// The types that a shape leads to.
+/// Collects the types that a shape references.
 fn references<'a>(shape: &'a Shape, found: &mut Vec<&'a TypeDef>) {
     match shape {
         Shape::Object(def) => found.push(def.get()),
@@ -101,10 +101,10 @@ fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// Makes schemas of types, and says of which kind each is.
+/// Builds type schemas, annotated with their kinds.
 struct Publisher<'a> {
     registry: &'a Registry,
-    words: HashMap<&'static str, &'static str>,
+    descriptions: HashMap<&'static str, &'static str>,
 }
 
 impl Publisher<'_> {
@@ -112,12 +112,12 @@ impl Publisher<'_> {
         let is_its = |k: &&Arc<Kind>| built_in(k).is_some_and(|own| std::ptr::eq(own, def));
         match self.registry.served().iter().find(is_its) {
             Some(kind) => self.of_kind(kind, def),
-            None => type_schema(def, &self.words),
+            None => type_schema(def, &self.descriptions),
         }
     }
 
     fn of_kind(&self, kind: &Kind, def: &TypeDef) -> Value {
-        let mut schema = type_schema(def, &self.words);
+        let mut schema = type_schema(def, &self.descriptions);
         schema["x-kubernetes-group-version-kind"] = json!([gvk(kind, &kind.kind)]);
         schema
     }
@@ -193,9 +193,10 @@ fn list_shape_schema(list: &ListShape) -> Value {
     out
 }
 
-fn field_schema(def: &TypeDef, field: &Field, words: &HashMap<&str, &str>) -> Value {
+fn field_schema(def: &TypeDef, field: &Field, descriptions: &HashMap<&str, &str>) -> Value {
     let mut schema = shape_schema(&field.shape);
-    // Elsewhere "any" is any object; a definition's defaults and examples may be lists or words too, and kubectl checks that of a List.
+    // "Any" normally means any object, but CRD defaults and examples may also be lists or scalars, which kubectl
+    // validates in a List.
     if def.name.ends_with("JSONSchemaProps") {
         let places = ["", "/items", "/additionalProperties"];
         let any = places.into_iter().find(|at| schema.pointer(at) == Some(&shape_schema(&Shape::Any)));
@@ -207,7 +208,7 @@ fn field_schema(def: &TypeDef, field: &Field, words: &HashMap<&str, &str>) -> Va
         let of = if schema.get("items").is_some() { &mut schema["items"] } else { &mut schema };
         of["enum"] = values.split(' ').map(Value::from).collect();
     }
-    let described = words.get(format!("{}.{}", def.name, field.name).as_str()).copied().unwrap_or_default();
+    let described = descriptions.get(format!("{}.{}", def.name, field.name).as_str()).copied().unwrap_or_default();
     let default = match (&field.absent, &field.shape) {
         (Absent::Default(value), _) => Some(value.clone()),
         (Absent::Zero, Shape::String) => Some("".into()),
@@ -216,7 +217,7 @@ fn field_schema(def: &TypeDef, field: &Field, words: &HashMap<&str, &str>) -> Va
         (Absent::Zero, Shape::Object(_)) => Some(json!({})),
         _ => None,
     };
-    // Beside a $ref nothing else may stand, so what is said about the field wraps it.
+    // A `$ref` cannot have siblings, so wrap it in `allOf`.
     if schema.get("$ref").is_some()
         && (!described.is_empty() || default.is_some() || field.retain_keys || field.replaces)
     {
@@ -238,14 +239,14 @@ fn field_schema(def: &TypeDef, field: &Field, words: &HashMap<&str, &str>) -> Va
     schema
 }
 
-fn type_schema(def: &TypeDef, words: &HashMap<&str, &str>) -> Value {
+fn type_schema(def: &TypeDef, descriptions: &HashMap<&str, &str>) -> Value {
     let mut properties = Map::new();
     for field in &def.fields {
-        properties.insert(field.name.to_string(), field_schema(def, field, words));
+        properties.insert(field.name.to_string(), field_schema(def, field, descriptions));
     }
     let required: Vec<Value> = def.fields.iter().filter(|f| f.required).map(|f| f.name.as_ref().into()).collect();
     let mut out = json!({"type": "object"});
-    if let Some(text) = words.get(def.name.as_ref()) {
+    if let Some(text) = descriptions.get(def.name.as_ref()) {
         out["description"] = (*text).into();
     }
     if !properties.is_empty() {
@@ -266,7 +267,7 @@ fn type_schema(def: &TypeDef, words: &HashMap<&str, &str>) -> Value {
     out
 }
 
-/// `type localhostProfile=LocalhostProfile` as it is published.
+/// Converts `type localhostProfile=LocalhostProfile` to its published form.
 fn union_schema(text: &str) -> Value {
     let (discriminator, fields) = text.split_once(' ').unwrap_or((text, ""));
     let fields: Map<String, Value> =
@@ -297,12 +298,12 @@ fn list_schema(kind: &Kind) -> Value {
     })
 }
 
-/// Our own descriptions, by `TYPE` and `TYPE.FIELD`.
-fn words() -> HashMap<&'static str, &'static str> {
-    WORDS.iter().copied().flat_map(by_name).collect()
+/// Descriptions by `TYPE` and `TYPE.FIELD`.
+fn descriptions() -> HashMap<&'static str, &'static str> {
+    DESCRIPTIONS.iter().copied().flat_map(by_name).collect()
 }
 
-const WORDS: &[&str] = &[
+const DESCRIPTIONS: &[&str] = &[
     include_str!("../schema/words/admissionregistration.txt"),
     include_str!("../schema/words/apiextensions.txt"),
     include_str!("../schema/words/apiregistration.txt"),
@@ -328,10 +329,10 @@ const WORDS: &[&str] = &[
     include_str!("../schema/words/storage.txt"),
 ];
 
-/// The values of fields that take no others, by `TYPE.FIELD`.
+/// The allowed values of enum fields, by `TYPE.FIELD`.
 static ENUMS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| by_name(include_str!("../schema/enums.txt")).collect());
 
-/// Types of which one field says which other is set.
+/// Discriminated union types.
 static UNIONS: LazyLock<HashMap<&str, &str>> =
     LazyLock::new(|| by_name(include_str!("../schema/unions.txt")).collect());
 
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn every_enum_is_of_a_text_and_in_order() {
+    fn enums_are_sorted_string_fields() {
         for (key, values) in ENUMS.iter() {
             let (def, field) = key.rsplit_once('.').expect("TYPE.FIELD");
             let field = Schema::by_name(def).and_then(|d| d.field(field));
@@ -378,8 +379,8 @@ mod tests {
 
     /// `kubectl explain` has a text for every type and field of every kind.
     #[test]
-    fn everything_is_explained() {
-        let (words, kinds) = (words(), kinds::builtin());
+    fn every_field_has_a_description() {
+        let (words, kinds) = (descriptions(), kinds::builtin());
         let more = ["meta.v1.Status", "meta.v1.DeleteOptions", "meta.v1.ListMeta"];
         let mut wanted: Vec<&TypeDef> = kinds.served().iter().filter_map(|kind| built_in(kind)).collect();
         wanted.extend(more.iter().filter_map(|name| Schema::by_name(name)));
@@ -398,8 +399,8 @@ mod tests {
     }
 
     #[test]
-    fn every_word_is_about_a_field() {
-        for key in words().keys() {
+    fn every_description_matches_a_field() {
+        for key in descriptions().keys() {
             let known = Schema::by_name(key).is_some()
                 || key
                     .rsplit_once('.')

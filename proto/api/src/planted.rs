@@ -1,7 +1,8 @@
-//! Bugs that are planted on purpose in the control plane, to see that its simulation finds them (`docs/simulation.md`).
+//! Bug injection for the control plane, used to verify that the deterministic simulation detects known bugs
+//! (`docs/internals/simulation.md`).
 //!
-//! `skiff_api::bug!("name")` is true while the simulation of this thread has switched that bug on. Without the feature `simulation` it is the constant
-//! `false`, and the compiler removes what stands behind it.
+//! `skiff_api::bug!("name")` is true while this thread's simulation has enabled that bug. Without the `simulation`
+//! feature it is the constant `false`, so the code is compiled out.
 
 #[cfg(not(feature = "simulation"))]
 #[macro_export]
@@ -24,13 +25,13 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants one bug in this thread, or none.
+/// Selects the planted bug for this thread; `None` disables it.
 #[cfg(feature = "simulation")]
 pub fn plant(bug: Option<&'static str>) {
     PLANTED.set(bug);
 }
 
-/// What `bug!` asks.
+/// The check behind `bug!`.
 #[cfg(feature = "simulation")]
 pub fn is_planted(bug: &str) -> bool {
     PLANTED.get() == Some(bug)

@@ -1,5 +1,5 @@
-//! What a pod reads of other objects, by their names in its own namespace: the one list, by which its node may read them, is told of them, and looks at a pod again
-//! when one of them changes.
+//! Lists the objects that a pod references in its namespace, such as Secrets, ConfigMaps and PVCs. This one list drives
+//! node authorization, delivery to the node and pod resyncs.
 //!
 //! Source of the fields: Kubernetes documentation, "Using Node Authorization", and the Kubernetes API reference, "Pod".
 
@@ -8,11 +8,11 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Resource and name.
-pub type Reads = BTreeSet<(&'static str, String)>;
+pub type PodReferences = BTreeSet<(&'static str, String)>;
 
-/// Everything that a pod names, whatever its form: what is missing or odd names nothing.
-pub fn of_pod(pod: &Value) -> Reads {
-    let mut all = Reads::new();
+/// All objects that a pod references. Missing or malformed fields are ignored.
+pub fn of_pod(pod: &Value) -> PodReferences {
+    let mut all = PodReferences::new();
     let mut add = |resource: &'static str, at: &Value, path: &[&str]| {
         let name = meta::str_at(at, path);
         if !name.is_empty() {

@@ -1,5 +1,4 @@
-//! Requirements on labels, of nodes (node selectors) and of pods (label selectors): the same operators, in one compact form that can be compared,
-//! so that two pods that ask the same are seen to.
+//! Label and node selector requirements in a compact, normalized form, so that equivalent selectors compare equal.
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -22,7 +21,7 @@ enum Test {
     DoesNotExist,
     Gt(i64),
     Lt(i64),
-    /// An operator that is not known, or a bound that is no number: nothing passes.
+    /// An unknown operator or non-numeric bound, which matches nothing.
     Never,
 }
 
@@ -59,13 +58,13 @@ impl Requirement {
     }
 }
 
-/// All must hold. None at all holds for everything.
+/// A conjunction of requirements. An empty one matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Selector(Vec<Requirement>);
 
 impl Selector {
-    /// With the labels of the pod that brings the selector, for the keys whose values must be `same` or `differ`. A key that the pod does not
-    /// have is passed over (Kubernetes API reference, `matchLabelKeys`, `mismatchLabelKeys`).
+    /// Builds a selector, adding the pod's own label values for the keys in `same` and `differ`. Keys that the pod
+    /// lacks are skipped (Kubernetes API reference, `matchLabelKeys`, `mismatchLabelKeys`).
     pub fn of(
         selector: &LabelSelector,
         own: &Labels,
@@ -90,7 +89,7 @@ impl Selector {
         self.0.iter().all(|r| r.holds(labels.get(&r.key).map(String::as_str)))
     }
 
-    /// Pairs that every match has, for an index.
+    /// The label pairs that every match must have, for index lookups.
     pub fn exact_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().filter_map(|r| match &r.test {
             Test::In(values) if values.len() == 1 => Some((r.key.as_str(), values[0].as_str())),
@@ -120,7 +119,7 @@ impl NodeTerm {
             && self.name.iter().all(|r| r.holds((r.key == "metadata.name").then_some(name)))
     }
 
-    /// The only names that can match, where the term lists them (as the pods of a DaemonSet do).
+    /// The only names that can match, if the term lists them, as DaemonSet pods do.
     pub fn names(&self) -> Option<&[String]> {
         self.name.iter().find_map(|r| match &r.test {
             Test::In(values) if r.key == "metadata.name" => Some(values.as_slice()),

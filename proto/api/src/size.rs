@@ -1,12 +1,14 @@
-//! Limits on the depth and size of an object, which hold for whatever builds one: a request body, a patch, defaulting or admission.
+//! Limits on the depth and size of an object, which hold for whatever builds one: a request body, a patch, defaulting
+//! or admission.
 //!
-//! The limit on a request body is not enough. Patches add up, a default is repeated for each item of a list, and a value that is nested deeply
-//! overflows the stack of the code that later compares, encodes or drops it.
+//! The limit on a request body is not enough. Patches add up, a default is repeated for each item of a list, and a
+//! value that is nested deeply overflows the stack of the code that later compares, encodes or drops it.
 
 use crate::status::Status;
 use serde_json::Value;
 
-/// Levels of objects and lists, including `managedFields`. JSON parsers commonly stop at 128, and lists and reviews wrap an object in more levels.
+/// Levels of objects and lists, including `managedFields`. JSON parsers commonly stop at 128, and lists and reviews
+/// wrap an object in more levels.
 pub const DEPTH_MAX: usize = 100;
 /// Approximate length as JSON, including `managedFields`.
 pub const BYTES_MAX: usize = 4 << 20;
@@ -87,14 +89,15 @@ impl Size {
     }
 }
 
-/// Rejects an object past a limit. An earlier release may have stored one: it can still be changed, but it cannot grow past that limit.
+/// Rejects an object past a limit. An earlier release may have stored one: it can still be changed, but it cannot grow
+/// past that limit.
 pub fn check(object: &Value, old: Option<&Value>) -> Result<(), TooLarge> {
     let size = Size::of(object);
     if !size.is_too_large() {
         return Ok(());
     }
     let mut allowed = old.map(Size::of).unwrap_or_default();
-    // What lies deeper was not read, and a write would lose it.
+    // Deeper levels were not parsed, so a write would lose them.
     allowed.depth = allowed.depth.min(READ_DEPTH_MAX);
     size.excess(allowed).map_or(Ok(()), Err)
 }
@@ -104,7 +107,8 @@ const READ_DEPTH_MAX: usize = 256;
 
 /// Parses stored JSON, also where an earlier release stored it deeper than `serde_json` reads.
 ///
-/// Objects and lists below 256 levels are returned empty, so that the object can still be listed, repaired by a patch and deleted.
+/// Objects and lists below 256 levels are returned empty, so that the object can still be listed, repaired by a patch
+/// and deleted.
 pub fn parse_stored(json: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(json).or_else(|_| parse_by_level(serde_json::from_slice(json)?, 1))
 }

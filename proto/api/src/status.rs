@@ -1,17 +1,17 @@
-//! `metav1.Status`: how every failure is told to a client.
+//! `metav1.Status`, the API's error response.
 //!
-//! Clients branch on `reason` and `code`, scripts read `message`, so the texts are the ones that Kubernetes clients
-//! know. A `Status` is also this crate's error type for whatever ends a request.
+//! Clients branch on `reason` and `code`, and scripts read `message`, so the texts match Kubernetes. `Status` is also
+//! this crate's error type for failed requests.
 
 use crate::validate::FieldError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::HashSet;
 
-/// The most faults that are told of one object: an answer would otherwise be hundreds of times as large as what was sent.
+/// Maximum causes reported for one object. Otherwise a response could be hundreds of times larger than its request.
 const CAUSES_MAX: usize = 1000;
 
-/// The answer to a request that failed (or to a delete that succeeded).
+/// The response to a failed request, or to a successful delete.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -19,7 +19,7 @@ pub struct Status {
     pub api_version: String,
     #[serde(default)]
     pub metadata: Map<String, Value>,
-    /// `Failure` or `Success`.
+    /// `ValidationFailure` or `Success`.
     #[serde(default)]
     pub status: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -32,7 +32,7 @@ pub struct Status {
     pub code: u16,
 }
 
-/// What the failure is about.
+/// Identifies the object that the status refers to.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
@@ -40,7 +40,7 @@ pub struct Details {
     pub name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group: String,
-    /// A kind (`Pod`) or a resource (`pods`), as upstream does for the reason at hand.
+    /// A kind (`Pod`) or a resource (`pods`), following upstream for each reason.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub kind: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -84,7 +84,7 @@ impl Status {
         }
     }
 
-    /// What a delete answers when the object is gone; `code` 200.
+    /// The response to a completed delete, with code 200.
     pub fn deleted(group: &str, resource: &str, name: &str, uid: &str) -> Self {
         let details = Details {
             name: name.into(),
@@ -96,7 +96,7 @@ impl Status {
         Status { details: Some(details), ..Status::success(200) }
     }
 
-    /// A success that has nothing else to say. The code of a plain success is sent (201 for a binding).
+    /// A success without details. A code other than 200 is included in the body (201 for a binding).
     pub fn success(code: u16) -> Self {
         Status { status: "Success".into(), ..Status::failure(code, "", "") }.with_code_shown(code)
     }
@@ -147,7 +147,7 @@ impl Status {
         Status::failure(409, "AlreadyExists", message).about(group, resource, name)
     }
 
-    /// `detail` is what does not fit, for example [`Status::MODIFIED`].
+    /// `detail` describes the conflict, for example [`Status::MODIFIED`].
     pub fn conflict(group: &str, resource: &str, name: &str, detail: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {} \"{name}\": {detail}", qualified(group, resource));
         Status::failure(409, "Conflict", message).about(group, resource, name)
@@ -157,10 +157,10 @@ impl Status {
     pub const MODIFIED: &'static str =
         "the object has been modified; please apply your changes to the latest version and try again";
 
-    /// Validation failed. `errs` in the order the rules run; equal messages are told once.
+    /// Validation failed. `errs` are in rule order, and duplicate messages are reported once.
     pub fn invalid(group: &str, kind: &str, name: &str, errs: &[FieldError]) -> Self {
-        let (errs, untold) = errs.split_at(errs.len().min(CAUSES_MAX));
-        let more = (!untold.is_empty()).then(|| format!("and {} more", untold.len()));
+        let (errs, omitted) = errs.split_at(errs.len().min(CAUSES_MAX));
+        let more = (!omitted.is_empty()).then(|| format!("and {} more", omitted.len()));
         let causes = errs.iter().map(FieldError::cause).collect();
         let what = qualified(group, kind);
         let message = match aggregate(errs.iter().map(|e| e.to_string()).chain(more)) {
@@ -180,7 +180,7 @@ impl Status {
         Status::failure(400, "BadRequest", message)
     }
 
-    /// `resource` and `name` may be empty; `detail` says why.
+    /// `resource` and `name` may be empty. `detail` gives the reason.
     pub fn forbidden(group: &str, resource: &str, name: &str, detail: &str) -> Self {
         let message = match (resource.is_empty(), name.is_empty()) {
             (true, _) => format!("forbidden: {detail}"),
@@ -199,19 +199,9 @@ impl Status {
         Status::failure(405, "MethodNotAllowed", message).with_details(Details::default())
     }
 
-    /// A kind that cannot do what was asked (for example a delete of a collection): names the resource.
-    pub fn method_not_supported_on(group: &str, resource: &str, verb: &str) -> Self {
-        let message = format!("{verb} is not supported on resources of kind \"{}\"", qualified(group, resource));
-        Status::failure(405, "MethodNotAllowed", message).about(group, resource, "")
-    }
-
-    /// A watch or a list asked for a version that is compacted away.
+    /// A watch or list requested a compacted version.
     pub fn expired(message: impl Into<String>) -> Self {
         Status::failure(410, "Expired", message)
-    }
-
-    pub fn gone(message: impl Into<String>) -> Self {
-        Status::failure(410, "Gone", message)
     }
 
     pub fn internal_error(cause: impl std::fmt::Display) -> Self {
@@ -231,7 +221,7 @@ impl Status {
         Status::failure(413, "RequestEntityTooLarge", format!("Request entity is too large: {detail}"))
     }
 
-    /// `accepted` are the media types that would be read.
+    /// `accepted` lists the supported request media types.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         let message = format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
@@ -240,7 +230,7 @@ impl Status {
         Status::failure(415, "UnsupportedMediaType", message)
     }
 
-    /// `accepted` are the media types that can be answered.
+    /// `accepted` lists the supported response media types.
     pub fn not_acceptable(accepted: &[&str]) -> Self {
         let message = format!("only the following media types are accepted: {}", accepted.join(", "));
         Status::failure(406, "NotAcceptable", message)
@@ -276,7 +266,7 @@ impl Status {
     }
 }
 
-/// Joins messages as upstream's aggregate errors do: one alone as it is, several in brackets, equal ones once.
+/// Joins messages like upstream's aggregate errors: deduplicated, and in brackets if there are several.
 pub fn aggregate(messages: impl Iterator<Item = String>) -> Option<String> {
     let mut seen = HashSet::new();
     let mut once: Vec<String> = messages.filter(|message| seen.insert(message.clone())).collect();
@@ -308,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_in_the_usual_order() {
+    fn keys_are_in_upstream_order() {
         let body = Status::not_found("", "pods", "a").to_value();
         let keys: Vec<_> = body.as_object().map(|m| m.keys().cloned().collect()).unwrap_or_default();
         assert_eq!(keys, ["kind", "apiVersion", "metadata", "status", "message", "reason", "details", "code"]);

@@ -1,6 +1,7 @@
-//! What nodes and their pods use, as the nodes tell it: the newest figures alone, stored nowhere. A value, whose copies share what did not change.
+//! In-memory store of the latest node and pod CPU and memory usage and of HPA query results, which also builds
+//! NodeMetrics and PodMetrics objects. Clones share unchanged data.
 
-use crate::asked::{Answer, Answers, Question};
+use crate::hpa_queries::{HpaQuery, QueryResponse, QueryResults};
 use crate::meta::{self, format_time};
 use crate::object::Key;
 use imbl::OrdMap;
@@ -8,119 +9,119 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Figures that are older say nothing of now.
-const FRESH: SignedDuration = SignedDuration::from_secs(60);
+/// Older samples are ignored.
+const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
-    /// Billionths of a core.
+pub struct ResourceUsage {
+    /// Nanocores.
     pub cpu_nano: u64,
-    /// The working set: what could not be taken back at once.
+    /// The working set.
     pub memory_bytes: u64,
 }
 
-/// What a node told.
+/// One node's metrics report.
 #[derive(Clone, Debug, PartialEq)]
-pub struct NodeUse {
+pub struct NodeReport {
     pub at: Timestamp,
-    /// The time over which processor time was counted.
+    /// The interval over which CPU usage was measured.
     pub window: SignedDuration,
-    pub used: Used,
-    pub pods: Vec<PodUse>,
+    pub used: ResourceUsage,
+    pub pods: Vec<PodReport>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct PodUse {
+pub struct PodReport {
     pub key: Key,
     pub uid: String,
     /// Containers by name.
-    pub containers: Vec<(String, Used)>,
+    pub containers: Vec<(String, ResourceUsage)>,
 }
 
-/// See the module.
+/// The latest metrics of all nodes and pods.
 #[derive(Clone, Debug, Default)]
-pub struct Usage {
-    nodes: OrdMap<String, Arc<NodeUse>>,
-    /// Which node told of a pod, and the pod's place there.
-    pods: OrdMap<Key, (Arc<NodeUse>, usize)>,
-    /// What others were asked, who know more than nodes do.
-    answers: Answers,
+pub struct ClusterUsage {
+    nodes: OrdMap<String, Arc<NodeReport>>,
+    /// The report that contains each pod, and the pod's index in it.
+    pods: OrdMap<Key, (Arc<NodeReport>, usize)>,
+    /// Results of custom metrics, external metrics and scale queries.
+    query_results: QueryResults,
 }
 
-impl Usage {
-    /// Takes in what a node tells, in place of what it told before.
-    pub fn tell(&mut self, node: &str, told: NodeUse) {
-        let told = Arc::new(told);
-        if let Some(before) = self.nodes.insert(node.to_owned(), told.clone()) {
+impl ClusterUsage {
+    /// Replaces a node's report.
+    pub fn record(&mut self, node: &str, report: NodeReport) {
+        let report = Arc::new(report);
+        if let Some(before) = self.nodes.insert(node.to_owned(), report.clone()) {
             for pod in &before.pods {
                 if self.pods.get(&pod.key).is_some_and(|(by, _)| Arc::ptr_eq(by, &before)) {
                     self.pods.remove(&pod.key);
                 }
             }
         }
-        for (at, pod) in told.pods.iter().enumerate() {
-            self.pods.insert(pod.key.clone(), (told.clone(), at));
+        for (at, pod) in report.pods.iter().enumerate() {
+            self.pods.insert(pod.key.clone(), (report.clone(), at));
         }
     }
 
-    /// The same, with what others answered.
-    pub fn with_answers(self, answers: Answers) -> Usage {
-        Usage { answers, ..self }
+    /// Returns a copy with these query results.
+    pub fn with_query_results(self, query_results: QueryResults) -> ClusterUsage {
+        ClusterUsage { query_results, ..self }
     }
 
-    /// What was answered to a question; None where it was not asked yet.
-    pub fn answer(&self, question: &Question) -> Option<Result<&Answer, &str>> {
-        self.answers.get(question).map(|told| told.answer.as_ref().map_err(String::as_str))
+    /// The result of a query, or `None` if it has not run yet.
+    pub fn query_result(&self, query: &HpaQuery) -> Option<Result<&QueryResponse, &str>> {
+        self.query_results.get(query).map(|report| report.response.as_ref().map_err(String::as_str))
     }
 
-    /// Whether a question was asked, after this time if one is given.
-    pub fn is_answered(&self, question: &Question, after: Option<Timestamp>) -> bool {
-        self.answers.get(question).is_some_and(|told| after.is_none_or(|after| told.at > after))
+    /// Whether a query has run, optionally after a given time.
+    pub fn has_query_result(&self, query: &HpaQuery, after: Option<Timestamp>) -> bool {
+        self.query_results.get(query).is_some_and(|report| after.is_none_or(|after| report.at > after))
     }
 
-    /// What a node uses; None where nothing is known of late.
-    pub fn node(&self, name: &str, now: Timestamp) -> Option<&NodeUse> {
-        self.nodes.get(name).map(|told| &**told).filter(|told| now.duration_since(told.at) < FRESH)
+    /// A node's usage, or `None` without a recent report.
+    pub fn node(&self, name: &str, now: Timestamp) -> Option<&NodeReport> {
+        self.nodes.get(name).map(|report| &**report).filter(|report| now.duration_since(report.at) < MAX_AGE)
     }
 
-    /// What a pod uses, and who told of it; None where nothing is known of late of the one with this uid.
-    pub fn pod(&self, key: &Key, uid: &str, now: Timestamp) -> Option<(&NodeUse, &PodUse)> {
-        let (told, at) = self.pods.get(key)?;
-        let pod = told.pods.get(*at).filter(|pod| pod.uid == uid)?;
-        (now.duration_since(told.at) < FRESH).then_some((told, pod))
+    /// A pod's usage and the report that contains it. `None` without a recent report for this UID.
+    pub fn pod(&self, key: &Key, uid: &str, now: Timestamp) -> Option<(&NodeReport, &PodReport)> {
+        let (report, at) = self.pods.get(key)?;
+        let pod = report.pods.get(*at).filter(|pod| pod.uid == uid)?;
+        (now.duration_since(report.at) < MAX_AGE).then_some((report, pod))
     }
 }
 
-fn amounts(used: Used) -> Value {
+fn amounts(used: ResourceUsage) -> Value {
     json!({"cpu": format!("{}n", used.cpu_nano), "memory": format!("{}Ki", used.memory_bytes / 1024)})
 }
 
-/// The object of which these are figures, as its metrics name it.
-fn shown(object: &Value, told: &NodeUse) -> Value {
+/// The common fields of a metrics object.
+fn metrics_object(object: &Value, report: &NodeReport) -> Value {
     let mut metadata = json!({"name": meta::name(object)});
     for field in ["namespace", "labels"] {
         if let Some(value) = meta::at(object, &["metadata", field]) {
             metadata[field] = value.clone();
         }
     }
-    let at = format_time(told.at);
+    let at = format_time(report.at);
     metadata["creationTimestamp"] = json!(at);
-    json!({"metadata": metadata, "timestamp": at, "window": format!("{:.3}s", told.window.as_secs_f64())})
+    json!({"metadata": metadata, "timestamp": at, "window": format!("{:.3}s", report.window.as_secs_f64())})
 }
 
-/// A NodeMetrics of `metrics.k8s.io/v1beta1`; None where nothing is known of the node.
-pub fn node_metrics(node: &Value, usage: &Usage, now: Timestamp) -> Option<Value> {
-    let told = usage.node(meta::name(node), now)?;
-    let mut object = shown(node, told);
-    object["usage"] = amounts(told.used);
+/// A NodeMetrics of `metrics.k8s.io/v1beta1`, or `None` without a recent report.
+pub fn node_metrics(node: &Value, usage: &ClusterUsage, now: Timestamp) -> Option<Value> {
+    let report = usage.node(meta::name(node), now)?;
+    let mut object = metrics_object(node, report);
+    object["usage"] = amounts(report.used);
     Some(object)
 }
 
-/// A PodMetrics of `metrics.k8s.io/v1beta1`; None where nothing is known of the pod.
-pub fn pod_metrics(pod: &Value, usage: &Usage, now: Timestamp) -> Option<Value> {
+/// A PodMetrics of `metrics.k8s.io/v1beta1`, or `None` without a recent report.
+pub fn pod_metrics(pod: &Value, usage: &ClusterUsage, now: Timestamp) -> Option<Value> {
     let key = Key::new(meta::namespace(pod), meta::name(pod));
-    let (told, used) = usage.pod(&key, meta::uid(pod), now)?;
-    let mut object = shown(pod, told);
+    let (report, used) = usage.pod(&key, meta::uid(pod), now)?;
+    let mut object = metrics_object(pod, report);
     let containers = used.containers.iter().map(|(name, used)| json!({"name": name, "usage": amounts(*used)}));
     object["containers"] = containers.collect();
     Some(object)
@@ -134,42 +135,48 @@ mod tests {
         Timestamp::from_second(second).expect("a time")
     }
 
-    fn told(second: i64, pods: &[(&str, u64)]) -> NodeUse {
-        let pod = |(name, cpu_nano): &(&str, u64)| PodUse {
+    fn report(second: i64, pods: &[(&str, u64)]) -> NodeReport {
+        let pod = |(name, cpu_nano): &(&str, u64)| PodReport {
             key: Key::new("d", *name),
             uid: format!("{name}-uid"),
-            containers: vec![("main".into(), Used { cpu_nano: *cpu_nano, memory_bytes: 2048 })],
+            containers: vec![("main".into(), ResourceUsage { cpu_nano: *cpu_nano, memory_bytes: 2048 })],
         };
-        let used = Used { cpu_nano: 7, memory_bytes: 4096 };
-        NodeUse { at: at(second), window: SignedDuration::from_secs(10), used, pods: pods.iter().map(pod).collect() }
+        let used = ResourceUsage { cpu_nano: 7, memory_bytes: 4096 };
+        NodeReport { at: at(second), window: SignedDuration::from_secs(10), used, pods: pods.iter().map(pod).collect() }
     }
 
     #[test]
-    fn the_newest_figures_count_for_a_minute() {
-        let mut usage = Usage::default();
-        let cpu = |usage: &Usage, name: &str, second: i64| {
+    fn latest_report_is_valid_for_a_minute() {
+        let mut usage = ClusterUsage::default();
+        let cpu = |usage: &ClusterUsage, name: &str, second: i64| {
             usage.pod(&Key::new("d", name), &format!("{name}-uid"), at(second)).map(|(_, p)| p.containers[0].1.cpu_nano)
         };
-        usage.tell("n1", told(100, &[("a", 1), ("b", 2)]));
+        usage.record("n1", report(100, &[("a", 1), ("b", 2)]));
         let earlier = usage.clone();
-        usage.tell("n1", told(110, &[("b", 3)]));
+        usage.record("n1", report(110, &[("b", 3)]));
         assert_eq!((cpu(&usage, "a", 111), cpu(&usage, "b", 111), cpu(&usage, "b", 170)), (None, Some(3), None));
         assert_eq!(cpu(&earlier, "a", 111), Some(1), "a copy stays as it was");
-        // It moved, and its old node has not noticed yet.
-        usage.tell("n2", told(111, &[("b", 4)]));
-        usage.tell("n1", told(112, &[]));
+        // The pod moved, and its old node still reports it.
+        usage.record("n2", report(111, &[("b", 4)]));
+        usage.record("n1", report(112, &[]));
         assert_eq!(cpu(&usage, "b", 113), Some(4));
         assert!(usage.pod(&Key::new("d", "b"), "another", at(113)).is_none());
     }
 
     #[test]
-    fn figures_as_the_metrics_api_has_them() {
-        let mut usage = Usage::default();
-        usage.tell("n1", told(0, &[("a", 1_500_000)]));
+    fn formats_metrics_api_objects() {
+        let mut usage = ClusterUsage::default();
+        usage.record("n1", report(0, &[("a", 1_500_000)]));
         let pod = json!({"metadata": {"name": "a", "namespace": "d", "uid": "a-uid", "labels": {"app": "x"}}});
-        let shown = pod_metrics(&pod, &usage, at(1)).expect("figures");
-        assert_eq!(shown["containers"], json!([{"name": "main", "usage": {"cpu": "1500000n", "memory": "2Ki"}}]));
-        assert_eq!((&shown["window"], &shown["metadata"]["labels"]), (&json!("10.000s"), &json!({"app": "x"})));
+        let metrics_object = pod_metrics(&pod, &usage, at(1)).expect("figures");
+        assert_eq!(
+            metrics_object["containers"],
+            json!([{"name": "main", "usage": {"cpu": "1500000n", "memory": "2Ki"}}])
+        );
+        assert_eq!(
+            (&metrics_object["window"], &metrics_object["metadata"]["labels"]),
+            (&json!("10.000s"), &json!({"app": "x"}))
+        );
         let node = node_metrics(&json!({"metadata": {"name": "n1"}}), &usage, at(1)).expect("figures");
         assert_eq!(node["usage"], json!({"cpu": "7n", "memory": "4Ki"}));
         assert_eq!(node_metrics(&json!({"metadata": {"name": "n2"}}), &usage, at(1)), None);

@@ -1,8 +1,9 @@
-//! What the writer of a valid object should hear: fields that do nothing any more, values that surprise.
+//! API warnings for valid objects: deprecated fields and surprising values.
 //!
-//! Source: the Kubernetes API reference and its deprecation guide. The texts are an interface: tools show them.
+//! Source: the Kubernetes API reference and its deprecation guide. Tools display these texts, so they are part of the
+//! interface.
 
-pub mod idle;
+pub mod no_effect;
 mod write;
 
 use crate::meta::{self, names};
@@ -10,9 +11,9 @@ use crate::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
-pub use write::{of, of_kind, without_effect};
+pub use write::{no_effect_warnings, of, of_kind};
 
-/// About the name of a pod.
+/// Warns about a pod name that is not a DNS label.
 pub(crate) fn hostname(out: &mut Vec<String>, pod: &Value) {
     let problems = names::dns1123_label(meta::name(pod));
     if !problems.is_empty() {
@@ -24,7 +25,7 @@ pub(crate) fn hostname(out: &mut Vec<String>, pod: &Value) {
     }
 }
 
-/// About the name of what makes pods.
+/// Warns about a workload name that is not a DNS label.
 pub(crate) fn name_of_pods(out: &mut Vec<String>, object: &Value) {
     let problems = names::dns1123_label(meta::name(object));
     if !problems.is_empty() {
@@ -36,23 +37,22 @@ pub(crate) fn name_of_pods(out: &mut Vec<String>, object: &Value) {
     }
 }
 
-/// About the name of a StatefulSet: its pods have it in a label, with a dash and ten characters for their template.
+/// Warns about a StatefulSet name that is too long for its pods' revision label, which adds a dash and ten characters.
 pub(crate) fn name_in_label(out: &mut Vec<String>, object: &Value) {
     const LENGTH_MAX: usize = 63 - 11;
     if meta::name(object).len() > LENGTH_MAX {
         out.push(format!(
-            "metadata.name: the pods' label controller-revision-hash has no room for a name of more than {LENGTH_MAX} characters, \
-             so no pod can be made"
+            "metadata.name: the pod label controller-revision-hash cannot hold a name of more than {LENGTH_MAX} characters, so no pod can be created"
         ));
     }
 }
 
-/// About the template of pods at `path`.
+/// Warnings for the pod template at `path`.
 pub(crate) fn template(out: &mut Vec<String>, object: &Value, path: &[&str]) {
     pod(out, meta::at(object, path).unwrap_or(&Value::Null), &format!("{}.", path.join(".")));
 }
 
-/// Labels of nodes that got other names.
+/// Deprecated node labels, with their release and replacement.
 fn renamed_label(key: &str) -> Option<(&'static str, &'static str)> {
     Some(match key {
         "beta.kubernetes.io/arch" => ("v1.14", "kubernetes.io/arch"),
@@ -64,7 +64,7 @@ fn renamed_label(key: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Volumes that are deprecated or do nothing any more.
+/// Deprecated or non-functional volume types.
 const VOLUMES: [(&str, &str); 10] = [
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
@@ -78,8 +78,7 @@ const VOLUMES: [(&str, &str); 10] = [
     ("awsElasticBlockStore", "deprecated in v1.17, non-functional in v1.27+"),
 ];
 
-/// About a pod or a template, whose fields stand at `at` + `spec`.
-/// About a pod; `at` is where it stands, with a dot, or empty.
+/// Warnings for a pod or template. `at` is its field path with a trailing dot, or empty.
 pub(crate) fn pod(out: &mut Vec<String>, pod: &Value, at: &str) {
     let Some(spec) = pod.get("spec") else { return };
     let path = format!("{at}spec");
@@ -147,7 +146,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
             let mut seen = HashSet::new();
             for (j, env) in meta::list_at(container, &["env"]).iter().enumerate() {
                 let name = meta::str_at(env, &["name"]);
-                // A value that builds on the one before hides nothing.
+                // A value that references the previous definition does not hide it.
                 let builds_on = || meta::str_at(env, &["value"]).contains(&format!("$({name})"));
                 if !seen.insert(name) && !builds_on() {
                     out.push(format!(
@@ -168,7 +167,7 @@ fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
     }
 }
 
-/// Bytes come in whole numbers.
+/// Warns about fractional byte quantities.
 fn fractions(out: &mut Vec<String>, amounts: Option<&Map<String, Value>>, path: &str) {
     for (name, value) in sorted(amounts) {
         let counted = name == "memory" || name == "ephemeral-storage" || name.starts_with("hugepages-");
@@ -192,7 +191,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn told_once() {
+    fn warns_only_once() {
         let pods = kinds::by_resource("", "v1", "pods").expect("pods");
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c",
             "env": [{"name": "a", "value": "1"}, {"name": "a", "value": "2"}],
@@ -204,13 +203,13 @@ mod tests {
             "spec.containers[0].ports[1]: duplicate port definition with spec.containers[0].ports[0]",
         ];
         assert_eq!(of(&pods, &pod, None), expect);
-        assert!(of(&pods, &pod, Some(&pod)).is_empty(), "an update is told only of what is new");
+        assert!(of(&pods, &pod, Some(&pod)).is_empty(), "an update warns only about new problems");
         let plain = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         assert!(of(&pods, &plain, None).is_empty());
     }
 
     #[test]
-    fn names_that_leave_no_room_in_a_label() {
+    fn warns_about_names_too_long_for_label() {
         let sets = kinds::by_resource("apps", "v1", "statefulsets").expect("sets");
         let check = |length: usize, expect: usize| {
             let set = json!({"metadata": {"name": "a".repeat(length)}, "spec": {}});

@@ -1,6 +1,6 @@
-//! Where a webhook is, and how its server's refusals are told: what webhooks of admission and of conversion share.
+//! Webhook endpoints and error messages, shared by admission and conversion webhooks.
 //!
-//! Source: Kubernetes API reference, `WebhookClientConfig`; the words are those of client-go.
+//! Source: Kubernetes API reference, `WebhookClientConfig`. Messages match client-go.
 
 use crate::{base64, meta};
 use serde_json::Value;
@@ -11,25 +11,25 @@ skiff_types::message_error! {
     InvalidWebhook
 }
 
-/// What a `clientConfig` leads to.
+/// A parsed `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Endpoint {
-    pub place: Place,
-    /// The name that the server's certificate must be good for, and that is sent as `Host`.
+pub struct WebhookEndpoint {
+    pub address: WebhookAddress,
+    /// The name to verify in the server's certificate, also sent as `Host`.
     pub server_name: String,
-    /// From the first slash on; never empty.
+    /// The URL path. Never empty.
     path: String,
-    /// Host and port as they stand in the address.
+    /// The host and port as written in the URL.
     authority: String,
-    /// PEM of the authorities that it is trusted by; empty for those that the machine trusts.
-    pub authorities: Vec<u8>,
+    /// The PEM CA bundle. Empty means the system roots.
+    pub ca_bundle: Vec<u8>,
     pub credentials: Credentials,
 }
 
-/// By what a server knows who asks it; each is empty where it is not shown.
+/// Client credentials. Each field is empty if unused.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Credentials {
-    /// PEM, with those between it and its authority.
+    /// The PEM certificate chain.
     pub certificate: Vec<u8>,
     /// PEM.
     pub key: Vec<u8>,
@@ -37,7 +37,7 @@ pub struct Credentials {
     pub token: String,
 }
 
-/// They are nothing for a log.
+/// Hides the credentials from logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials(..)")
@@ -45,103 +45,103 @@ impl fmt::Debug for Credentials {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Place {
+pub enum WebhookAddress {
     Address { host: String, port: u16 },
     Service { namespace: String, name: String, port: u16 },
 }
 
-/// What an address has where it names no port.
+/// The default port.
 const HTTPS: u16 = 443;
 
-/// Whether a `caBundle` (base64 of PEM) has a certificate in it. What that is worth shows when somebody is asked.
+/// Whether a `caBundle` (base64 of PEM) contains a certificate. It is not validated until it is used.
 pub(crate) fn has_certificate(bundle: &str) -> bool {
     let pem = base64::decode(bundle).unwrap_or_default();
     let pem = String::from_utf8_lossy(&pem);
     let certificate = pem.split("-----BEGIN CERTIFICATE-----").nth(1).and_then(|rest| rest.split("-----END").next());
-    // DER begins with a sequence.
+    // DER starts with a SEQUENCE tag.
     let der = certificate.and_then(|text| base64::decode(&text.split_whitespace().collect::<String>()));
     der.is_some_and(|der| der.first() == Some(&0x30))
 }
 
-impl Endpoint {
-    /// Reads a `clientConfig`.
+impl WebhookEndpoint {
+    /// Parses a `clientConfig`.
     ///
     /// # Errors
-    /// It leads nowhere: why, in words.
-    pub fn read(config: &Value) -> Result<Endpoint, InvalidWebhook> {
-        let authorities = match meta::str_at(config, &["caBundle"]) {
+    /// The configuration is invalid.
+    pub fn read(config: &Value) -> Result<WebhookEndpoint, InvalidWebhook> {
+        let ca_bundle = match meta::str_at(config, &["caBundle"]) {
             "" => Vec::new(),
             text => base64::decode(text).ok_or("caBundle is not base64")?,
         };
         let service = config.get("service").filter(|service| service.is_object());
         let mut found = match (service, meta::str_at(config, &["url"])) {
-            (Some(service), _) => Endpoint::of_service(service),
+            (Some(service), _) => WebhookEndpoint::of_service(service),
             (None, "") => return Err("webhook configuration must have either service or URL".into()),
-            (None, url) => Endpoint::of_url(url)?,
+            (None, url) => WebhookEndpoint::of_url(url)?,
         };
-        found.authorities = authorities;
+        found.ca_bundle = ca_bundle;
         Ok(found)
     }
 
-    fn of_service(service: &Value) -> Endpoint {
+    fn of_service(service: &Value) -> WebhookEndpoint {
         let (namespace, name) = (meta::str_at(service, &["namespace"]), meta::str_at(service, &["name"]));
         let port = meta::i64_at(service, &["port"]).and_then(|port| u16::try_from(port).ok()).unwrap_or(HTTPS);
         let server_name = format!("{name}.{namespace}.svc");
-        Endpoint {
+        WebhookEndpoint {
             authority: format!("{server_name}:{port}"),
-            place: Place::Service { namespace: namespace.into(), name: name.into(), port },
+            address: WebhookAddress::Service { namespace: namespace.into(), name: name.into(), port },
             path: format!("/{}", meta::str_at(service, &["path"]).trim_start_matches('/')),
             server_name,
-            authorities: Vec::new(),
+            ca_bundle: Vec::new(),
             credentials: Credentials::default(),
         }
     }
 
-    fn of_url(url: &str) -> Result<Endpoint, String> {
-        let rest = url.strip_prefix("https://").ok_or_else(|| format!("{url:?} does not begin with https://"))?;
+    fn of_url(url: &str) -> Result<WebhookEndpoint, String> {
+        let rest = url.strip_prefix("https://").ok_or_else(|| format!("{url:?} does not start with https://"))?;
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = match authority.rsplit_once(':') {
-            // What follows a colon inside of brackets is a part of the address.
+            // A colon inside brackets is part of an IPv6 address.
             Some((host, port)) if !port.ends_with(']') => {
-                (host, port.parse().map_err(|_| format!("{port:?} is no port of {url:?}"))?)
+                (host, port.parse().map_err(|_| format!("invalid port {port:?} in {url:?}"))?)
             }
             _ => (authority, HTTPS),
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok(Endpoint {
+        Ok(WebhookEndpoint {
             server_name: host.clone(),
-            place: Place::Address { host, port },
+            address: WebhookAddress::Address { host, port },
             path: format!("/{path}"),
             authority: authority.into(),
-            authorities: Vec::new(),
+            ca_bundle: Vec::new(),
             credentials: Credentials::default(),
         })
     }
 
-    /// What is asked for of the server, which is told how long it is waited for.
+    /// The request path with its timeout parameter.
     pub fn target(&self, seconds: u64) -> String {
         format!("{}?timeout={seconds}s", self.path)
     }
 
-    /// What is asked for of a server that is only read from.
+    /// The request path, for GET requests.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// Host and port, as a request names them.
+    /// The host and port for the request.
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// A failure on the way, with the address that was asked.
-    pub fn unreached(&self, seconds: u64, why: impl fmt::Display) -> String {
-        format!("Post \"https://{}{}\": {why}", self.authority, self.target(seconds))
+    /// Formats a transport error with the request URL.
+    pub fn transport_error(&self, seconds: u64, cause: impl fmt::Display) -> String {
+        format!("Post \"https://{}{}\": {cause}", self.authority, self.target(seconds))
     }
 }
 
-/// What it means that a server answered with another code than 200 to 206; `body` is what it wrote.
-pub fn refusal(code: u16, body: &str) -> String {
-    let words = match code {
+/// The error message for a status code outside 200 to 206. `body` is the response body.
+pub fn status_error(code: u16, body: &str) -> String {
+    let message = match code {
         400 => "the server rejected our request for an unknown reason",
         401 => "the server has asked for the client to provide credentials",
         404 => "the server could not find the requested resource",
@@ -157,19 +157,19 @@ pub fn refusal(code: u16, body: &str) -> String {
         500.. => return format!("an error on the server ({body:?}) has prevented the request from succeeding"),
         _ => return format!("the server responded with the status code {code} but did not return more information"),
     };
-    words.into()
+    message.into()
 }
 
-/// Whether an answer is a review of the kind and the version that were asked by.
+/// Checks that a response is a review of the expected kind and version.
 ///
 /// # Errors
-/// It is another, or none.
+/// It has a different kind or version, or none.
 pub fn check_review(review: &Value, api_version: &str, kind: &str) -> Result<(), InvalidWebhook> {
     let (found_version, found_kind) = (meta::api_version(review), meta::kind(review));
     if (found_version, found_kind) == (api_version, kind) {
         return Ok(());
     }
-    // As Go writes a kind without a group.
+    // Go formats a kind without a group with a leading slash.
     let slash = if found_version.contains('/') { "" } else { "/" };
     Err(format!(
         "expected webhook response of {api_version}, Kind={kind}, got {slash}{found_version}, Kind={found_kind}"
@@ -195,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn where_a_webhook_is() {
+    fn parses_client_config() {
         let check = |config: Value, expect: Result<(&str, &str, u16), &str>| {
-            let found = Endpoint::read(&config);
+            let found = WebhookEndpoint::read(&config);
             let told = found.as_ref().map_err(|error| error.0.as_str()).map(|endpoint| {
-                let port = match &endpoint.place {
-                    Place::Address { port, .. } | Place::Service { port, .. } => *port,
+                let port = match &endpoint.address {
+                    WebhookAddress::Address { port, .. } | WebhookAddress::Service { port, .. } => *port,
                 };
-                (endpoint.unreached(2, "x"), endpoint.server_name.as_str(), port)
+                (endpoint.transport_error(2, "x"), endpoint.server_name.as_str(), port)
             });
             let expect = expect.map(|(url, name, port)| (format!("Post \"{url}\": x"), name, port));
             assert_eq!(told, expect, "{config}");
@@ -221,14 +221,14 @@ mod tests {
         check(json!({"url": "https://127.0.0.1:9/"}), Ok(("https://127.0.0.1:9/?timeout=2s", "127.0.0.1", 9)));
         check(json!({"url": "https://[::1]:9"}), Ok(("https://[::1]:9/?timeout=2s", "::1", 9)));
         check(json!({"url": "https://[::1]/a"}), Ok(("https://[::1]/a?timeout=2s", "::1", 443)));
-        check(json!({"url": "https://a:b/"}), Err("\"b\" is no port of \"https://a:b/\""));
-        check(json!({"url": "http://a"}), Err("\"http://a\" does not begin with https://"));
+        check(json!({"url": "https://a:b/"}), Err("invalid port \"b\" in \"https://a:b/\""));
+        check(json!({"url": "http://a"}), Err("\"http://a\" does not start with https://"));
         check(json!({}), Err("webhook configuration must have either service or URL"));
         check(json!({"url": "https://a", "caBundle": "?"}), Err("caBundle is not base64"));
     }
 
     #[test]
-    fn an_answer_says_what_it_is() {
+    fn checks_review_kind_and_version() {
         let check = |review: Value, expect: Result<(), &str>| {
             let found = check_review(&review, "x.io/v1", "Review");
             assert_eq!(found.as_ref().copied().map_err(|error| error.0.as_str()), expect, "{review}");
@@ -240,8 +240,8 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_refuses() {
-        let check = |code: u16, body: &str, expect: &str| assert_eq!(refusal(code, body), expect);
+    fn formats_status_errors() {
+        let check = |code: u16, body: &str, expect: &str| assert_eq!(status_error(code, body), expect);
         check(404, "page not found", "the server could not find the requested resource");
         check(403, "not you", "not you");
         check(500, "oh", "an error on the server (\"oh\") has prevented the request from succeeding");

@@ -1,15 +1,16 @@
-//! Replays what pure functions can answer of recorded API requests: defaulting, preparation, validation, patches, apply.
+//! Golden tests: replays recorded Kubernetes API requests against this crate's defaulting, strategies, validation,
+//! patch and apply.
 //!
-//! The folder of recordings is in `SKIFF_GOLDEN`; without it the test is ignored with that reason. Each step starts from
-//! the recorded answer to the step before, so one difference does not hide the next. `SKIFF_GOLDEN_SHOW=1` prints every
-//! difference; `SKIFF_GOLDEN_ONLY=topic/scenario` narrows.
+//! `SKIFF_GOLDEN` is the directory of recordings. Without it, the test is ignored. Each step starts from the recorded
+//! response to the previous step, so one difference does not hide the next. `SKIFF_GOLDEN_SHOW=1` prints every
+//! difference, and `SKIFF_GOLDEN_ONLY=topic/scenario` selects a subset.
 
 use serde_json::{Map, Value, json};
 use skiff_api::{Kind, apply, defaults, kinds, meta, patch, strategy, validate};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// The least share of comparable steps that must be answered as recorded, in percent.
+/// Minimum percentage of comparable steps that must match the recording.
 const EXPECTED_PERCENT: usize = 90;
 
 #[test]
@@ -29,7 +30,7 @@ fn recorded_requests() {
             if scenario["profile"] != "api" || !title.starts_with(&only) {
                 continue;
             }
-            let mut world = World { with_managers: name == "apply", ..World::default() };
+            let mut world = Replay { with_managers: name == "apply", ..Replay::default() };
             for step in scenario["steps"].as_array().into_iter().flatten() {
                 let outcome = world.step(step);
                 if step["setup"] == true {
@@ -58,13 +59,13 @@ fn recorded_requests() {
 }
 
 #[derive(Default)]
-struct World {
-    /// Objects by path, as last answered.
+struct Replay {
+    /// The last recorded state of each object, by path.
     objects: HashMap<String, Value>,
     with_managers: bool,
 }
 
-/// A path taken apart.
+/// A parsed request path.
 struct Target {
     kind: Arc<Kind>,
     namespace: String,
@@ -152,7 +153,7 @@ fn repeat(value: &Value) -> Value {
 
 type Outcome = Option<Result<(), String>>;
 
-impl World {
+impl Replay {
     fn step(&mut self, step: &Value) -> Outcome {
         let target = target(step["path"].as_str()?)?;
         let method = step["method"].as_str()?;
@@ -192,7 +193,7 @@ impl World {
         if status == 422 && expected.pointer("/details/kind") != Some(&json!(kind.kind)) {
             return None;
         }
-        let made: Result<Value, Value> = match (method, content) {
+        let actual: Result<Value, Value> = match (method, content) {
             ("POST", "application/json") if target.name.is_empty() && body.is_object() => {
                 self.create(target, body, expected)
             }
@@ -215,7 +216,7 @@ impl World {
             }
             _ => return None,
         };
-        Some(judge(kind, made, expected, status, step["goText"] == true, self.with_managers))
+        Some(compare_result(kind, actual, expected, status, step["goText"] == true, self.with_managers))
     }
 
     fn create(&self, target: &Target, mut obj: Value, expected: &Value) -> Result<Value, Value> {
@@ -233,12 +234,12 @@ impl World {
         meta::set(&mut obj, "creationTimestamp", "2026-01-01T00:00:00Z");
         meta::set(&mut obj, "uid", uid.unwrap_or_else(|| json!("00000000-0000-0000-0000-000000000001")));
         if meta::name(&obj).is_empty() && !meta::generate_name(&obj).is_empty() {
-            let made = expected_meta("name").unwrap_or_else(|| json!(format!("{}r0002", meta::generate_name(&obj))));
-            meta::set(&mut obj, "name", made);
+            let actual = expected_meta("name").unwrap_or_else(|| json!(format!("{}r0002", meta::generate_name(&obj))));
+            meta::set(&mut obj, "name", actual);
         }
         admit(kind, &mut obj, expected);
         strategy::prepare_for_create(kind, &mut obj);
-        refuse(kind, &obj, validate::create(kind, &obj))
+        reject_if_invalid(kind, &obj, validate::create(kind, &obj))
     }
 
     fn update(&self, target: &Target, mut new: Value, old: &Value, expected: &Value) -> Result<Value, Value> {
@@ -253,11 +254,11 @@ impl World {
         }
         if target.subresource == "status" {
             strategy::prepare_for_status_update(kind, &mut new, old);
-            return refuse(kind, &new, validate::status_update(kind, &new, old));
+            return reject_if_invalid(kind, &new, validate::status_update(kind, &new, old));
         }
         strategy::prepare_for_update(kind, &mut new, old);
         admit(kind, &mut new, expected);
-        refuse(kind, &new, validate::update(kind, &new, old))
+        reject_if_invalid(kind, &new, validate::update(kind, &new, old))
     }
 
     fn apply(&self, target: &Target, body: &Value, old: Option<&Value>, expected: &Value, status: u64) -> Outcome {
@@ -267,14 +268,16 @@ impl World {
         let force = query(&target.query, "force").is_some_and(|f| f == "true");
         let merged = match apply::apply(kind, schema, old, body, &manager, force, &target.subresource, now()) {
             Ok(merged) => merged,
-            Err(status_found) => return Some(judge(kind, Err(status_found.to_value()), expected, status, false, true)),
+            Err(status_found) => {
+                return Some(compare_result(kind, Err(status_found.to_value()), expected, status, false, true));
+            }
         };
-        let world = World::default();
-        let made = match old {
+        let world = Replay::default();
+        let actual = match old {
             Some(old) => world.update(target, merged, old, expected),
             None => world.create(target, merged, expected),
         };
-        Some(judge(kind, made, expected, status, false, true))
+        Some(compare_result(kind, actual, expected, status, false, true))
     }
 }
 
@@ -291,7 +294,7 @@ fn track(kind: &Kind, old: Option<&Value>, new: &mut Value, target: &Target) {
     apply::track_update(kind, old, new, &manager, apply::Operation::Update, &target.subresource, now());
 }
 
-/// A made uid that the answer mentions only inside labels.
+/// Finds a generated UID that appears only in the response's labels.
 fn find_uid(expected: &Value) -> Option<Value> {
     let text = expected.to_string();
     let at = text.find("00000000-0000-0000-0000-")?;
@@ -311,14 +314,14 @@ fn read(kind: &Kind, obj: &mut Value) -> Result<(), Value> {
     Ok(())
 }
 
-fn refuse(kind: &Kind, obj: &Value, errs: Vec<validate::FieldError>) -> Result<Value, Value> {
+fn reject_if_invalid(kind: &Kind, obj: &Value, errs: Vec<validate::FieldError>) -> Result<Value, Value> {
     if errs.is_empty() {
         return Ok(obj.clone());
     }
     Err(skiff_api::Status::invalid(&kind.group, &kind.kind, meta::name(obj), &errs).to_value())
 }
 
-/// What admission and allocation add is the server's: taken from the answer.
+/// Copies the fields set by admission and allocation from the recorded response.
 fn admit(kind: &Kind, obj: &mut Value, expected: &Value) {
     let take = |obj: &mut Value, path: &str| {
         if let (None, Some(value)) = (obj.pointer(path), expected.pointer(path)) {
@@ -386,15 +389,15 @@ fn extend(obj: &mut Value, pointer: &str, items: impl Iterator<Item = Value>) {
     }
 }
 
-fn judge(
+fn compare_result(
     kind: &Kind,
-    made: Result<Value, Value>,
+    actual: Result<Value, Value>,
     expected: &Value,
     status: u64,
     go_text: bool,
     managers: bool,
 ) -> Result<(), String> {
-    match (made, status) {
+    match (actual, status) {
         (Ok(mut object), 200 | 201) => {
             let mut want = expected.clone();
             comparable(kind, &mut object, managers);
@@ -420,7 +423,7 @@ fn judge(
             if want == have { Ok(()) } else { Err(format!("causes\n    want {want:?}\n    have {have:?}")) }
         }
         (Ok(_), _) => Err(format!("{status} expected, accepted: {}", expected["message"])),
-        (Err(found), _) => Err(format!("{status} expected, refused: {}", found["message"])),
+        (Err(found), _) => Err(format!("expected {status}, but was rejected: {}", found["message"])),
     }
 }
 

@@ -1,26 +1,27 @@
-//! `docs/api.md` says what is served, made from the registry: this fails when the page says something else.
+//! Generates `docs/reference/api.md` from the registry of kinds, and fails if the page is out of date.
 //!
-//! `SKIFF_WRITE_PAGE=1 cargo test -p skiff-api --test page` writes it anew.
+//! To update the page, run this test with `SKIFF_BLESS=1`.
 
 use serde_json::{Value, json};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::openapi::openapi_v3;
-use skiff_api::warnings::idle;
+use skiff_api::warnings::no_effect;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-const HEAD: &str = "# The API, kind by kind
+const HEAD: &str = "# API kinds
 
-What each server answers, beside the kinds that users define. This page is made from the registry of kinds; a test fails when it is out of date, and writes it anew with
-`SKIFF_WRITE_PAGE=1 cargo test -p skiff-api --test page`.
+Every server serves these kinds, in addition to those of CRDs. This page is generated from the registry of kinds.
 
-- **acts**: something is done about it, as in Kubernetes.
-- **stored**: it is checked, stored and read back; nothing acts on it yet, and the writer is warned.
-- **answered**: it is a question; nothing is stored.
+- **active**: Skiff acts on the object, as Kubernetes does.
+- **stored**: Skiff validates and stores the object, does not act on it, and returns a warning with each write.
+- **computed**: the response is computed, and nothing is stored.
 
-`all` verbs are create, delete, deletecollection, get, list, patch, update and watch; `rw` are get, patch and update. Every other verb is refused (405), every kind that is
-not here, too (404). All of these are read and answered in JSON, YAML and protobuf; kinds that users define in JSON and YAML, their metadata in protobuf, too. Parts of a kind on which nothing acts (some volumes of pods) are told in a warning with the write.
+The verbs `all` are create, delete, deletecollection, get, list, patch, update and watch; `rw` are get, patch and
+update. Any other verb returns 405, and any other kind 404. These kinds are served as JSON, YAML and protobuf. Custom
+resources are served as JSON and YAML, and their metadata also as protobuf. A field that has no effect, such as some
+volume types of pods, also returns a warning.
 ";
 
 fn verbs(verbs: &[String]) -> String {
@@ -31,7 +32,7 @@ fn verbs(verbs: &[String]) -> String {
     }
 }
 
-/// What the published document says of the kind: its first sentence.
+/// The first sentence of the kind's OpenAPI description.
 fn described(kind: &Kind, documents: &mut BTreeMap<String, Value>) -> String {
     let version = kind.api_version();
     let document = documents.entry(version.clone()).or_insert_with(|| openapi_v3(&version, kinds::builtin()));
@@ -39,18 +40,18 @@ fn described(kind: &Kind, documents: &mut BTreeMap<String, Value>) -> String {
     text.split_once(". ").map_or(text, |(first, _)| first).trim_end_matches('.').to_owned()
 }
 
-/// What a write holds that has an effect wherever any write of the kind has.
+/// A sample object that has an effect for every implemented kind.
 fn sample() -> Value {
     json!({"spec": {"hostPath": {"path": "/data"}}, "provisioner": "kubernetes.io/no-provisioner"})
 }
 
-fn behind(kind: &Kind) -> String {
+fn support_level(kind: &Kind) -> String {
     if !kind.is_stored() {
-        return "answered".into();
+        return "computed".into();
     }
-    match skiff_api::warnings::without_effect(kind, "", &sample()).first() {
-        Some(text) => format!("stored: {}", text.trim_start_matches(idle::PREFIX)),
-        None => "acts".into(),
+    match skiff_api::warnings::no_effect_warnings(kind, "", &sample()).first() {
+        Some(text) => format!("stored: {}", text.trim_start_matches(no_effect::PREFIX)),
+        None => "active".into(),
     }
 }
 
@@ -61,13 +62,13 @@ fn page() -> String {
         if version != last {
             let _ = write!(
                 out,
-                "\n## {version}\n\n| Kind | Verbs | Below it | Behind it | What it is |\n|---|---|---|---|---|\n"
+                "\n## {version}\n\n| Kind | Verbs | Subresources | Behaviour | Description |\n|---|---|---|---|---|\n"
             );
             last = version;
         }
         let below: Vec<String> =
             kind.subresources.iter().map(|sub| format!("`{}` ({})", sub.name, verbs(&sub.verbs))).collect();
-        let scope = if kind.namespaced { "" } else { ", of the cluster" };
+        let scope = if kind.namespaced { "" } else { ", cluster-scoped" };
         let _ = writeln!(
             out,
             "| {} (`{}`{scope}) | {} | {} | {} | {} |",
@@ -75,7 +76,7 @@ fn page() -> String {
             kind.plural,
             verbs(&kind.verbs),
             below.join(", "),
-            behind(kind),
+            support_level(kind),
             described(kind, &mut documents),
         );
     }
@@ -83,16 +84,16 @@ fn page() -> String {
 }
 
 #[test]
-fn the_page_says_what_is_served() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/api.md");
+fn api_page_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/api.md");
     let page = page();
-    if std::env::var_os("SKIFF_WRITE_PAGE").is_some() {
+    if std::env::var_os("SKIFF_BLESS").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     let odd = page.lines().zip(found.lines()).find(|(new, old)| new != old);
     assert!(
         found == page,
-        "docs/api.md is out of date, from {odd:?} on: SKIFF_WRITE_PAGE=1 cargo test -p skiff-api --test page"
+        "docs/reference/api.md is out of date, from {odd:?} on: SKIFF_BLESS=1 cargo test -p skiff-api --test page"
     );
 }

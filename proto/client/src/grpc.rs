@@ -1,10 +1,11 @@
-//! gRPC channels to a server: TLS with the cluster's CA, checked by the role's name, never by the address.
+//! Opens gRPC client channels to Skiff's control plane servers. TLS verifies the cluster CA and the server role name,
+//! never the address.
 
 use anyhow::Context as _;
 use futures_util::TryFutureExt as _;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use skiff_identity::{Own, Pair, Trust};
+use skiff_identity::{CertPair, ReloadableCert, Trust};
 use skiff_proto::fleet::fleet_client::FleetClient;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,37 +15,37 @@ use tonic::transport::{Channel, Endpoint};
 
 pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// The port of a server's API unless `--listen` names another.
+/// The default port of a server's API (`--listen`).
 pub const DEFAULT_PORT: u16 = 6443;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// What may be under way on one stream, and on all of a connection: a stream that is not read must not stop the others, so
-/// the connection has room for thousands of full ones.
+/// HTTP/2 flow-control windows. The connection window holds thousands of full stream windows, so an unread stream
+/// cannot block the others.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
-/// How long an idle connection stays unasked, and how long its answer may take: a server that is cut off is noticed in twice that.
-pub const WATCHFUL: Duration = Duration::from_secs(1);
-/// The same for people's commands: they wait rather than fail on a machine that is out of breath.
-pub const PATIENT: Duration = Duration::from_secs(15);
+/// Keepalive interval and timeout. A partitioned server is detected within twice this time.
+pub const FAST_KEEPALIVE: Duration = Duration::from_secs(1);
+/// Keepalive for CLI commands, which should wait for an overloaded host instead of failing.
+pub const SLOW_KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// A channel that dials `addr` (`host:port`) when it is used.
-pub fn channel(addr: &str, ca: &str, own: Option<&Own>) -> anyhow::Result<Channel> {
-    trusting(addr, &Trust::new(ca)?, own)
+/// Creates a channel that connects to `addr` (`host:port`) on first use.
+pub fn channel(addr: &str, ca: &str, own: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
+    with_trust(addr, &Trust::new(ca)?, own)
 }
 
-/// The same, where it may change whom one trusts.
-pub fn trusting(addr: &str, trust: &Trust, own: Option<&Own>) -> anyhow::Result<Channel> {
-    with_tls(addr, skiff_identity::client_with(trust, own)?, WATCHFUL)
+/// Like [`channel`], with a CA bundle that can be replaced at runtime.
+pub fn with_trust(addr: &str, trust: &Trust, own: Option<&ReloadableCert>) -> anyhow::Result<Channel> {
+    with_tls(addr, skiff_identity::client_with(trust, own)?, FAST_KEEPALIVE)
 }
 
-/// The same with any TLS configuration.
+/// Like [`channel`], with any TLS configuration.
 pub fn with_tls(addr: &str, tls: ClientConfig, keep_alive: Duration) -> anyhow::Result<Channel> {
     from_address(None, addr, tls, keep_alive)
 }
 
-/// The same from one of this machine's addresses; None: whichever the route has.
+/// Like [`with_tls`], bound to a local address. With `None`, the route selects it.
 pub fn from_address(
     from: Option<Ipv4Addr>,
     addr: &str,
@@ -52,7 +53,7 @@ pub fn from_address(
     keep_alive: Duration,
 ) -> anyhow::Result<Channel> {
     let addr: Arc<str> = addr.into();
-    Ok(dialled_by(tls, keep_alive, move |tls| {
+    Ok(with_dialer(tls, keep_alive, move |tls| {
         let addr = addr.clone();
         async move { dial(from, &addr, tls).await }
     }))
@@ -74,7 +75,7 @@ pub async fn dial(from: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>) ->
 }
 
 /// A channel whose connections `dial` opens.
-pub fn dialled_by<F: Future<Output = std::io::Result<TlsStream>> + Send + 'static>(
+pub fn with_dialer<F: Future<Output = std::io::Result<TlsStream>> + Send + 'static>(
     mut tls: ClientConfig,
     keep_alive: Duration,
     dial: impl Fn(Arc<ClientConfig>) -> F + Send + 'static,
@@ -96,8 +97,8 @@ pub fn client(channel: Channel) -> FleetClient<Channel> {
     FleetClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// A gRPC failure as an error that names the server.
-pub fn explain(addr: &str, status: &tonic::Status) -> anyhow::Error {
+/// Converts a gRPC status to an error that names the server.
+pub fn status_to_error(addr: &str, status: &tonic::Status) -> anyhow::Error {
     // The layers of a transport error repeat each other; only the innermost one names the cause.
     let innermost = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
     let text = innermost.map_or_else(|| status.message().to_owned(), ToString::to_string);
@@ -106,12 +107,12 @@ pub fn explain(addr: &str, status: &tonic::Status) -> anyhow::Error {
 
 /// `host:port` from the value of `--server` or `--join`: `HOST`, `HOST:PORT` or `https://HOST[:PORT]`.
 pub fn server_address(text: &str) -> anyhow::Result<String> {
-    let invalid = |why: &str| {
-        anyhow::anyhow!("{text:?} is not a server address ({why}); write HOST, HOST:PORT or https://HOST:PORT")
+    let invalid = |reason: &str| {
+        anyhow::anyhow!("{text:?} is not a server address ({reason}); write HOST, HOST:PORT or https://HOST:PORT")
     };
     let rest = match text.trim().split_once("://") {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => rest,
-        Some(_) => return Err(invalid("servers speak HTTPS only")),
+        Some(_) => return Err(invalid("servers support HTTPS only")),
         None => text.trim(),
     };
     let rest = rest.trim_end_matches('/');
@@ -130,14 +131,14 @@ pub fn server_address(text: &str) -> anyhow::Result<String> {
     is_name.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
 }
 
-/// Reads a PEM pair from two files, if both are there.
-pub fn read_pair(certificate: &std::path::Path, key: &std::path::Path) -> anyhow::Result<Option<Pair>> {
+/// Reads a PEM certificate and key, if both files exist.
+pub fn read_pair(certificate: &std::path::Path, key: &std::path::Path) -> anyhow::Result<Option<CertPair>> {
     if !certificate.exists() || !key.exists() {
         return Ok(None);
     }
     let read =
         |path: &std::path::Path| std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()));
-    Ok(Some(Pair { certificate: read(certificate)?, key: read(key)? }))
+    Ok(Some(CertPair { certificate: read(certificate)?, key: read(key)? }))
 }
 
 #[cfg(test)]

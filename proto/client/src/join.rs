@@ -8,44 +8,44 @@ use skiff_identity::{Role, Token};
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
-/// How long a joining machine waits for a server that does not answer yet.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The same when no server responds at a port other than the default, which is more likely a mistake than a server that is starting.
-const PATIENCE_AT_OTHER_PORT: Duration = Duration::from_secs(3);
+/// How long a joining machine waits for a server to respond.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for a non-default port, where no response is more likely a typo than a starting server.
+const OTHER_PORT_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A wait is logged when it lasts longer than this.
-const QUIET_FOR: Duration = Duration::from_secs(1);
+const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 
-/// Requests that a server admits this machine. `addr` is the value of `--server` or `--join`.
+/// Sends a join request. `addr` is the value of `--server` or `--join`.
 pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow::Result<pb::JoinAnswer> {
-    let (addr, begun, mut is_logged) = (&grpc::server_address(addr)?, Instant::now(), false);
+    let (addr, started, mut is_logged) = (&grpc::server_address(addr)?, Instant::now(), false);
     let is_default_port = addr.ends_with(&format!(":{}", grpc::DEFAULT_PORT));
     loop {
-        let channel = grpc::with_tls(addr, skiff_identity::joining_client(&token.ca_hash)?, grpc::WATCHFUL)?;
+        let channel = grpc::with_tls(addr, skiff_identity::joining_client(&token.ca_hash)?, grpc::FAST_KEEPALIVE)?;
         let status = match grpc::client(channel).join(request.clone()).await {
-            Ok(answer) => return Ok(answer.into_inner()),
+            Ok(response) => return Ok(response.into_inner()),
             Err(status) => status,
         };
-        let error = grpc::explain(addr, &status);
+        let error = grpc::status_to_error(addr, &status);
         if status.code() == tonic::Code::FailedPrecondition || format!("{error:#}").contains("another cluster") {
             return Err(error);
         }
         let is_server = std::error::Error::source(&status).is_none() && status.code() == tonic::Code::Unavailable;
-        let patience = if is_server || is_default_port { PATIENCE } else { PATIENCE_AT_OTHER_PORT };
-        if begun.elapsed() > patience {
+        let timeout = if is_server || is_default_port { JOIN_TIMEOUT } else { OTHER_PORT_JOIN_TIMEOUT };
+        if started.elapsed() > timeout {
             let hint = format!(
                 "no Skiff server responds at {addr}; check the address, the port ({} by default) and firewalls",
                 grpc::DEFAULT_PORT
             );
             return Err(if is_server { error } else { anyhow::anyhow!("{hint}: {}", error.root_cause()) });
         }
-        if patience == PATIENCE && begun.elapsed() > QUIET_FOR && !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!("cannot join yet, retrying for {} s: {error:#}", PATIENCE.as_secs());
+        if timeout == JOIN_TIMEOUT && started.elapsed() > LOG_WAIT_AFTER && !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("cannot join yet, retrying for {} s: {error:#}", JOIN_TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// The Secret that stands for a token.
+/// Builds the bootstrap Secret of a token.
 pub fn token_secret(token: &Token, lifetime: Option<SignedDuration>) -> serde_json::Value {
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let mut data = json!({
@@ -64,7 +64,7 @@ pub fn token_secret(token: &Token, lifetime: Option<SignedDuration>) -> serde_js
     })
 }
 
-/// Makes a token through the API, as `skiff token create` does on a server.
+/// Creates a token through the API, for `skiff token create`.
 pub async fn write_token(
     api: &Api,
     ca_pem: &str,

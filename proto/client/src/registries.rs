@@ -1,23 +1,24 @@
-//! The flags about other people's registries: the same for every command that pulls or pushes, and handed on by those that start others.
+//! Command-line flags for external image registries, shared by all commands that pull or push and forwarded to child
+//! processes.
 
 use anyhow::Context as _;
 use skiff_runtime::ImageStore;
-use skiff_runtime::image::Providers;
+use skiff_runtime::image::CredentialProviders;
 use std::path::PathBuf;
 
-/// How registries are reached.
+/// Registry connection flags.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 pub struct RegistryArgs {
-    /// A registry to speak to without TLS
+    /// Registry to access without TLS
     #[arg(long = "insecure-registry", value_name = "HOST[:PORT]", value_parser = host, help_heading = "Images")]
     pub insecure: Vec<String>,
-    /// The certificate (PEM) of who signs for a registry, beside /etc/skiff/registries/HOST[:PORT]/ca.crt
-    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = authority, help_heading = "Images")]
+    /// CA certificate (PEM) to trust for a registry, in addition to /etc/skiff/registries/HOST[:PORT]/ca.crt
+    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = parse_registry_ca, help_heading = "Images")]
     registry_ca: Vec<(String, PathBuf)>,
 }
 
 impl RegistryArgs {
-    /// Tells a store all but [`RegistryArgs::insecure`], with which it was opened.
+    /// Applies all flags to a store except [`RegistryArgs::insecure`], which is passed when it is opened.
     pub fn apply(&self, store: &ImageStore) -> anyhow::Result<()> {
         for (host, file) in &self.registry_ca {
             store.trust_for(host, file).with_context(|| format!("--registry-ca {host}"))?;
@@ -25,7 +26,7 @@ impl RegistryArgs {
         Ok(())
     }
 
-    /// The same flags, for another process.
+    /// Converts the flags back to arguments for a child process.
     pub fn arguments(&self) -> Vec<String> {
         let insecure = self.insecure.iter().map(|host| format!("--insecure-registry={host}"));
         let signed = self.registry_ca.iter().map(|(host, file)| format!("--registry-ca={host}={}", file.display()));
@@ -33,18 +34,19 @@ impl RegistryArgs {
     }
 }
 
-/// The same for servers and agents, at which nobody sits who could sign in.
+/// Registry flags for servers and agents, which cannot log in interactively.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 pub struct PullArgs {
     #[command(flatten)]
     pub hosts: RegistryArgs,
-    /// A kubelet's CredentialProviderConfig, or a folder of them: plugins that know registries' passwords
+    /// Path to a kubelet CredentialProviderConfig file, or a directory of them
     #[arg(long, value_name = "PATH", value_parser = path, requires = "image_credential_provider_bin_dir", help_heading = "Images")]
     image_credential_provider_config: Option<PathBuf>,
-    /// Where those plugins are
+    /// Directory of credential provider plugin binaries
     #[arg(long, value_name = "DIR", value_parser = path, requires = "image_credential_provider_config", help_heading = "Images")]
     image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Where nodes give each other layers of images, the same on all; 0: this one neither gives nor asks [default: 6445]
+    /// Port for sharing image layers between nodes, the same on all nodes; 0 disables sharing on this node [default:
+    /// 6445]
     #[arg(long, value_name = "PORT", help_heading = "Images")]
     layer_port: Option<u16>,
 }
@@ -57,12 +59,14 @@ impl PullArgs {
     /// As [`RegistryArgs::apply`].
     pub fn apply(&self, store: &ImageStore) -> anyhow::Result<()> {
         if let Some((config, bin_dir)) = self.providers() {
-            store.sign_in_by(Providers::load(config, bin_dir).context("--image-credential-provider-config")?);
+            store.set_credential_providers(
+                CredentialProviders::load(config, bin_dir).context("--image-credential-provider-config")?,
+            );
         }
         self.hosts.apply(store)
     }
 
-    /// The same flags, for another process.
+    /// Converts the flags back to arguments for a child process.
     pub fn arguments(&self) -> Vec<String> {
         let mut all = self.hosts.arguments();
         all.extend(self.layer_port.map(|port| format!("--layer-port={port}")));
@@ -78,22 +82,22 @@ impl PullArgs {
     }
 }
 
-/// What would never be an image's registry is refused, or it would be without effect and nobody would know why.
+/// Rejects a value that could never match an image's registry, which would otherwise be silently ignored.
 fn host(text: &str) -> Result<String, &'static str> {
     match text.is_empty() || text.contains('/') {
-        true => Err("write the registry as an image's name has it: HOST or HOST:PORT"),
+        true => Err("expected the registry as it appears in image names: HOST or HOST:PORT"),
         false => Ok(text.to_owned()),
     }
 }
 
-fn authority(text: &str) -> Result<(String, PathBuf), &'static str> {
-    let (registry, file) = text.split_once('=').ok_or("write the registry, =, and the file")?;
+fn parse_registry_ca(text: &str) -> Result<(String, PathBuf), &'static str> {
+    let (registry, file) = text.split_once('=').ok_or("expected HOST[:PORT]=FILE")?;
     Ok((host(registry)?, path(file)?))
 }
 
-/// In full: who it is handed on to may work elsewhere.
+/// Resolves to an absolute path, because a child process may have another working directory.
 fn path(text: &str) -> Result<PathBuf, &'static str> {
-    std::path::absolute(text).map_err(|_| "it names no file")
+    std::path::absolute(text).map_err(|_| "invalid file path")
 }
 
 #[cfg(test)]
@@ -101,9 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn authorities_by_flag() {
+    fn parses_registry_ca_flag() {
         let check = |text: &str, expect: Option<(&str, &str)>| {
-            assert_eq!(authority(text).ok(), expect.map(|(host, file)| (host.into(), file.into())), "{text}");
+            assert_eq!(parse_registry_ca(text).ok(), expect.map(|(host, file)| (host.into(), file.into())), "{text}");
         };
         check("r.example:5000=/a=b.crt", Some(("r.example:5000", "/a=b.crt")));
         check("/ca.crt", None);

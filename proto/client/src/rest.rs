@@ -1,5 +1,4 @@
-//! A client of the API over HTTPS, for the command line: kubeconfig in, JSON out. Streams (logs, watches) are read piece by piece, and a
-//! connection may be upgraded to a WebSocket.
+//! HTTPS client of the Kubernetes API for CLI commands, with streaming (logs, watches) and WebSocket upgrades.
 
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -7,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use serde_json::{Value, json};
-use skiff_identity::Pair;
+use skiff_identity::CertPair;
 use skiff_identity::kubeconfig::Kubeconfig;
 use skiff_proto::fleet;
 use std::path::Path;
@@ -19,15 +18,15 @@ use tokio_tungstenite::tungstenite::{handshake::client::generate_key, protocol::
 /// Default directory of the cluster that `skiff up` starts.
 pub const LOCAL_CLUSTER_DIR: &str = "/var/lib/skiff/local";
 
-/// What a WebSocket of the API runs over.
+/// A WebSocket connection to the API server.
 pub type Socket = WebSocketStream<hyper_util::rt::TokioIo<hyper::upgrade::Upgraded>>;
 
 fn base64_of(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
-/// A kubeconfig (JSON, which is YAML too) for one server and one client certificate.
-pub fn kubeconfig(server: &str, ca: &str, own: &Pair) -> String {
+/// Builds a kubeconfig (JSON, which is valid YAML) for one server and one client certificate.
+pub fn kubeconfig(server: &str, ca: &str, own: &CertPair) -> String {
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "skiff",
         "clusters": [{"name": "skiff", "cluster": {"server": server, "certificate-authority-data": base64_of(ca)}}],
@@ -40,15 +39,15 @@ pub fn kubeconfig(server: &str, ca: &str, own: &Pair) -> String {
     text
 }
 
-/// An API server and who we are to it. A connection a request: a command line makes few.
+/// An API server address and credentials. Each request opens a connection, since CLI commands send few.
 #[derive(Clone)]
 pub struct Api {
     host: String,
     tls: Arc<rustls::ClientConfig>,
     /// The bearer token of a user without a certificate.
     token: Option<String>,
-    /// Whom to act as: `Impersonate-*` headers.
-    acting: Vec<(String, String)>,
+    /// The `Impersonate-*` headers.
+    impersonation: Vec<(String, String)>,
     certificate: Option<String>,
     /// The cluster's CA, PEM.
     pub ca: String,
@@ -64,7 +63,7 @@ impl Api {
         Api::from_text(&text, path)
     }
 
-    /// The same, of its text; errors call it `path`.
+    /// Parses kubeconfig text. `path` is used only in error messages.
     pub fn from_text(text: &str, path: &Path) -> anyhow::Result<Api> {
         Api::parse(text, path.parent().unwrap_or(path)).with_context(|| format!("in the kubeconfig {}", path.display()))
     }
@@ -80,7 +79,7 @@ impl Api {
         let token = config.token()?;
         let own = match token {
             Some(_) => None,
-            None => Some(Pair { certificate: pem(user, "client-certificate")?, key: pem(user, "client-key")? }),
+            None => Some(CertPair { certificate: pem(user, "client-certificate")?, key: pem(user, "client-key")? }),
         };
         let ca = pem(cluster, "certificate-authority")?;
         let server = config.server()?;
@@ -89,14 +88,14 @@ impl Api {
             host: host.trim_end_matches('/').to_owned(),
             tls: Arc::new(skiff_identity::client(&ca, own.as_ref())?),
             token,
-            acting: acting_as(user),
+            impersonation: impersonation_headers(user),
             certificate: own.map(|own| own.certificate),
             ca,
             namespace: context["namespace"].as_str().unwrap_or("default").to_owned(),
         })
     }
 
-    /// The kubeconfig that the environment names; else the local cluster's, this machine's server's, or the user's.
+    /// Loads `KUBECONFIG`, or else the kubeconfig of the local cluster, this host's server or the user, in that order.
     pub fn from_environment() -> anyhow::Result<Api> {
         let path = match std::env::var_os("KUBECONFIG") {
             Some(path) => path.into(),
@@ -112,10 +111,10 @@ impl Api {
 
     /// A gRPC channel to the same server, with the same certificate.
     pub fn grpc(&self) -> anyhow::Result<tonic::transport::Channel> {
-        crate::grpc::with_tls(&self.host, (*self.tls).clone(), crate::grpc::PATIENT)
+        crate::grpc::with_tls(&self.host, (*self.tls).clone(), crate::grpc::SLOW_KEEPALIVE)
     }
 
-    /// Hands an archive of images (`docker save` or OCI) to the cluster; every node can run them then. A record for each name in it, at least one.
+    /// Uploads an image archive (`docker save` or OCI) to the cluster. Returns one record per image name, at least one.
     pub async fn put_image(&self, archive: &Path) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         use tokio::io::AsyncReadExt as _;
         let mut file = tokio::fs::File::open(archive)
@@ -133,82 +132,86 @@ impl Api {
                 }
             }
         });
-        let answer = self.put_chunks(chunks).await;
+        let response_value = self.put_chunks(chunks).await;
         read.await?.with_context(|| format!("reading the archive {}", archive.display()))?;
-        answer
+        response_value
     }
 
-    /// The same, of an archive that is on its way.
+    /// Uploads an image archive from a stream of chunks.
     pub async fn put_chunks(
         &self,
         chunks: tokio::sync::mpsc::Receiver<fleet::ImageChunk>,
     ) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         let stream = tokio_stream::wrappers::ReceiverStream::new(chunks);
-        let answer = crate::grpc::client(self.grpc()?).put_image(stream).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner().images)
+        let response_value = crate::grpc::client(self.grpc()?).put_image(stream).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().images)
     }
 
-    /// Lets a server fetch an image from its registry and keep it for the cluster. `docker_config` may be empty.
+    /// Has a server pull an image from its registry and store it for the cluster. `docker_config` may be empty.
     pub async fn pull_image(
         &self,
         reference: &str,
         docker_config: Vec<u8>,
-        mut tell: impl FnMut(&fleet::PullProgress),
+        mut on_progress: impl FnMut(&fleet::PullProgress),
     ) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::PullRequest { reference: reference.to_owned(), docker_config: docker_config.into() };
-        let answer = crate::grpc::client(self.grpc()?).pull_image(request).await;
-        let explain = |status| crate::grpc::explain(&self.host, &status);
-        let mut news = answer.map_err(explain)?.into_inner();
+        let response_value = crate::grpc::client(self.grpc()?).pull_image(request).await;
+        let explain = |status| crate::grpc::status_to_error(&self.host, &status);
+        let mut updates = response_value.map_err(explain)?.into_inner();
         loop {
-            let progress = news.message().await.map_err(explain)?.context("the server ended before the pull did")?;
-            tell(&progress);
+            let progress = updates
+                .message()
+                .await
+                .map_err(explain)?
+                .context("the server closed the stream before the pull finished")?;
+            on_progress(&progress);
             if let Some(image) = progress.image {
                 return Ok(image);
             }
         }
     }
 
-    /// The images that the cluster keeps.
+    /// Lists the images stored in the cluster.
     pub async fn images(&self) -> anyhow::Result<Vec<fleet::ImageRecord>> {
-        let answer = crate::grpc::client(self.grpc()?).images(fleet::ImageRequest::default()).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner().images)
+        let response_value = crate::grpc::client(self.grpc()?).images(fleet::ImageRequest::default()).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().images)
     }
 
-    /// Takes a name out of what the cluster keeps.
+    /// Removes an image name from the cluster.
     pub async fn remove_image(&self, reference: &str) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::ImageRequest { reference: reference.to_owned(), ..Default::default() };
-        let answer = crate::grpc::client(self.grpc()?).remove_image(request).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner())
+        let response_value = crate::grpc::client(self.grpc()?).remove_image(request).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner())
     }
 
-    /// The servers of the cluster.
+    /// Lists the cluster's servers.
     pub async fn members(&self) -> anyhow::Result<Vec<fleet::Member>> {
-        let answer = crate::grpc::client(self.grpc()?).members(fleet::MembersRequest {}).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner().members)
+        let response_value = crate::grpc::client(self.grpc()?).members(fleet::MembersRequest {}).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().members)
     }
 
-    /// Takes a server out of the cluster; those that are left.
+    /// Removes a server from the cluster and returns the remaining members.
     pub async fn remove_member(&self, name: &str) -> anyhow::Result<Vec<fleet::Member>> {
         let request = fleet::MemberName { name: name.to_owned() };
-        let answer = crate::grpc::client(self.grpc()?).remove_member(request).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner().members)
+        let response_value = crate::grpc::client(self.grpc()?).remove_member(request).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().members)
     }
 
-    /// Takes a step of the exchange of the cluster's authority (none, where it is empty); where that stands.
+    /// Runs a CA rotation step (none if `step` is empty) and returns the rotation status.
     pub async fn rotation(&self, step: &str) -> anyhow::Result<fleet::Rotation> {
         let request = fleet::RotationStep { step: step.to_owned() };
-        let answer = crate::grpc::client(self.grpc()?).rotate_authority(request).await;
-        Ok(answer.map_err(|s| crate::grpc::explain(&self.host, &s))?.into_inner())
+        let response_value = crate::grpc::client(self.grpc()?).rotate_authority(request).await;
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner())
     }
 
-    /// The certificate with the authority behind it that is shown to the server, PEM; None where a token is.
+    /// Returns the client certificate chain as PEM, or `None` with token authentication.
     pub fn certificate(&self) -> Option<&str> {
         self.certificate.as_deref()
     }
 
-    /// A connection of one's own, for many requests one after the other.
-    pub async fn line(&self) -> anyhow::Result<Line> {
-        Ok(Line { api: self.clone(), sender: self.connect().await? })
+    /// Opens a persistent connection for sequential requests.
+    pub async fn open_connection(&self) -> anyhow::Result<ApiConnection> {
+        Ok(ApiConnection { api: self.clone(), sender: self.connect().await? })
     }
 
     async fn connect(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>> {
@@ -225,7 +228,7 @@ impl Api {
         Ok(sender)
     }
 
-    /// The same user at another server of the cluster.
+    /// Returns a client with the same credentials for another server of the cluster.
     pub fn at(&self, host: String) -> Api {
         Api { host, ..self.clone() }
     }
@@ -242,14 +245,14 @@ impl Api {
             .header("host", &self.host)
             .header("accept", accept)
             .header("user-agent", concat!("skiff/", env!("CARGO_PKG_VERSION")));
-        let request = self.acting.iter().fold(request, |request, (name, value)| request.header(name, value));
+        let request = self.impersonation.iter().fold(request, |request, (name, value)| request.header(name, value));
         match &self.token {
             Some(token) => request.header("authorization", format!("Bearer {token}")),
             None => request,
         }
     }
 
-    /// Sends a request and gives the answer as it is.
+    /// Sends a request and returns the raw response.
     pub async fn send(
         &self,
         method: &str,
@@ -265,23 +268,23 @@ impl Api {
         Ok(self.connect().await?.send_request(request).await?)
     }
 
-    /// The body of an answer in the form `accept`, to be read as it comes; a Status of failure is an error.
+    /// Streams a response body of media type `accept`. A failure Status becomes an error.
     pub async fn stream(&self, path: &str, accept: &str) -> anyhow::Result<Incoming> {
         let request = self.request("GET", path, accept).body(Full::new(Bytes::new()))?;
         let response = self.connect().await?.send_request(request).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        Err(refused(response).await?)
+        Err(response_error(response).await?)
     }
 
-    /// A document in the form `accept`.
+    /// Gets a JSON document of media type `accept`.
     pub async fn get_as(&self, path: &str, accept: &str) -> anyhow::Result<Value> {
         let bytes = self.stream(path, accept).await?.collect().await?.to_bytes();
-        serde_json::from_slice(&bytes).with_context(|| format!("the server's answer to GET {path} is not JSON"))
+        serde_json::from_slice(&bytes).with_context(|| format!("the response to GET {path} is not JSON"))
     }
 
-    /// Opens a WebSocket that speaks `protocol`.
+    /// Opens a WebSocket with subprotocol `protocol`.
     pub async fn websocket(&self, path: &str, protocol: &str) -> anyhow::Result<Socket> {
         let request = self
             .request("GET", path, "*/*")
@@ -293,15 +296,15 @@ impl Api {
             .body(Full::new(Bytes::new()))?;
         let response = self.connect().await?.send_request(request).await?;
         if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
-            return Err(refused(response).await?);
+            return Err(response_error(response).await?);
         }
         let upgraded = hyper::upgrade::on(response).await.context("upgrading the connection to a WebSocket")?;
         Ok(WebSocketStream::from_raw_socket(hyper_util::rt::TokioIo::new(upgraded), Role::Client, None).await)
     }
 
-    /// Sends a request; a Status of failure is an error with its message.
+    /// Sends a request and parses the response. A failure Status becomes an error.
     pub async fn call(&self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<Value> {
-        answer(self.send(method, path, media, body).await?).await
+        response_value(self.send(method, path, media, body).await?).await
     }
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -321,23 +324,23 @@ impl Api {
     }
 }
 
-/// A connection that is kept, for whoever makes many requests.
-pub struct Line {
+/// A persistent connection for clients that send many requests.
+pub struct ApiConnection {
     api: Api,
     sender: hyper::client::conn::http1::SendRequest<Full<Bytes>>,
 }
 
-impl Line {
-    /// Sends a request and gives the answer's document; a Status of failure is an error with its message.
+impl ApiConnection {
+    /// Sends a request and parses the response. A failure Status becomes an error.
     pub async fn call(&mut self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<Value> {
-        answer(self.send(method, path, media, body).await?).await
+        response_value(self.send(method, path, media, body).await?).await
     }
 
-    /// The same, for who only counts: the answer's bytes are read, and nothing is made of them.
+    /// Like `call`, but reads and discards the response body.
     pub async fn fetch(&mut self, method: &str, path: &str, media: &str, body: Bytes) -> anyhow::Result<()> {
         let response = self.send(method, path, media, body).await?;
         if !response.status().is_success() {
-            return Err(refused(response).await?);
+            return Err(response_error(response).await?);
         }
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
@@ -357,22 +360,22 @@ impl Line {
         if !body.is_empty() {
             request = request.header("content-type", media);
         }
-        self.sender.ready().await.with_context(|| format!("the connection for {method} {path} has ended"))?;
+        self.sender.ready().await.with_context(|| format!("the connection for {method} {path} is closed"))?;
         Ok(self.sender.send_request(request.body(Full::new(body))?).await?)
     }
 }
 
-/// The document of an answer, or the error that it stands for.
-async fn answer(response: http::Response<Incoming>) -> anyhow::Result<Value> {
+/// Parses a response into a document or an error.
+async fn response_value(response: http::Response<Incoming>) -> anyhow::Result<Value> {
     if !response.status().is_success() {
-        return Err(refused(response).await?);
+        return Err(response_error(response).await?);
     }
     let bytes = response.into_body().collect().await?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))))
 }
 
-/// Whom the user of a kubeconfig acts as (`as`, `as-uid`, `as-groups`, `as-user-extra`), in headers.
-fn acting_as(user: &Value) -> Vec<(String, String)> {
+/// Converts a kubeconfig user's `as`, `as-uid`, `as-groups` and `as-user-extra` to impersonation headers.
+fn impersonation_headers(user: &Value) -> Vec<(String, String)> {
     let texts = |value: &Value| -> Vec<String> {
         let list = value.as_array().cloned().unwrap_or_default();
         list.iter().filter_map(Value::as_str).map(String::from).collect()
@@ -388,15 +391,15 @@ fn acting_as(user: &Value) -> Vec<(String, String)> {
     headers
 }
 
-/// The error that an answer of failure stands for.
-async fn refused(response: http::Response<Incoming>) -> anyhow::Result<anyhow::Error> {
+/// Converts a failure response to an error.
+async fn response_error(response: http::Response<Incoming>) -> anyhow::Result<anyhow::Error> {
     let code = response.status().as_u16();
     let bytes = response.into_body().collect().await?.to_bytes();
     let status = serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes)));
     Ok(ApiError { code, status }.into())
 }
 
-/// What the API said in place of yes.
+/// An error response from the API server.
 #[derive(Debug)]
 pub struct ApiError {
     pub code: u16,

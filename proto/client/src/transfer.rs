@@ -1,28 +1,28 @@
-//! An image's archive on its way over gRPC: a thread's writer becomes chunks, and chunks become a thread's reader.
+//! Image archive streaming over gRPC, bridging blocking readers and writers to chunk channels.
 //!
-//! Agents take images from servers with it, and servers from each other.
+//! Agents use it to fetch images from servers, and servers to fetch from each other.
 
 use crate::grpc;
 use anyhow::Context as _;
 use skiff_proto::fleet as pb;
-use skiff_runtime::image::{Digest, Meter, Named};
+use skiff_runtime::image::{Digest, NamedManifest, ProgressMeter};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-/// A server holds about ten of them for each node that fetches.
+/// A server buffers about ten chunks for each fetching node.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks under way at once: what a slow disk or a slow network may hold in memory.
-const CHUNKS: usize = 4;
+/// Maximum chunks in flight, which bounds memory use with a slow disk or network.
+const MAX_CHUNKS_IN_FLIGHT: usize = 4;
 
-/// What `write` writes, in chunks; it ends early if the reader goes.
+/// Streams the output of `write` as chunks. Stops early if the receiver is dropped.
 fn chunks(
     what: String,
     write: impl FnOnce(&mut dyn Write) -> skiff_runtime::Result<()> + Send + 'static,
 ) -> mpsc::Receiver<pb::ImageChunk> {
-    let (send, receive) = mpsc::channel(CHUNKS);
+    let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
     tokio::task::spawn_blocking(move || {
         let mut writer = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter { send });
         if let Err(e) = write(&mut writer) {
@@ -32,13 +32,13 @@ fn chunks(
     receive
 }
 
-/// The archive of an image that `store` holds unpacked, under these full names alone.
+/// Streams the archive of an unpacked image, tagged only with these full names.
 pub fn send_as(store: &ImageStore, reference: String, names: Vec<String>) -> mpsc::Receiver<pb::ImageChunk> {
     let (store, image) = (store.clone(), reference.clone());
     chunks(reference, move |to| store.export_as(&image, Some(&names), to))
 }
 
-/// The archive of what `store` keeps packed below a manifest, but for what the receiver has.
+/// Streams the packed blobs under a manifest, except those that the receiver has.
 pub fn send_packed(
     store: &ImageStore,
     root: Digest,
@@ -46,11 +46,11 @@ pub fn send_packed(
     without: BTreeSet<Digest>,
 ) -> mpsc::Receiver<pb::ImageChunk> {
     let store = store.clone();
-    chunks(name.clone(), move |to| store.send_out(&root, &[name], &without, to))
+    chunks(name.clone(), move |to| store.export_closure(&root, &[name], &without, to))
 }
 
-/// Takes an archive that comes in chunks by `read`, which reads it on a thread.
-pub async fn take<T: Send + 'static>(
+/// Runs `read` on a blocking thread over an archive that arrives in chunks.
+pub async fn read_archive<T: Send + 'static>(
     store: &ImageStore,
     chunks: mpsc::Receiver<pb::ImageChunk>,
     read: impl FnOnce(&ImageStore, ChunkReader) -> skiff_runtime::Result<T> + Send + 'static,
@@ -60,55 +60,63 @@ pub async fn take<T: Send + 'static>(
     Ok(tokio::task::spawn_blocking(move || read(&store, reader)).await??)
 }
 
-/// Copies an image that the server behind `channel` keeps (and told of, when it was asked for this one) into `store`, packed and unpacked.
-pub async fn fetch(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<ImageRecord>> {
-    // What is here now must be here still when the rest has come.
+/// Copies the image that `record` describes from the server behind `channel` into `store`, packed and unpacked.
+pub async fn fetch(store: &ImageStore, channel: Channel, record: &pb::ImageRecord) -> anyhow::Result<Vec<ImageRecord>> {
+    // Existing blobs must not be collected while the rest is downloaded.
     let _writing = store.writing();
-    let request = request(kept, store.architecture(), |blob| store.blob_bytes(blob).is_none());
+    let request = request(record, store.architecture(), |blob| store.blob_bytes(blob).is_none());
     receive(store, channel, request, None, |store, archive| store.import(archive)).await
 }
 
-/// The same for everything that its name stands for, to be kept for others.
-pub async fn fetch_packed(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<Named>> {
+/// Copies the packed blobs of all platforms of an image, to serve them to others.
+pub async fn fetch_packed(
+    store: &ImageStore,
+    channel: Channel,
+    record: &pb::ImageRecord,
+) -> anyhow::Result<Vec<NamedManifest>> {
     let _writing = store.writing();
-    let request = request(kept, "", |blob| store.blob_bytes(blob).is_none());
-    receive(store, channel, request, None, |store, archive| store.take_in(archive)).await
+    let request = request(record, "", |blob| store.blob_bytes(blob).is_none());
+    receive(store, channel, request, None, |store, archive| store.import_blobs(archive)).await
 }
 
-/// The same for a node: the server says what the image is, other nodes give the layers that they have, and the server the rest.
+/// Fetches an image for a node: the manifest from the server, layers from peers where possible, and the rest from the
+/// server.
 pub async fn fetch_unpacked(
     store: &ImageStore,
     channel: Channel,
-    kept: &pb::ImageRecord,
-    meter: &Meter<'_>,
+    record: &pb::ImageRecord,
+    meter: &ProgressMeter<'_>,
 ) -> anyhow::Result<ImageRecord> {
     let (writing, architecture) = (store.writing(), store.architecture());
-    // An older server names an index, and not which of the blobs is the manifest: all of them come then.
-    let is_told = kept.blobs.contains(&kept.manifest);
-    let documents =
-        request(kept, architecture, |blob| !is_told || blob.as_str() == kept.manifest || blob.as_str() == kept.digest);
-    let mut named = receive(store, channel.clone(), documents, None, |store, archive| store.take_in(archive)).await?;
+    // An older server reports an index without identifying the manifest blob, so all blobs are fetched.
+    let lists_manifest = record.blobs.contains(&record.manifest);
+    let documents = request(record, architecture, |blob| {
+        !lists_manifest || blob.as_str() == record.manifest || blob.as_str() == record.digest
+    });
+    let mut named =
+        receive(store, channel.clone(), documents, None, |store, archive| store.import_blobs(archive)).await?;
     let (manifest, names) = named.pop().context("the server sent no image")?;
-    let missing = store.ask_peers(&manifest, meter).await?;
+    let missing = store.fetch_from_peers(&manifest, meter).await?;
     if !missing.is_empty() {
-        let rest = request(kept, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));
-        receive(store, channel, rest, Some(meter), move |store, archive| store.take_layers(archive, &missing)).await?;
+        let rest = request(record, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));
+        receive(store, channel, rest, Some(meter), move |store, archive| store.import_layers(archive, &missing))
+            .await?;
         meter.count(|progress| progress.layers = progress.layers_total);
     }
     let store = store.clone();
     let add = move || {
-        // It goes on when nobody waits for it any more.
+        // The task continues after cancellation, so it holds the guard.
         let _writing = writing;
         store.add(&manifest, &names)
     };
     Ok(tokio::task::spawn_blocking(add).await??)
 }
 
-fn request(kept: &pb::ImageRecord, architecture: &str, is_wanted: impl Fn(&Digest) -> bool) -> pb::ImageRequest {
-    let spared = kept.blobs.iter().filter(|text| Digest::parse(text).is_ok_and(|blob| !is_wanted(&blob)));
+fn request(record: &pb::ImageRecord, architecture: &str, is_wanted: impl Fn(&Digest) -> bool) -> pb::ImageRequest {
+    let skipped = record.blobs.iter().filter(|text| Digest::parse(text).is_ok_and(|blob| !is_wanted(&blob)));
     pb::ImageRequest {
-        reference: kept.reference.clone(),
-        have: spared.cloned().collect(),
+        reference: record.reference.clone(),
+        have: skipped.cloned().collect(),
         architecture: architecture.to_owned(),
     }
 }
@@ -117,12 +125,12 @@ async fn receive<T: Send + 'static>(
     store: &ImageStore,
     channel: Channel,
     request: pb::ImageRequest,
-    meter: Option<&Meter<'_>>,
+    meter: Option<&ProgressMeter<'_>>,
     read: impl FnOnce(&ImageStore, ChunkReader) -> skiff_runtime::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let reference = request.reference.clone();
     let mut stream = grpc::client(channel).image(request).await?.into_inner();
-    let (send, receive) = mpsc::channel(CHUNKS);
+    let (send, receive) = mpsc::channel(MAX_CHUNKS_IN_FLIGHT);
     let copy = async move {
         while let Some(chunk) = stream.message().await? {
             if let Some(meter) = meter {
@@ -134,12 +142,12 @@ async fn receive<T: Send + 'static>(
         }
         Ok::<_, tonic::Status>(())
     };
-    let (copied, taken) = tokio::join!(copy, take(store, receive, read));
+    let (copied, taken) = tokio::join!(copy, read_archive(store, receive, read));
     copied.with_context(|| format!("receiving the image {reference}"))?;
     taken
 }
 
-/// Chunks as a reader, for a thread.
+/// A blocking reader over a chunk channel.
 pub struct ChunkReader {
     chunks: mpsc::Receiver<pb::ImageChunk>,
     current: bytes::Bytes,

@@ -1,4 +1,4 @@
-//! Calls to a driver, which is anybody's program: each ends in time, and what it says is cut short before it is passed on.
+//! gRPC client utilities for calling untrusted CSI drivers: every call has a timeout, and error messages are truncated.
 
 use hyper_util::rt::TokioIo;
 use std::path::Path;
@@ -13,82 +13,86 @@ skiff_types::message_error! {
     ConnectError
 }
 
-/// As long as a kubelet waits: a large disk may be formatted meanwhile.
-const CALL_MAX: Duration = Duration::from_secs(120);
-/// With what stands around them they fit the 1024 bytes of an attachment's error.
-const WORDS_BYTES_MAX: usize = 600;
+/// Matches the kubelet, because a call may format a large disk.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// With its context, a message must fit the 1024-byte limit of an attachment's error.
+const MESSAGE_BYTES_MAX: usize = 600;
 
-/// Why a call gave nothing.
+/// A failed driver call.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Failure {
+pub struct DriverError {
     pub message: String,
-    /// The driver has not done it and is not at it any more. Otherwise nobody knows.
+    /// The operation did not happen and is not in progress. Otherwise the outcome is unknown.
     pub is_final: bool,
 }
 
-impl Failure {
-    /// Nobody knows what the driver did.
-    pub fn open(message: String) -> Failure {
-        Failure { message, is_final: false }
+impl DriverError {
+    /// A failure with an unknown outcome.
+    pub fn uncertain(message: String) -> DriverError {
+        DriverError { message, is_final: false }
     }
 
-    /// It was not done.
-    pub fn refused(message: impl Into<String>) -> Failure {
-        Failure { message: message.into(), is_final: true }
+    /// A failure in which the operation did not happen.
+    pub fn definite(message: impl Into<String>) -> DriverError {
+        DriverError { message: message.into(), is_final: true }
     }
 
-    fn of(method: &str, status: &Status) -> Failure {
+    fn of(method: &str, status: &Status) -> DriverError {
         let code = status.code();
         let is_broken = std::error::Error::source(status).is_some();
-        let may_go_on = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Aborted);
-        let message = format!("{method}: rpc error: code = {code:?} desc = {}", short(status.message()));
-        Failure { message, is_final: !is_broken && !may_go_on }
+        let may_continue = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Aborted);
+        let message = format!("{method}: rpc error: code = {code:?} desc = {}", sanitize(status.message()));
+        DriverError { message, is_final: !is_broken && !may_continue }
     }
 }
 
-impl From<Failure> for String {
-    fn from(failure: Failure) -> String {
+impl From<DriverError> for String {
+    fn from(failure: DriverError) -> String {
         failure.message
     }
 }
 
-/// A driver's words, fit for an event and a terminal.
-pub fn short(words: &str) -> String {
-    words[..words.floor_char_boundary(WORDS_BYTES_MAX)].replace(char::is_control, " ")
+/// Truncates a driver's message and removes control characters.
+pub fn sanitize(text: &str) -> String {
+    text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].replace(char::is_control, " ")
 }
 
-/// The answer to a call.
-pub async fn ask<T>(method: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Failure> {
-    let late = |_| Status::deadline_exceeded(format!("the driver did not answer within {} s", CALL_MAX.as_secs()));
-    let answer = tokio::time::timeout(CALL_MAX, call).await.map_err(late).flatten();
-    answer.map(Response::into_inner).map_err(|status| Failure::of(method, &status))
+/// Awaits a call with a timeout.
+pub async fn call_driver<T>(
+    method: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, DriverError> {
+    let late = |_| Status::deadline_exceeded(format!("the driver did not respond within {} s", CALL_TIMEOUT.as_secs()));
+    let response = tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late).flatten();
+    response.map(Response::into_inner).map_err(|status| DriverError::of(method, &status))
 }
 
-/// The same of one that undoes something on the node: of a volume that is no more, nothing is to be undone.
-pub async fn undo<T>(method: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<(), Failure> {
+/// Like [`call_driver`], for cleanup calls, where `NotFound` counts as success.
+pub async fn undo<T>(method: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<(), DriverError> {
     let undone = async {
         match call.await {
             Err(status) if status.code() != Code::NotFound => Err(status),
             _ => Ok(Response::new(())),
         }
     };
-    ask(method, undone).await
+    call_driver(method, undone).await
 }
 
-/// gRPC over a connection that is there already, for as long as that lasts.
-pub fn over(connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Channel {
+/// A gRPC channel over an existing connection, which does not reconnect.
+pub fn channel_over(connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Channel {
     let mut connection = Some(TokioIo::new(connection));
     let once = tower::service_fn(move |_: Uri| {
-        std::future::ready(connection.take().ok_or_else(|| std::io::Error::other("the driver has hung up")))
+        std::future::ready(connection.take().ok_or_else(|| std::io::Error::other("the driver closed the connection")))
     });
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(once)
 }
 
-/// A connection to a socket, by way of its directory: the whole path may be longer than an address can be (unix(7)).
+/// Connects to a socket through its directory's descriptor, because the full path may exceed the address limit
+/// (unix(7)).
 pub async fn connect(socket: &Path) -> Result<UnixStream, ConnectError> {
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::OpenOptionsExt as _;
-    let fail = |error| format!("connecting to {}: {error}; see that the driver's pod runs", socket.display());
+    let fail = |error| format!("connecting to {}: {error}; check that the driver's pod is running", socket.display());
     let parent = socket.parent().unwrap_or(socket);
     let dir = std::fs::File::options().read(true).custom_flags(nix::libc::O_DIRECTORY).open(parent).map_err(fail)?;
     let near = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
@@ -100,9 +104,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_still_happen_is_not_final() {
+    fn uncertain_errors_are_not_final() {
         let check = |status: Status, expect: bool| {
-            let failure = Failure::of("CreateVolume", &status);
+            let failure = DriverError::of("CreateVolume", &status);
             assert_eq!(failure.is_final, expect, "{}", failure.message);
             assert!(failure.message.len() < 700 && !failure.message.contains('\x1b'));
         };

@@ -3,15 +3,15 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 pub mod calls;
-pub mod terms;
+pub mod convert;
 
-/// The messages and services of drivers.
+/// Generated CSI messages and services.
 pub mod csi {
     #![allow(clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("csi.v1");
 }
 
-/// Those of who registers them.
+/// Generated plugin registration messages and services.
 pub mod registration {
     #![allow(clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("pluginregistration");

@@ -1,4 +1,4 @@
-//! The cluster's certificate authority: one key that every server holds, and the certificates that it gives out.
+//! The cluster CA: one key that every server holds, and the certificates that it issues.
 
 use crate::Error;
 use jiff::{SignedDuration, Timestamp};
@@ -9,40 +9,40 @@ use rcgen::{
 use sha2::{Digest as _, Sha256};
 use std::net::IpAddr;
 
-/// The name in every server's certificate by which peers and agents know it: a role, never an address.
+/// The name in every server certificate, which peers and agents verify. It identifies the role, not an address.
 pub const SERVER_NAME: &str = "server.skiff.internal";
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const CA_LIFE: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// How long certificates of servers, nodes and users are good unless [`Ca::with_leaf_life`] says otherwise: 365 days.
-/// They are renewed at half of it (see [`Pair::renewal_due`]).
+/// The default lifetime of server, node and user certificates: 365 days. [`Ca::with_leaf_life`] overrides it. They are
+/// renewed at half their lifetime (see [`CertPair::renewal_due`]).
 pub const LEAF_LIFE: SignedDuration = SignedDuration::from_hours(365 * 24);
 
 /// A certificate and its key, PEM.
 #[derive(Clone)]
-pub struct Pair {
+pub struct CertPair {
     pub certificate: String,
     pub key: String,
 }
 
-impl std::fmt::Debug for Pair {
-    /// Without the key.
+impl std::fmt::Debug for CertPair {
+    /// Omits the key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Pair({}, ...)", self.certificate)
+        write!(f, "CertPair({}, ...)", self.certificate)
     }
 }
 
-/// The authority.
+/// The cluster CA.
 pub struct Ca {
-    pair: Pair,
+    pair: CertPair,
     pub(crate) issuer: Issuer<'static, KeyPair>,
     leaf_life: SignedDuration,
 }
 
-/// Whose certificate it is.
+/// The subject of a certificate.
 #[derive(Clone, Debug)]
 pub enum Subject {
-    /// A control-plane server, with the addresses and names under which clients find its API.
+    /// A control-plane server, with the names and addresses of its API.
     Server { name: String, names: Vec<String>, addresses: Vec<IpAddr> },
     /// A node's agent: the user `system:node:NAME` in the group `system:nodes`.
     Node { name: String },
@@ -50,15 +50,15 @@ pub enum Subject {
     User { name: String, group: Option<String> },
 }
 
-/// From when until when a certificate made at `now` is good, to the second.
+/// The validity period of a certificate issued at `now`, in whole seconds.
 ///
-/// It begins a little in the past, for machines whose clocks are behind: a tenth of its life, a day at most, so that
-/// half of a short life is still ahead when the certificate is made.
+/// It is backdated for clock skew by a tenth of its lifetime, at most a day, so that even a short-lived certificate is
+/// not due for renewal when it is issued.
 pub(crate) fn validity(
     now: Timestamp,
     life: SignedDuration,
 ) -> Result<(time::OffsetDateTime, time::OffsetDateTime), Error> {
-    let bad = || Error::BadLife(life);
+    let bad = || Error::BadLifetime(life);
     if life < SignedDuration::from_secs(1) {
         return Err(bad());
     }
@@ -70,11 +70,11 @@ pub(crate) fn validity(
 }
 
 impl Ca {
-    /// A new authority.
+    /// Generates a new CA.
     pub fn generate() -> Result<Ca, Error> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
-        // The hash in a name keeps two clusters' authorities apart in a browser or a trust store.
+        // The hash in the name distinguishes different clusters' CAs in a browser or trust store.
         let id = hex::encode(Sha256::digest(key.public_key_raw()))[..12].to_owned();
         params.distinguished_name.push(DnType::CommonName, format!("skiff-ca-{id}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -82,53 +82,53 @@ impl Ca {
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
         (params.not_before, params.not_after) = validity(Timestamp::now(), CA_LIFE)?;
         let certificate = params.self_signed(&key)?.pem();
-        Ca::load(Pair { certificate, key: key.serialize_pem() })
+        Ca::load(CertPair { certificate, key: key.serialize_pem() })
     }
 
-    /// An authority from its PEM files. While one takes another's place there are the certificates of both: the one that the key is of issues.
+    /// Loads a CA from PEM. During a rotation there are two certificates, and the one that matches the key issues.
     ///
     /// # Errors
-    /// The texts are no certificates and key, or the key is of none of them.
-    pub fn load(pair: Pair) -> Result<Ca, Error> {
+    /// The input is not valid PEM, or the key matches no certificate.
+    pub fn load(pair: CertPair) -> Result<Ca, Error> {
         let key = KeyPair::from_pem(&pair.key)?;
         let is_ours = |pem: &String| {
             let parsed = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok();
             let certificate = parsed.as_ref().and_then(|(_, pem)| pem.parse_x509().ok());
             certificate.is_some_and(|c| c.public_key().subject_public_key.data.as_ref() == key.public_key_raw())
         };
-        let certificate = each(&pair.certificate).into_iter().find(is_ours).ok_or(Error::OtherKey)?;
+        let certificate = split_certificates(&pair.certificate).into_iter().find(is_ours).ok_or(Error::KeyMismatch)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
-        Ok(Ca { pair: Pair { certificate, key: pair.key }, issuer, leaf_life: LEAF_LIFE })
+        Ok(Ca { pair: CertPair { certificate, key: pair.key }, issuer, leaf_life: LEAF_LIFE })
     }
 
-    /// The same authority, whose certificates for others are good for `life` (a second at least).
+    /// Sets the lifetime of issued certificates, which must be at least one second.
     #[must_use]
     pub fn with_leaf_life(self, life: SignedDuration) -> Ca {
         Ca { leaf_life: life, ..self }
     }
 
-    pub fn pair(&self) -> &Pair {
+    pub fn pair(&self) -> &CertPair {
         &self.pair
     }
 
-    /// The authority's certificate, PEM.
+    /// The CA certificate in PEM.
     pub fn certificate(&self) -> &str {
         &self.pair.certificate
     }
 
-    /// A key and a certificate for `subject`.
-    pub fn issue(&self, subject: &Subject) -> Result<Pair, Error> {
+    /// Issues a new key and certificate for `subject`.
+    pub fn issue(&self, subject: &Subject) -> Result<CertPair, Error> {
         let key = KeyPair::generate()?;
-        Ok(Pair { certificate: self.sign(subject, &key)?, key: key.serialize_pem() })
+        Ok(CertPair { certificate: self.sign(subject, &key)?, key: key.serialize_pem() })
     }
 
-    /// A certificate for `subject` and a key (PEM) that it has already.
-    pub fn issue_for(&self, subject: &Subject, key: &str) -> Result<Pair, Error> {
+    /// Issues a certificate for `subject` and its existing key (PEM).
+    pub fn issue_for(&self, subject: &Subject, key: &str) -> Result<CertPair, Error> {
         let certificate = self.sign(subject, &KeyPair::from_pem(key)?)?;
-        Ok(Pair { certificate, key: key.to_owned() })
+        Ok(CertPair { certificate, key: key.to_owned() })
     }
 
-    /// A certificate for the key of a signing request (PEM). Only the key is taken from the request: the names are ours to give.
+    /// Issues a certificate for the key in a CSR (PEM). The names come from `subject`, never from the request.
     pub fn sign_request(&self, subject: &Subject, request: &str) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
         self.sign(subject, &request.public_key)
@@ -159,18 +159,18 @@ impl Ca {
             Subject::User { name: user, group } => name(user, group.as_deref()),
         }
         let certificate = params.signed_by(key, &self.issuer)?;
-        // The authority travels behind the leaf, so that a joining machine can compare its hash with the token's.
+        // Append the CA certificate, so that a joining machine can compare its hash with the token's.
         Ok(format!("{}{}", certificate.pem(), self.pair.certificate))
     }
 
-    /// The hash that tokens carry: SHA-256 of the authority's certificate (DER), hexadecimal.
+    /// The hash in join tokens: hexadecimal SHA-256 of the CA certificate (DER).
     pub fn hash(&self) -> Result<String, Error> {
         hash(&self.pair.certificate)
     }
 }
 
-impl Pair {
-    /// Whether half of the certificate's life is over. A certificate that cannot be read is due at once.
+impl CertPair {
+    /// Whether half of the certificate's lifetime has passed. An unparsable certificate is due at once.
     pub fn renewal_due(&self) -> bool {
         self.renewal_due_at(Timestamp::now())
     }
@@ -179,14 +179,14 @@ impl Pair {
         self.half_life().is_none_or(|half| now.as_second() > half)
     }
 
-    /// How long it is until then; nothing when it is due, or when the certificate cannot be read.
+    /// The time until renewal, or zero if it is due or the certificate is unparsable.
     pub fn renewal_in(&self) -> std::time::Duration {
         let left =
             self.half_life().map_or(0, |half| half.saturating_sub(Timestamp::now().as_second()).saturating_add(1));
         std::time::Duration::from_secs(u64::try_from(left).unwrap_or(0))
     }
 
-    /// The middle of the certificate's life, Unix seconds.
+    /// The midpoint of the certificate's lifetime, in Unix seconds.
     fn half_life(&self) -> Option<i64> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
@@ -196,7 +196,7 @@ impl Pair {
     }
 }
 
-/// A key and a signing request for it, PEM, for someone who does not hold the authority.
+/// Returns a key and a CSR for it in PEM, for a machine that does not hold the CA.
 pub fn request(key: Option<&str>) -> Result<(String, String), Error> {
     let key = match key {
         Some(pem) => KeyPair::from_pem(pem)?,
@@ -206,13 +206,13 @@ pub fn request(key: Option<&str>) -> Result<(String, String), Error> {
     Ok((key.serialize_pem(), request))
 }
 
-/// SHA-256 of the public key in a signing request: who a node is, whatever its name and address.
+/// SHA-256 of the public key in a CSR. It identifies a node independently of its name and address.
 pub fn request_key_hash(request: &str) -> Result<String, Error> {
     let request = CertificateSigningRequestParams::from_pem(request)?;
     Ok(hex::encode(Sha256::digest(request.public_key.der_bytes())))
 }
 
-/// The same hash of the key in a certificate (DER); None where it cannot be read.
+/// The same hash for the key in a certificate (DER), or None if it is unparsable.
 pub fn certificate_key_hash(der: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     Some(hex::encode(Sha256::digest(&certificate.public_key().subject_public_key.data)))
@@ -225,21 +225,23 @@ pub fn hash(pem: &str) -> Result<String, Error> {
     Ok(hex::encode(Sha256::digest(&der)))
 }
 
-/// The certificates of a PEM text, one by one.
-pub fn each(pem: &str) -> Vec<String> {
+/// Splits a PEM bundle into its certificates.
+pub fn split_certificates(pem: &str) -> Vec<String> {
     const END: &str = "-----END CERTIFICATE-----";
     let texts = pem.split_inclusive(END).filter(|text| text.contains(END));
     texts.map(|text| format!("{}\n", text.trim_start())).collect()
 }
 
-/// The hash of the authority that travels behind a certificate (PEM); None where there is none.
+/// The hash of the CA certificate that follows the leaf in a PEM chain, if any.
 pub fn issuer_hash(pem: &str) -> Option<String> {
-    hash(each(pem).get(1)?).ok()
+    hash(split_certificates(pem).get(1)?).ok()
 }
 
-/// Whom somebody trusts, and whose certificate they show, in one short text: equal for those who are equal in both.
-pub fn stance(trusted: &str, shown: &str) -> String {
-    let trusted: Vec<_> = each(trusted).iter().filter_map(|pem| hash(pem).ok()).map(|h| h[..16].to_owned()).collect();
+/// A short fingerprint of the trusted CAs and the issuer of the presented certificate, for comparing trust state
+/// between machines.
+pub fn trust_fingerprint(trusted: &str, shown: &str) -> String {
+    let trusted: Vec<_> =
+        split_certificates(trusted).iter().filter_map(|pem| hash(pem).ok()).map(|h| h[..16].to_owned()).collect();
     let shown = issuer_hash(shown).map_or_else(|| "nobody".to_owned(), |h| h[..16].to_owned());
     format!("{}/{shown}", trusted.join("+"))
 }
@@ -263,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_authority_outlives_its_process_and_its_hash_stays() {
+    fn reloaded_ca_has_the_same_hash() {
         let ca = Ca::generate().unwrap();
         let again = Ca::load(ca.pair().clone()).unwrap();
         assert_eq!(ca.hash().unwrap(), again.hash().unwrap());
@@ -271,39 +273,43 @@ mod tests {
     }
 
     #[test]
-    fn of_several_certificates_the_one_with_the_key_issues() {
+    fn certificate_matching_the_key_issues() {
         let (old, new) = (Ca::generate().unwrap(), Ca::generate().unwrap());
         let both = format!("{}{}", old.certificate(), new.certificate());
         let subject = Subject::Node { name: "n1".into() };
         for ca in [&old, &new] {
-            let loaded = Ca::load(Pair { certificate: both.clone(), key: ca.pair().key.clone() }).unwrap();
+            let loaded = Ca::load(CertPair { certificate: both.clone(), key: ca.pair().key.clone() }).unwrap();
             assert_eq!(loaded.certificate(), ca.certificate());
             let issued = loaded.issue(&subject).unwrap().certificate;
             assert_eq!(issuer_hash(&issued), ca.hash().ok());
             let (a, b) = (&old.hash().unwrap()[..16], &new.hash().unwrap()[..16]);
-            assert_eq!(stance(&both, &issued), format!("{a}+{b}/{}", &ca.hash().unwrap()[..16]));
+            assert_eq!(trust_fingerprint(&both, &issued), format!("{a}+{b}/{}", &ca.hash().unwrap()[..16]));
         }
         let key = Ca::generate().unwrap().pair().key.clone();
-        assert!(matches!(Ca::load(Pair { certificate: both, key }), Err(Error::OtherKey)));
+        assert!(matches!(Ca::load(CertPair { certificate: both, key }), Err(Error::KeyMismatch)));
     }
 
     #[test]
-    fn a_request_keeps_its_key_and_gets_the_name_that_we_give() {
+    fn signed_request_keeps_key_and_gets_assigned_name() {
         let ca = Ca::generate().unwrap();
         let (key, first) = request(None).unwrap();
         let (_, second) = request(Some(&key)).unwrap();
         assert_eq!(request_key_hash(&first).unwrap(), request_key_hash(&second).unwrap());
         let certificate = ca.sign_request(&Subject::Node { name: "n1".into() }, &first).unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).unwrap();
-        assert_eq!(certificate_key_hash(&pem.contents), request_key_hash(&first).ok(), "who it is of");
+        assert_eq!(
+            certificate_key_hash(&pem.contents),
+            request_key_hash(&first).ok(),
+            "the certificate has the request's key"
+        );
         let subject = pem.parse_x509().unwrap().subject().to_string();
         assert!(subject.contains("CN=system:node:n1") && subject.contains("O=system:nodes"), "{subject}");
     }
 
     #[test]
-    fn a_life_is_kept_to_the_second() {
+    fn validity_is_exact_to_the_second() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        // Life, seconds in the past at which it begins (a part of a second counts as one: never too late).
+        // Lifetime and backdating in seconds. Fractions round up, so a certificate never starts too late.
         for (life, before) in [(1, 1), (20, 2), (3600, 360), (365 * 86_400, 86_400)] {
             let (from, to) = validity(now, SignedDuration::from_secs(life)).unwrap();
             assert_eq!(now.as_second() - from.unix_timestamp(), before, "life {life}");
@@ -324,7 +330,7 @@ mod tests {
             let now = made.checked_add(SignedDuration::from_secs(seconds)).unwrap();
             assert_eq!(pair.renewal_due_at(now), due, "{seconds} s after it was made");
         }
-        let unreadable = Pair { certificate: String::new(), key: String::new() };
+        let unreadable = CertPair { certificate: String::new(), key: String::new() };
         assert!(unreadable.renewal_due());
     }
 }

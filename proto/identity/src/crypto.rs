@@ -1,4 +1,4 @@
-//! The cryptography that all of this uses, and certificates and keys as it wants them, read from PEM.
+//! The rustls crypto provider, and PEM parsing of certificates and keys.
 
 use crate::Error;
 use rustls::RootCertStore;
@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::sync::Arc;
 
-/// Makes ring the process's cryptography. Call it first in main; more calls do nothing.
+/// Installs ring as the process's crypto provider. Call it first in main. Further calls do nothing.
 pub fn install_crypto() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }

@@ -1,8 +1,10 @@
-//! How a sealing key comes from one server to another through the store, which both write to, without lying in it in a form that anybody can read later.
+//! Transfers an encryption-at-rest key between servers through the store, without leaving it there in a form that can
+//! be decrypted later.
 //!
-//! Whoever lacks a key shows a public key that it made for this once ([`Ask`]); whoever has it answers with a public key of its own and the sealing key,
-//! sealed with what the two agree on (X25519, RFC 7748; HKDF-SHA256, RFC 5869). Both private halves are gone afterwards, so a copy of the store tells nothing,
-//! not even with the keys that come later. Only servers write where this is kept.
+//! A server that lacks a key publishes an ephemeral public key ([`KeyRequest`]). A server that has it responds with its
+//! own ephemeral public key and the encryption key, encrypted under their shared secret (X25519, RFC 7748; HKDF-SHA256,
+//! RFC 5869). Both private keys are then discarded, so a copy of the store reveals nothing, even together with later
+//! keys. Only servers can write these records.
 
 use crate::Error;
 use crate::sealing::{KeyId, SealingKey};
@@ -15,18 +17,18 @@ use serde::{Deserialize, Serialize};
 const PURPOSE: &[u8] = b"skiff: a sealing key is handed over";
 
 fn failed(what: &str) -> Error {
-    Error::SealingKeys(format!("a key could not be handed over: {what}"))
+    Error::SealingKeys(format!("key transfer failed: {what}"))
 }
 
-/// The private half of a question for keys; good for one answer.
-pub struct Ask {
+/// The private half of a key request, valid for one response.
+pub struct KeyRequest {
     private: EphemeralPrivateKey,
     public: Vec<u8>,
 }
 
-/// An answer: the key `id`, for whoever asked with the public key `to`.
+/// A response: the key `id`, encrypted for the requester's public key `to`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Given {
+pub struct KeyResponse {
     pub id: KeyId,
     pub to: Vec<u8>,
     from: Vec<u8>,
@@ -34,12 +36,13 @@ pub struct Given {
 }
 
 fn pair() -> Result<(EphemeralPrivateKey, Vec<u8>), Error> {
-    let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(|_| failed("no randomness"))?;
-    let public = private.compute_public_key().map_err(|_| failed("no public key"))?.as_ref().to_vec();
+    let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new())
+        .map_err(|_| failed("the random number generator failed"))?;
+    let public = private.compute_public_key().map_err(|_| failed("cannot compute the public key"))?.as_ref().to_vec();
     Ok((private, public))
 }
 
-/// What both sides compute: a cipher that is used once.
+/// The single-use cipher that both sides derive.
 fn cipher(private: EphemeralPrivateKey, theirs: &[u8], to: &[u8], from: &[u8]) -> Result<LessSafeKey, Error> {
     let theirs = UnparsedPublicKey::new(&X25519, theirs);
     let agreed = agree_ephemeral(private, &theirs, |shared| {
@@ -48,51 +51,51 @@ fn cipher(private: EphemeralPrivateKey, theirs: &[u8], to: &[u8], from: &[u8]) -
         let key = secret.expand(&bound, &AES_256_GCM).map(UnboundKey::from);
         key.map(LessSafeKey::new)
     });
-    agreed.ok().and_then(Result::ok).ok_or_else(|| failed("the other's public key is not one"))
+    agreed.ok().and_then(Result::ok).ok_or_else(|| failed("the peer's public key is invalid"))
 }
 
-/// The one value that this cipher seals needs no nonce of its own.
+/// A fixed nonce is safe, because each cipher encrypts only one value.
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-impl Ask {
+impl KeyRequest {
     /// # Errors
-    /// The system has no randomness to give.
-    pub fn new() -> Result<Ask, Error> {
-        pair().map(|(private, public)| Ask { private, public })
+    /// The system's random number generator failed.
+    pub fn new() -> Result<KeyRequest, Error> {
+        pair().map(|(private, public)| KeyRequest { private, public })
     }
 
-    /// What the others are shown.
+    /// The public key to publish.
     pub fn public(&self) -> &[u8] {
         &self.public
     }
 
-    /// The key that was given.
+    /// Decrypts the key in a response.
     ///
     /// # Errors
-    /// It was given to somebody else, or on the way to us it was changed.
-    pub fn take(self, given: &Given) -> Result<SealingKey, Error> {
-        let cipher = cipher(self.private, &given.from, &self.public, &given.from)?;
-        let mut sealed = given.sealed.clone();
+    /// The response is for another requester or was modified.
+    pub fn decrypt(self, response: &KeyResponse) -> Result<SealingKey, Error> {
+        let cipher = cipher(self.private, &response.from, &self.public, &response.from)?;
+        let mut sealed = response.sealed.clone();
         let opened = cipher.open_in_place(nonce(), Aad::from(PURPOSE), &mut sealed);
-        let text = opened.map_err(|_| failed("the answer does not open: it is for somebody else, or damaged"))?;
-        let key: SealingKey = serde_json::from_slice(text).map_err(|_| failed("the answer holds no key"))?;
-        if key.id == given.id { Ok(key) } else { Err(failed("the answer holds another key than it names")) }
+        let text = opened.map_err(|_| failed("cannot decrypt the response: it is for another server, or corrupt"))?;
+        let key: SealingKey = serde_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
+        if key.id == response.id { Ok(key) } else { Err(failed("the response contains a different key than it names")) }
     }
 }
 
-/// The answer to whoever shows the public key `to`.
+/// Encrypts `key` for the holder of the public key `to`.
 ///
 /// # Errors
-/// `to` is no public key.
-pub fn give(key: &SealingKey, to: &[u8]) -> Result<Given, Error> {
+/// `to` is not a valid public key.
+pub fn respond(key: &SealingKey, to: &[u8]) -> Result<KeyResponse, Error> {
     let (private, from) = pair()?;
     let cipher = cipher(private, to, to, &from)?;
-    let mut sealed = serde_json::to_vec(key).map_err(|_| failed("it cannot be written"))?;
+    let mut sealed = serde_json::to_vec(key).map_err(|_| failed("cannot serialize the key"))?;
     let done = cipher.seal_in_place_append_tag(nonce(), Aad::from(PURPOSE), &mut sealed);
-    done.map_err(|_| failed("it cannot be sealed"))?;
-    Ok(Given { id: key.id, to: to.to_vec(), from, sealed })
+    done.map_err(|_| failed("cannot encrypt the key"))?;
+    Ok(KeyResponse { id: key.id, to: to.to_vec(), from, sealed })
 }
 
 #[cfg(test)]
@@ -100,22 +103,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_asked_can_take_it() {
+    fn only_the_requester_can_decrypt() {
         let key = SealingKey::generate().unwrap();
-        let ask = Ask::new().unwrap();
-        let given = give(&key, ask.public()).unwrap();
-        let text = serde_json::to_string(&given).unwrap();
+        let ask = KeyRequest::new().unwrap();
+        let response = respond(&key, ask.public()).unwrap();
+        let text = serde_json::to_string(&response).unwrap();
         let inside = serde_json::to_string(&key).unwrap();
         assert!(!text.contains(&inside));
-        assert!(Ask::new().unwrap().take(&given).is_err(), "somebody else");
-        let mut renamed = given.clone();
+        assert!(KeyRequest::new().unwrap().decrypt(&response).is_err(), "another key must not decrypt it");
+        let mut renamed = response.clone();
         renamed.id = SealingKey::generate().unwrap().id;
-        let (again, other) = (Ask::new().unwrap(), Ask::new().unwrap());
-        assert!(again.take(&renamed).is_err());
-        assert_eq!(ask.take(&serde_json::from_str(&text).unwrap()).unwrap(), key);
-        assert!(give(&key, b"short").is_err());
-        // Agreed with nobody: all parties would compute zeroes.
-        assert!(give(&key, &[0; 32]).is_err());
+        let (again, other) = (KeyRequest::new().unwrap(), KeyRequest::new().unwrap());
+        assert!(again.decrypt(&renamed).is_err());
+        assert_eq!(ask.decrypt(&serde_json::from_str(&text).unwrap()).unwrap(), key);
+        assert!(respond(&key, b"short").is_err());
+        // A low-order point: every party would compute an all-zero secret.
+        assert!(respond(&key, &[0; 32]).is_err());
         let _ = other;
     }
 }

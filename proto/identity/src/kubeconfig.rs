@@ -62,7 +62,7 @@ fn entry(config: &Value, list: &str, what: &str, name: &Value) -> anyhow::Result
     match (name.as_str().filter(|name| !name.is_empty()), entries) {
         (None, []) => Ok(Value::Null),
         (None, [only]) => Ok(only[what].clone()),
-        (None, _) => bail!("{list} has several entries, and no current-context says which is meant"),
+        (None, _) => bail!("{list} has several entries, and current-context is not set"),
         (Some(name), _) => {
             let found = entries.iter().find(|entry| entry["name"] == name);
             found.map(|entry| entry[what].clone()).with_context(|| format!("{list} has no {name:?}"))

@@ -1,7 +1,8 @@
-//! Certificates that Go's `crypto/x509` accepts and webpki rejects, as common `openssl` commands issue them.
+//! TLS verification fallback for certificates that common `openssl` commands issue, which Go's `crypto/x509` accepts
+//! and webpki rejects.
 //!
-//! `openssl x509 -req` without extensions writes an X.509 version 1 certificate, and `openssl req -x509` marks even a leaf as a CA. Such a leaf is
-//! accepted where a trusted CA signed it directly.
+//! `openssl x509 -req` without extensions writes an X.509 version 1 certificate, and `openssl req -x509` marks even a
+//! leaf as a CA. Such a leaf is accepted if a trusted CA signed it directly.
 
 use crate::crypto::provider;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -21,7 +22,8 @@ fn parse<'d>(der: &'d CertificateDer<'_>) -> Option<X509Certificate<'d>> {
     x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
 }
 
-/// Whether `leaf` is of version 1 or marked as a CA, is valid now for that side, and was signed by one of `cas`. Host names are the caller's to check.
+/// Whether `leaf` is version 1 or marked as a CA, is currently valid for that side, and was signed by one of `cas`. The
+/// caller must check host names.
 pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'_>], now: UnixTime) -> bool {
     let now = i64::try_from(now.as_secs()).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     let (Some(leaf), Some(now)) = (parse(leaf), now) else { return false };

@@ -1,10 +1,10 @@
-//! The keys that seal what the store must not hold in the clear, and the sealed form.
+//! Encryption at rest ("sealing"): keys, key ring and the encrypted value format.
 //!
-//! A value is sealed with AES-256-GCM under a fresh random nonce, bound to the key of the store under which it lies: moved to another place,
-//! it does not open. NIST SP 800-38D (section 8.3) allows 2^32 values under one key with random nonces.
+//! Values are encrypted with AES-256-GCM and a random nonce. The store key is the associated data, so a value that is
+//! moved to another key fails to decrypt. NIST SP 800-38D (section 8.3) allows 2^32 values per key with random nonces.
 //!
-//! The sealed form is [`MARK`], one byte of version, the key's id (8 bytes), the nonce (12 bytes), and the ciphertext with its tag (16 bytes).
-//! The mark begins with a zero byte, with which no object's JSON begins.
+//! The format is [`MARK`], a version byte, the key ID (8 bytes), the nonce (12 bytes), and the ciphertext with its tag
+//! (16 bytes). The marker starts with a zero byte, which JSON never does.
 
 use crate::Error;
 use jiff::Timestamp;
@@ -16,14 +16,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What a sealed value begins with.
+/// The prefix of an encrypted value.
 const MARK: &[u8] = b"\0skiff-sealed";
 const VERSION: u8 = 1;
 const ID_BYTES: usize = 8;
 const KEY_BYTES: usize = 32;
 const HEAD_BYTES: usize = MARK.len() + 1 + ID_BYTES + NONCE_LEN;
 
-/// Names a key; says nothing of it.
+/// A random key identifier that reveals nothing about the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyId([u8; ID_BYTES]);
@@ -57,13 +57,11 @@ impl FromStr for KeyId {
     type Err = Error;
     fn from_str(text: &str) -> Result<KeyId, Error> {
         let bytes = hex::decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes
-            .map(KeyId)
-            .ok_or_else(|| Error::SealingKeys(format!("{text:?} is not a key's id (16 hexadecimal digits)")))
+        bytes.map(KeyId).ok_or_else(|| Error::SealingKeys(format!("{text:?} is not a key ID (16 hexadecimal digits)")))
     }
 }
 
-/// One key.
+/// An encryption key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealingKey {
     pub id: KeyId,
@@ -80,10 +78,10 @@ impl fmt::Debug for SealingKey {
 }
 
 impl SealingKey {
-    /// A new key.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// The system has no randomness to give.
+    /// Fails if the system random number generator fails.
     pub fn generate() -> Result<SealingKey, Error> {
         let (mut id, mut key) = ([0; ID_BYTES], [0; KEY_BYTES]);
         random(&mut id)?;
@@ -93,57 +91,57 @@ impl SealingKey {
 
     fn cipher(&self) -> Result<LessSafeKey, Error> {
         let unbound = UnboundKey::new(&AES_256_GCM, &self.key);
-        Ok(LessSafeKey::new(unbound.map_err(|_| Error::SealingKeys("a key of a wrong length".into()))?))
+        Ok(LessSafeKey::new(unbound.map_err(|_| Error::SealingKeys("invalid key length".into()))?))
     }
 }
 
 fn random(into: &mut [u8]) -> Result<(), Error> {
-    SystemRandom::new().fill(into).map_err(|_| Error::SealingKeys("the system gives no random bytes".into()))
+    SystemRandom::new().fill(into).map_err(|_| Error::SealingKeys("the system random number generator failed".into()))
 }
 
-/// The keys of one server: what `sealing.keys` holds.
+/// A server's encryption keys, as stored in `sealing.keys`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealingKeys {
-    /// The key that seals what is written now; None: nothing is sealed.
+    /// The key for new writes. `None` disables encryption.
     pub current: Option<KeyId>,
-    /// Every key that this server has, the current one among them.
+    /// All keys on this server, including the current one.
     keys: Vec<SealingKey>,
 }
 
 impl SealingKeys {
-    /// The keys of a new cluster: one, in use.
+    /// Generates the keys of a new cluster: a single current key.
     ///
     /// # Errors
-    /// The system has no randomness to give.
+    /// Fails if the system random number generator fails.
     pub fn generate() -> Result<SealingKeys, Error> {
         let key = SealingKey::generate()?;
         Ok(SealingKeys { current: Some(key.id), keys: vec![key] })
     }
 
-    /// Reads the text of a file.
+    /// Parses the key file.
     ///
     /// # Errors
-    /// It is not such a text, or names a current key that is not in it.
+    /// Fails if the text is malformed or the current key is missing from it.
     pub fn parse(text: &str) -> Result<SealingKeys, Error> {
-        // What the parser says quotes numbers and words of the text, which are keys.
+        // Omit the parser's message, which could quote key material.
         let keys: SealingKeys = serde_json::from_str(text)
-            .map_err(|e| Error::SealingKeys(format!("line {} of the text is not what was written", e.line())))?;
+            .map_err(|e| Error::SealingKeys(format!("the key file is malformed at line {}", e.line())))?;
         match keys.current {
-            Some(id) if !keys.holds(id) => {
-                Err(Error::SealingKeys(format!("the current key {id} is not among the keys")))
+            Some(id) if !keys.contains(id) => {
+                Err(Error::SealingKeys(format!("the current key {id} is missing from the key list")))
             }
             _ => Ok(keys),
         }
     }
 
-    /// The text of a file. Keep it as the authority's key.
+    /// Serializes the key file. Protect it like the CA key.
     pub fn text(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).unwrap_or_default();
         text.push('\n');
         text
     }
 
-    pub fn holds(&self, id: KeyId) -> bool {
+    pub fn contains(&self, id: KeyId) -> bool {
         self.get(id).is_some()
     }
 
@@ -151,49 +149,49 @@ impl SealingKeys {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// In the order in which they came.
+    /// Key IDs in the order in which they were added.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> {
         self.keys.iter().map(|key| key.id)
     }
 
-    /// Takes a key in; what is sealed stays sealed with the current one.
+    /// Adds a key without changing the current one.
     pub fn add(&mut self, key: SealingKey) {
-        if !self.holds(key.id) {
+        if !self.contains(key.id) {
             self.keys.push(key);
         }
     }
 
-    /// Forgets a key, unless it is the current one. What is sealed with it can be read no more.
-    pub fn forget(&mut self, id: KeyId) {
+    /// Removes a key unless it is the current one. Values encrypted with it become unreadable.
+    pub fn remove(&mut self, id: KeyId) {
         if self.current != Some(id) {
             self.keys.retain(|key| key.id != id);
         }
     }
 }
 
-/// Why a sealed value did not open.
+/// The reason that a value could not be decrypted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unopened {
+pub enum DecryptError {
     #[error(
-        "it is sealed with the key {0}, which this server does not have; put that key into server/sealing.keys from another server or a backup, or give it up (skiff sealing drop {0})"
+        "it is encrypted with the key {0}, which this server does not have; copy that key into server/sealing.keys from another server or a backup, or discard the data (skiff secrets-encrypt drop {0})"
     )]
     UnknownKey(KeyId),
     #[error(
-        "it is sealed with the key {0}, and does not open with it: it was changed, or moved here from another place (skiff sealing drop {0} deletes it)"
+        "it is encrypted with the key {0}, but decryption failed: it was modified or moved from another store key (skiff secrets-encrypt drop {0} deletes it)"
     )]
     Damaged(KeyId),
-    #[error("it is sealed in a form of a newer version")]
-    UnknownForm,
+    #[error("it is encrypted in a format from a newer version")]
+    UnknownFormat,
 }
 
-/// The keys in use, ready to seal and open. Clones are the same ring.
+/// The active keys and their ciphers. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Keyring {
-    ready: Arc<RwLock<Arc<Ready>>>,
+    ready: Arc<RwLock<Arc<Ciphers>>>,
 }
 
 #[derive(Default)]
-struct Ready {
+struct Ciphers {
     keys: SealingKeys,
     ciphers: BTreeMap<KeyId, LessSafeKey>,
 }
@@ -205,25 +203,27 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
+    /// Creates a key ring.
+    ///
     /// # Errors
-    /// A key cannot be used.
+    /// Fails if a key is invalid.
     pub fn new(keys: SealingKeys) -> Result<Keyring, Error> {
         let ring = Keyring::default();
         ring.replace(keys)?;
         Ok(ring)
     }
 
-    /// Uses these keys from now on.
+    /// Replaces the keys.
     ///
     /// # Errors
-    /// A key cannot be used; then the old ones stay.
+    /// Fails if a key is invalid, in which case the old keys remain.
     pub fn replace(&self, keys: SealingKeys) -> Result<(), Error> {
         let ciphers = keys.keys.iter().map(|key| Ok((key.id, key.cipher()?))).collect::<Result<_, Error>>()?;
-        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Ready { keys, ciphers });
+        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Ciphers { keys, ciphers });
         Ok(())
     }
 
-    fn ready(&self) -> Arc<Ready> {
+    fn ready(&self) -> Arc<Ciphers> {
         self.ready.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -231,11 +231,11 @@ impl Keyring {
         self.ready().keys.clone()
     }
 
-    /// Seals a value for a place. None: no key is in use, so it stays as it is.
+    /// Encrypts a value for a store key. Returns `None` if encryption is disabled.
     ///
     /// # Errors
-    /// The system has no randomness to give: nothing may be written then.
-    pub fn seal(&self, place: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    /// Fails if the system random number generator fails. The value must then not be written.
+    pub fn seal(&self, store_key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let ready = self.ready();
         let Some((id, cipher)) = ready.keys.current.and_then(|id| ready.ciphers.get_key_value(&id)) else {
             return Ok(None);
@@ -251,33 +251,35 @@ impl Keyring {
         let tag = cipher
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
-                Aad::from(place),
+                Aad::from(store_key),
                 sealed.get_mut(HEAD_BYTES..).unwrap_or_default(),
             )
-            .map_err(|_| Error::SealingKeys("the value is too large to be sealed".into()))?;
+            .map_err(|_| Error::SealingKeys("the value is too large to encrypt".into()))?;
         sealed.extend_from_slice(tag.as_ref());
         Ok(Some(sealed))
     }
 
-    /// Opens a value at its place. None: it is not sealed.
+    /// Decrypts a value stored under `store_key`. Returns `None` if it is not encrypted.
     ///
     /// # Errors
-    /// See [`Unopened`].
-    pub fn open(&self, place: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Unopened> {
+    /// See [`DecryptError`].
+    pub fn open(&self, store_key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, DecryptError> {
         let Some(rest) = value.strip_prefix(MARK) else { return Ok(None) };
-        let Some((nonce, id)) = head(rest) else { return Err(Unopened::UnknownForm) };
+        let Some((nonce, id)) = head(rest) else { return Err(DecryptError::UnknownFormat) };
         let ready = self.ready();
-        let cipher = ready.ciphers.get(&id).ok_or(Unopened::UnknownKey(id))?;
+        let cipher = ready.ciphers.get(&id).ok_or(DecryptError::UnknownKey(id))?;
         let mut inside = value.get(HEAD_BYTES..).unwrap_or_default().to_vec();
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let length =
-            cipher.open_in_place(nonce, Aad::from(place), &mut inside).map_err(|_| Unopened::Damaged(id))?.len();
+        let length = cipher
+            .open_in_place(nonce, Aad::from(store_key), &mut inside)
+            .map_err(|_| DecryptError::Damaged(id))?
+            .len();
         inside.truncate(length);
         Ok(Some(inside))
     }
 }
 
-/// With which key a value is sealed; None: it is not sealed, or in a form that is not known.
+/// The ID of the key that encrypted a value. `None` for plaintext or an unknown format.
 pub fn sealed_with(value: &[u8]) -> Option<KeyId> {
     head(value.strip_prefix(MARK)?).map(|(_, id)| id)
 }
@@ -289,7 +291,7 @@ fn head(after_mark: &[u8]) -> Option<([u8; NONCE_LEN], KeyId)> {
     (*version == VERSION).then_some((*nonce, KeyId(*id)))
 }
 
-/// A key as hexadecimal digits.
+/// Serializes a key as hexadecimal digits.
 mod digits {
     use super::KEY_BYTES;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
@@ -310,7 +312,7 @@ mod digits {
 mod tests {
     use super::*;
 
-    const PLACE: &[u8] = b"/registry/core/secrets/a/b";
+    const STORE_KEY: &[u8] = b"/registry/core/secrets/a/b";
     const PLAIN: &[u8] = br#"{"kind":"Secret"}"#;
 
     fn ring() -> Keyring {
@@ -318,53 +320,53 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_in_its_place_only() {
+    fn value_decrypts_only_under_its_store_key() {
         let ring = ring();
-        let sealed = ring.seal(PLACE, PLAIN).unwrap().unwrap();
+        let sealed = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
         let id = ring.keys().current.unwrap();
         assert_eq!(sealed_with(&sealed), Some(id));
         assert!(!sealed.windows(6).any(|w| w == b"Secret"));
-        assert_eq!(ring.open(PLACE, &sealed), Ok(Some(PLAIN.to_vec())));
-        assert_ne!(ring.seal(PLACE, PLAIN).unwrap().unwrap(), sealed, "each with a nonce of its own");
-        assert_eq!(ring.open(b"/registry/core/secrets/a/c", &sealed), Err(Unopened::Damaged(id)));
+        assert_eq!(ring.open(STORE_KEY, &sealed), Ok(Some(PLAIN.to_vec())));
+        assert_ne!(ring.seal(STORE_KEY, PLAIN).unwrap().unwrap(), sealed, "each encryption uses a new nonce");
+        assert_eq!(ring.open(b"/registry/core/secrets/a/c", &sealed), Err(DecryptError::Damaged(id)));
         for at in HEAD_BYTES - NONCE_LEN..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
-            assert_eq!(ring.open(PLACE, &changed), Err(Unopened::Damaged(id)), "byte {at}");
+            assert_eq!(ring.open(STORE_KEY, &changed), Err(DecryptError::Damaged(id)), "byte {at}");
         }
         for short in MARK.len()..sealed.len() {
-            assert!(ring.open(PLACE, &sealed[..short]).is_err(), "{short} bytes of it");
+            assert!(ring.open(STORE_KEY, &sealed[..short]).is_err(), "{short} bytes of it");
         }
-        assert_eq!(ring.open(PLACE, PLAIN), Ok(None), "what was never sealed is taken as it is");
+        assert_eq!(ring.open(STORE_KEY, PLAIN), Ok(None), "plaintext is passed through");
     }
 
     #[test]
-    fn old_keys_open_and_forgotten_ones_do_not() {
+    fn old_keys_decrypt_until_removed() {
         let ring = ring();
         let old = ring.keys().current.unwrap();
-        let sealed = ring.seal(PLACE, PLAIN).unwrap().unwrap();
+        let sealed = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
         let mut keys = ring.keys();
         let new = SealingKey::generate().unwrap();
         keys.add(new.clone());
         ring.replace(keys.clone()).unwrap();
         assert_eq!(
-            sealed_with(&ring.seal(PLACE, PLAIN).unwrap().unwrap()),
+            sealed_with(&ring.seal(STORE_KEY, PLAIN).unwrap().unwrap()),
             Some(old),
-            "a key that came is not yet in use"
+            "a newly added key is not yet active"
         );
         keys.current = Some(new.id);
         ring.replace(keys.clone()).unwrap();
-        assert_eq!(sealed_with(&ring.seal(PLACE, PLAIN).unwrap().unwrap()), Some(new.id));
-        assert_eq!(ring.open(PLACE, &sealed), Ok(Some(PLAIN.to_vec())));
-        keys.forget(new.id);
-        assert!(keys.holds(new.id), "the current key stays");
-        keys.forget(old);
+        assert_eq!(sealed_with(&ring.seal(STORE_KEY, PLAIN).unwrap().unwrap()), Some(new.id));
+        assert_eq!(ring.open(STORE_KEY, &sealed), Ok(Some(PLAIN.to_vec())));
+        keys.remove(new.id);
+        assert!(keys.contains(new.id), "the current key stays");
+        keys.remove(old);
         ring.replace(keys).unwrap();
-        assert_eq!(ring.open(PLACE, &sealed), Err(Unopened::UnknownKey(old)));
+        assert_eq!(ring.open(STORE_KEY, &sealed), Err(DecryptError::UnknownKey(old)));
     }
 
     #[test]
-    fn the_file_is_read_as_it_was_written_and_shows_no_key_elsewhere() {
+    fn key_file_round_trips_without_leaking_keys() {
         let keys = SealingKeys::generate().unwrap();
         let text = keys.text();
         assert_eq!(SealingKeys::parse(&text).unwrap(), keys);
@@ -381,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_key_nothing_is_sealed() {
-        assert_eq!(Keyring::default().seal(PLACE, PLAIN).unwrap(), None);
+    fn no_current_key_disables_encryption() {
+        assert_eq!(Keyring::default().seal(STORE_KEY, PLAIN).unwrap(), None);
     }
 }

@@ -1,13 +1,13 @@
-//! TLS configurations: what a server shows and asks for, and how a client decides whom it talks to.
+//! TLS server and client configurations.
 //!
-//! Peers and agents check the name of a role in the certificate ([`crate::SERVER_NAME`]), so an address can change without anything being
-//! issued anew. A machine that joins knows only the hash in its token: it accepts the one server whose chain ends in
-//! the authority with that hash.
+//! Peers and agents verify a role name in the certificate ([`crate::SERVER_NAME`]), so addresses can change without
+//! reissuing certificates. A joining node has only the CA hash from its token, and accepts a server whose chain
+//! includes the CA with that hash.
 
-use crate::anyone::Anyone;
-use crate::ca::Pair;
+use crate::ca::CertPair;
 use crate::crypto::provider;
-use crate::own::Own;
+use crate::insecure::AcceptAnyCert;
+use crate::reloadable::ReloadableCert;
 use crate::trust::Trust;
 use crate::{Error, SERVER_NAME};
 use rustls::client::WebPkiServerVerifier;
@@ -18,13 +18,14 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, S
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// A server that takes clients with a certificate of `ca`, and clients with none (their requests are judged by other means).
-pub fn server(ca: &str, own: &Pair) -> Result<Arc<ServerConfig>, Error> {
-    server_with(&Trust::new(ca)?, &Own::new(own.clone())?)
+/// A server configuration with optional client certificates from `ca`. Clients without one are authenticated by other
+/// means.
+pub fn server(ca: &str, own: &CertPair) -> Result<Arc<ServerConfig>, Error> {
+    server_with(&Trust::new(ca)?, &ReloadableCert::new(own.clone())?)
 }
 
-/// The same with a certificate and authorities that may be replaced meanwhile.
-pub fn server_with(trust: &Trust, own: &Own) -> Result<Arc<ServerConfig>, Error> {
+/// Like [`server`], with a certificate and CAs that can be replaced at run time.
+pub fn server_with(trust: &Trust, own: &ReloadableCert) -> Result<Arc<ServerConfig>, Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(trust.clone()))
@@ -33,23 +34,23 @@ pub fn server_with(trust: &Trust, own: &Own) -> Result<Arc<ServerConfig>, Error>
     Ok(Arc::new(config))
 }
 
-/// A client that trusts `ca`, with a certificate of its own where it has one. ALPN is left to the caller.
-pub fn client(ca: &str, own: Option<&Pair>) -> Result<ClientConfig, Error> {
-    let own = own.map(|own| Own::new(own.clone())).transpose()?;
+/// A client configuration that trusts `ca`, with an optional client certificate. The caller sets ALPN.
+pub fn client(ca: &str, own: Option<&CertPair>) -> Result<ClientConfig, Error> {
+    let own = own.map(|own| ReloadableCert::new(own.clone())).transpose()?;
     client_with(&Trust::new(ca)?, own.as_ref())
 }
 
-/// The same with a certificate and authorities that may be replaced meanwhile.
-pub fn client_with(trust: &Trust, own: Option<&Own>) -> Result<ClientConfig, Error> {
+/// Like [`client`], with a certificate and CAs that can be replaced at run time.
+pub fn client_with(trust: &Trust, own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
     client_by(Arc::new(trust.clone()), own)
 }
 
-/// A client that does not ask who answers it.
-pub fn client_of_anyone(own: Option<&Own>) -> Result<ClientConfig, Error> {
-    client_by(Arc::new(Anyone::default()), own)
+/// A client configuration that does not verify the server's certificate.
+pub fn insecure_client(own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
+    client_by(Arc::new(AcceptAnyCert::default()), own)
 }
 
-fn client_by(verifier: Arc<dyn ServerCertVerifier>, own: Option<&Own>) -> Result<ClientConfig, Error> {
+fn client_by(verifier: Arc<dyn ServerCertVerifier>, own: Option<&ReloadableCert>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -60,7 +61,7 @@ fn client_by(verifier: Arc<dyn ServerCertVerifier>, own: Option<&Own>) -> Result
     })
 }
 
-/// A client that trusts whichever server's chain ends in the authority with this hash.
+/// A client configuration that trusts the CA with this hash.
 pub fn joining_client(ca_hash: &str) -> Result<ClientConfig, Error> {
     let verifier = HashVerifier { ca_hash: ca_hash.to_owned(), provider: provider() };
     Ok(ClientConfig::builder_with_provider(provider())
@@ -70,7 +71,7 @@ pub fn joining_client(ca_hash: &str) -> Result<ClientConfig, Error> {
         .with_no_client_auth())
 }
 
-/// The name that clients inside the cluster check.
+/// The server name that in-cluster clients verify.
 pub fn server_name() -> ServerName<'static> {
     ServerName::try_from(SERVER_NAME).unwrap_or_else(|_| unreachable!("a constant DNS name"))
 }
@@ -91,9 +92,7 @@ impl ServerCertVerifier for HashVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let ours = intermediates.iter().find(|c| hex::encode(Sha256::digest(c)) == self.ca_hash).ok_or_else(|| {
-            rustls::Error::General(
-                "this server belongs to another cluster than the token: the hash of its authority differs".into(),
-            )
+            rustls::Error::General("this server belongs to another cluster than the token: its CA hash differs".into())
         })?;
         let mut roots = RootCertStore::empty();
         roots.add(ours.clone().into_owned())?;
@@ -132,7 +131,7 @@ mod tests {
     use crate::{Ca, Subject};
     use std::io::Write as _;
 
-    /// Runs a handshake in memory; the client's view of it.
+    /// Runs a handshake in memory and returns the client's result.
     fn handshake(client: ClientConfig, server: Arc<ServerConfig>) -> Result<(), String> {
         let mut client = rustls::ClientConnection::new(Arc::new(client), server_name()).unwrap();
         let mut server = rustls::ServerConnection::new(server).unwrap();
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joining_machine_accepts_the_tokens_cluster_and_no_other() {
+    fn joining_client_accepts_only_token_ca() {
         let (ours, theirs) = (Ca::generate().unwrap(), Ca::generate().unwrap());
         let subject = Subject::Server { name: "s1".into(), names: vec![], addresses: vec![] };
         let serve = |ca: &Ca| server(ca.certificate(), &ca.issue(&subject).unwrap()).unwrap();
@@ -162,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn one_authority_takes_anothers_place_while_connections_are_made() {
+    fn handshakes_succeed_during_ca_rotation() {
         let (old, new) = (Ca::generate().unwrap(), Ca::generate().unwrap());
         let subject = Subject::Server { name: "s1".into(), names: vec![], addresses: vec![] };
-        let issued = |ca: &Ca| Own::new(ca.issue(&subject).unwrap()).unwrap();
+        let issued = |ca: &Ca| ReloadableCert::new(ca.issue(&subject).unwrap()).unwrap();
         let (trust, server_own, client_own) = (Trust::new(old.certificate()).unwrap(), issued(&old), issued(&old));
         let server = server_with(&trust, &server_own).unwrap();
-        let dial = |own: &Own| handshake(client_with(&trust, Some(own)).unwrap(), server.clone());
-        let leaf = |own: &Own| certificates(&own.pair().certificate).unwrap()[0].to_vec();
+        let dial = |own: &ReloadableCert| handshake(client_with(&trust, Some(own)).unwrap(), server.clone());
+        let leaf = |own: &ReloadableCert| certificates(&own.pair().certificate).unwrap()[0].to_vec();
         dial(&client_own).unwrap();
         assert!(dial(&issued(&new)).is_err(), "not trusted yet");
         trust.replace(&format!("{}{}", old.certificate(), new.certificate())).unwrap();
@@ -179,14 +178,14 @@ mod tests {
         dial(&client_own).unwrap();
         trust.replace(new.certificate()).unwrap();
         assert!(dial(&client_own).is_err(), "not trusted any more");
-        assert!(!trust.knows_issuer(&leaf(&client_own)) && trust.knows_issuer(&leaf(&server_own)));
+        assert!(!trust.is_trusted_issuer(&leaf(&client_own)) && trust.is_trusted_issuer(&leaf(&server_own)));
         dial(&issued(&new)).unwrap();
         assert!(trust.replace("nothing").is_err());
         dial(&issued(&new)).unwrap();
     }
 
     #[test]
-    fn only_a_servers_certificate_passes_for_a_server() {
+    fn node_certificate_is_rejected_as_server() {
         let ca = Ca::generate().unwrap();
         let node = ca.issue(&Subject::Node { name: "n1".into() }).unwrap();
         let impostor = server(ca.certificate(), &node).unwrap();

@@ -1,7 +1,7 @@
-//! Join tokens: the hash of the cluster's authority, so that joining is safe on an open network, and a secret that expires.
+//! Join tokens: a CA hash, which makes joining safe on an untrusted network, and an expiring secret.
 //!
-//! `K<64 hex digits of the authority's hash>.<agent|server>.<id>.<secret>`; id and secret as in Kubernetes' bootstrap tokens
-//! (6 and 16 characters of `a-z0-9`), which is also how the cluster keeps them.
+//! The format is `K<64 hex digits of the CA hash>.<agent|server>.<id>.<secret>`. The ID and secret follow Kubernetes
+//! bootstrap tokens (6 and 16 characters of `a-z0-9`), and the cluster stores them as such.
 
 use crate::Error;
 use rand::RngExt as _;
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use std::fmt;
 use std::str::FromStr;
 
-/// What the holder of a token may become. A server receives the authority's key; an agent never does.
+/// The role that a token grants. A server receives the CA key, and an agent never does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Agent,
@@ -27,7 +27,7 @@ impl Role {
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// SHA-256 of the authority's certificate, hexadecimal.
+    /// Hex SHA-256 of the CA certificate.
     pub ca_hash: String,
     pub role: Role,
     pub id: String,
@@ -39,7 +39,7 @@ impl Token {
         Token { ca_hash, role, id: random_text(6), secret: random_text(16) }
     }
 
-    /// Whether this is the token's secret. Digests are compared: how long that takes tells nothing of the secret.
+    /// Whether `secret` matches. Compares digests, so that timing reveals nothing about the secret.
     pub fn has_secret(&self, secret: &str) -> bool {
         Sha256::digest(self.secret.as_bytes()) == Sha256::digest(secret.as_bytes())
     }
@@ -53,7 +53,7 @@ pub fn random_text(length: usize) -> String {
 }
 
 impl fmt::Debug for Token {
-    /// Without the secret: whatever holds a token may be logged.
+    /// Omits the secret, because values that contain a token may be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({}, {}, ...)", self.role.as_str(), self.id)
     }
@@ -69,7 +69,7 @@ impl FromStr for Token {
     type Err = Error;
     fn from_str(text: &str) -> Result<Token, Error> {
         let bad = |what: &str| Error::BadToken(what.to_owned());
-        let rest = text.trim().strip_prefix('K').ok_or_else(|| bad("it does not begin with K"))?;
+        let rest = text.trim().strip_prefix('K').ok_or_else(|| bad("it does not start with K"))?;
         let parts: Vec<_> = rest.split('.').collect();
         let [ca_hash, role, id, secret] = parts[..] else {
             return Err(bad("it does not have four parts joined by dots"));
@@ -81,10 +81,10 @@ impl FromStr for Token {
         };
         let plain = |s: &str| s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
         if ca_hash.len() != 64 || !ca_hash.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(bad("the hash of the cluster's authority is not 64 hexadecimal digits"));
+            return Err(bad("its CA hash is not 64 hexadecimal digits"));
         }
         if id.len() != 6 || secret.len() != 16 || !plain(id) || !plain(secret) {
-            return Err(bad("its id or secret is damaged"));
+            return Err(bad("its ID or secret is malformed"));
         }
         Ok(Token { ca_hash: ca_hash.to_ascii_lowercase(), role, id: id.into(), secret: secret.into() })
     }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_back_and_a_damaged_one_says_where() {
+    fn token_round_trips_and_reports_malformed_parts() {
         let token = Token::generate("ab".repeat(32), Role::Server);
         assert_eq!(token.to_string().parse::<Token>().unwrap(), token);
         let check = |text: &str, why: &str| {
@@ -103,10 +103,10 @@ mod tests {
             assert!(error.contains(why), "{text}: {error}");
         };
         assert!(!format!("{token:?}").contains(&token.secret), "{token:?}");
-        check("", "begin with K");
+        check("", "start with K");
         check("Kabc.agent", "four parts");
         check(&token.to_string().replace("server", "boss"), "neither");
         check(&token.to_string()[..60], "four parts");
-        check(&format!("K{}.agent.abcdef.short", "0".repeat(64)), "id or secret");
+        check(&format!("K{}.agent.abcdef.short", "0".repeat(64)), "ID or secret");
     }
 }

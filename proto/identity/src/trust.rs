@@ -1,7 +1,7 @@
-//! Whom one trusts, where that may change meanwhile: while one authority takes another's place, both are trusted.
+//! Replaceable set of trusted CAs. During a CA rotation, both CAs are trusted.
 //!
-//! Handshakes take what is trusted at that moment. A connection that is older than a change goes on; who must know judges by the issuer's name
-//! ([`Trust::knows_issuer`]), for every request if need be.
+//! Each handshake uses the current set. Existing connections survive a change, so callers that need to can check the
+//! issuer name on every request ([`Trust::is_trusted_issuer`]).
 
 use crate::Error;
 use crate::crypto::{certificates, provider, roots};
@@ -14,26 +14,26 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The authorities that are trusted. Clones are the same one.
+/// The trusted CAs. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Trust {
-    now: Arc<RwLock<Arc<Trusted>>>,
-    /// Whose certificates clients may show that speak for others: never a server's, and never a user's own.
-    proxies: Arc<RwLock<Option<Arc<Trusted>>>>,
+    now: Arc<RwLock<Arc<TrustedCas>>>,
+    /// Front proxy CAs. They are never used for server certificates or ordinary user certificates.
+    proxies: Arc<RwLock<Option<Arc<TrustedCas>>>>,
 }
 
 #[derive(Debug)]
-struct Trusted {
+struct TrustedCas {
     pem: String,
-    /// The authorities' names, as certificates of theirs carry them (DER).
+    /// The CA subject names (DER), as they appear in issued certificates.
     names: Vec<Vec<u8>>,
     certificates: Vec<CertificateDer<'static>>,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
 }
 
-impl Trusted {
-    fn new(pem: &str) -> Result<Trusted, Error> {
+impl TrustedCas {
+    fn new(pem: &str) -> Result<TrustedCas, Error> {
         let verifier = |e: &dyn std::fmt::Display| Error::Verifier(e.to_string());
         let (roots, mut names) = (roots(pem)?, Vec::new());
         for der in certificates(pem)? {
@@ -42,7 +42,7 @@ impl Trusted {
         }
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).allow_unauthenticated();
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider());
-        Ok(Trusted {
+        Ok(TrustedCas {
             pem: pem.to_owned(),
             names,
             certificates: certificates(pem)?,
@@ -51,63 +51,64 @@ impl Trusted {
         })
     }
 
-    fn knows_issuer(&self, der: &[u8]) -> bool {
+    fn is_trusted_issuer(&self, der: &[u8]) -> bool {
         let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
         self.names.iter().any(|name| name == certificate.issuer().as_raw())
     }
 }
 
 impl Trust {
-    /// Trusts the authorities in `pem`, one at least.
+    /// Trusts the CAs in `pem`.
     ///
     /// # Errors
-    /// The text holds none, or something else.
+    /// Fails if the text has no certificate or has invalid content.
     pub fn new(pem: &str) -> Result<Trust, Error> {
-        Ok(Trust { now: Arc::new(RwLock::new(Arc::new(Trusted::new(pem)?))), proxies: Arc::default() })
+        Ok(Trust { now: Arc::new(RwLock::new(Arc::new(TrustedCas::new(pem)?))), proxies: Arc::default() })
     }
 
-    /// From now on clients may show certificates of these authorities, too: front proxies, which say for whom they speak.
+    /// Also accepts client certificates from these front proxy CAs. A front proxy passes the user's identity in
+    /// headers.
     ///
     /// # Errors
-    /// As [`Trust::new`]; then nothing changes.
-    pub fn know_proxies(&self, pem: &str) -> Result<(), Error> {
-        let new = Arc::new(Trusted::new(pem)?);
+    /// See [`Trust::new`]. Nothing changes on failure.
+    pub fn set_proxy_cas(&self, pem: &str) -> Result<(), Error> {
+        let new = Arc::new(TrustedCas::new(pem)?);
         *self.proxies.write().unwrap_or_else(PoisonError::into_inner) = Some(new);
         Ok(())
     }
 
-    fn proxies(&self) -> Option<Arc<Trusted>> {
+    fn proxies(&self) -> Option<Arc<TrustedCas>> {
         self.proxies.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether a verified certificate (DER) is a front proxy's.
+    /// Whether a verified certificate (DER) belongs to a front proxy.
     pub fn is_proxy(&self, der: &[u8]) -> bool {
-        self.proxies().is_some_and(|proxies| proxies.knows_issuer(der))
+        self.proxies().is_some_and(|proxies| proxies.is_trusted_issuer(der))
     }
 
-    /// Trusts these from now on, and no others.
+    /// Replaces the trusted CAs.
     ///
     /// # Errors
-    /// As [`Trust::new`]; then nothing changes.
+    /// See [`Trust::new`]. Nothing changes on failure.
     pub fn replace(&self, pem: &str) -> Result<(), Error> {
-        let new = Arc::new(Trusted::new(pem)?);
+        let new = Arc::new(TrustedCas::new(pem)?);
         *self.now.write().unwrap_or_else(PoisonError::into_inner) = new;
         Ok(())
     }
 
-    /// The authorities, PEM.
+    /// The trusted CAs as PEM.
     pub fn pem(&self) -> String {
         self.now().pem.clone()
     }
 
-    fn now(&self) -> Arc<Trusted> {
+    fn now(&self) -> Arc<TrustedCas> {
         self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the name of a certificate's issuer (DER) is one of the trusted authorities'. It says nothing of the signature: that was verified when the
-    /// connection was made.
-    pub fn knows_issuer(&self, der: &[u8]) -> bool {
-        self.now().knows_issuer(der) || self.is_proxy(der)
+    /// Whether the issuer name of a certificate (DER) matches a trusted CA. It does not check the signature, which was
+    /// verified in the handshake.
+    pub fn is_trusted_issuer(&self, der: &[u8]) -> bool {
+        self.now().is_trusted_issuer(der) || self.is_proxy(der)
     }
 }
 
@@ -115,11 +116,11 @@ impl ClientCertVerifier for Trust {
     fn offer_client_auth(&self) -> bool {
         true
     }
-    /// Requests without a certificate are judged by other means.
+    /// Requests without a certificate are authenticated by other means.
     fn client_auth_mandatory(&self) -> bool {
         false
     }
-    /// None: a client shows what it has.
+    /// No hints, so a client sends whichever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

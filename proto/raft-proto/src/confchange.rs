@@ -1,4 +1,4 @@
-//! Membership changes: the older form seen as the newer one, and when a change must be joint.
+//! Raft membership change helpers: v1 to v2 conversion and joint consensus checks.
 
 use crate::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 use std::borrow::Cow;
@@ -9,11 +9,11 @@ pub fn new_conf_change_single(node_id: u64, change: ConfChangeType) -> ConfChang
     ConfChangeSingle { node_id, change_type: change as i32 }
 }
 
-/// Both forms of a membership change, read as the newer one.
+/// A v1 or v2 membership change, viewed as v2.
 pub trait ConfChangeI {
     fn into_v2(self) -> ConfChangeV2;
     fn as_v2(&self) -> Cow<'_, ConfChangeV2>;
-    /// The older form, where that is what this is; the newer one never turns back.
+    /// Returns the v1 change if this is one. A v2 change is never converted back.
     fn as_v1(&self) -> Option<&ConfChange>;
 }
 
@@ -43,8 +43,7 @@ impl ConfChangeI for ConfChangeV2 {
 }
 
 impl ConfChangeV2 {
-    /// `Some(leave automatically)` where this change goes through a joint configuration: it has more than one
-    /// step, or asks for it.
+    /// Returns `Some(auto_leave)` if the change uses joint consensus, because it has several steps or requests it.
     pub fn enter_joint(&self) -> Option<bool> {
         match self.get_transition() {
             ConfChangeTransition::Auto if self.changes.len() <= 1 => None,
@@ -53,13 +52,13 @@ impl ConfChangeV2 {
         }
     }
 
-    /// An empty change ends a joint configuration.
+    /// An empty change leaves a joint configuration.
     pub fn leave_joint(&self) -> bool {
         self.get_transition() == ConfChangeTransition::Auto && self.changes.is_empty()
     }
 }
 
-/// Whether two memberships are the same, whatever the order in which they list their members.
+/// Whether two memberships are equal, ignoring member order.
 #[must_use]
 pub fn conf_state_eq(a: &ConfState, b: &ConfState) -> bool {
     let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<_>>();

@@ -1,8 +1,7 @@
-//! The messages of Raft as prost types, with the accessors that the `raft` crate calls.
+//! Raft messages as prost types, with the accessors that the `raft` crate calls.
 //!
-//! Field numbers are those of the crate's eraftpb.proto, so that the bytes are the same. The two macros at the
-//! end give each message the getters and setters of rust-protobuf's generated code, and the few methods of its
-//! `Message` trait that the crate uses, carried out by prost.
+//! Field numbers match the crate's eraftpb.proto, so the wire format is identical. Two macros add rust-protobuf's
+//! getters and setters, and implement the few `Message` trait methods that the crate uses on top of prost.
 
 use bytes::Bytes;
 
@@ -71,7 +70,7 @@ pub struct Entry {
     pub sync_log: bool,
 }
 
-/// Where in the log a snapshot stands, and the membership at that point.
+/// A snapshot's log position and the membership at that point.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotMetadata {
     #[prost(message, optional, tag = "1")]
@@ -91,7 +90,7 @@ pub struct Snapshot {
     pub metadata: Option<SnapshotMetadata>,
 }
 
-/// Everything one member says to another; which fields count depends on `msg_type`.
+/// A message between members. The relevant fields depend on `msg_type`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Message {
     #[prost(enumeration = "MessageType", tag = "1")]
@@ -128,7 +127,7 @@ pub struct Message {
     pub priority: i64,
 }
 
-/// What a member must have on disk before it speaks.
+/// The state that a member must persist before sending messages.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HardState {
     #[prost(uint64, tag = "1")]
@@ -139,7 +138,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// The membership: voters and learners, and the outgoing halves while a change is joint.
+/// The membership: voters and learners, plus the outgoing sets during a joint configuration.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfState {
     #[prost(uint64, repeated, tag = "1")]
@@ -154,7 +153,7 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// A change of one member (the older form).
+/// A single-member change (v1).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfChange {
     #[prost(enumeration = "ConfChangeType", tag = "2")]
@@ -187,7 +186,7 @@ pub struct ConfChangeV2 {
     pub context: Bytes,
 }
 
-/// Accessors in the shape of rust-protobuf's generated code, a line a field.
+/// Generates rust-protobuf-style accessors, one line per field.
 macro_rules! accessors {
     ($name:ident { $($kind:ident $get:ident $set:ident $take:ident $field:ident : $ty:ty;)* }) => {
         impl $name {
@@ -200,7 +199,7 @@ macro_rules! accessors {
         pub fn $set(&mut self, v: $ty) { self.$field = v; }
     };
     (@ choice $get:ident $set:ident $take:ident $field:ident $ty:ty) => {
-        /// An unknown number (from a newer member) reads as the first value, as proto3 says.
+        /// An unknown value (from a newer member) reads as the first variant, as proto3 specifies.
         pub fn $get(&self) -> $ty {
             <$ty>::try_from(self.$field).unwrap_or(<$ty>::default())
         }
@@ -231,8 +230,8 @@ macro_rules! accessors {
     };
 }
 
-/// The part of rust-protobuf's `Message` that the `raft` crate calls: sizes, and bytes in and out.
-/// Its reflection and stream methods have no caller, and say so.
+/// Implements the parts of rust-protobuf's `Message` that the `raft` crate calls: size, encode and decode. The unused
+/// reflection and stream methods panic.
 macro_rules! legacy_message {
     ($name:ident) => {
         impl protobuf::Clear for $name {
@@ -370,7 +369,7 @@ impl Snapshot {
     pub fn mut_metadata(&mut self) -> &mut SnapshotMetadata {
         self.metadata.get_or_insert_with(Default::default)
     }
-    /// A snapshot at index 0 is no snapshot.
+    /// A snapshot at index 0 is empty.
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
     }

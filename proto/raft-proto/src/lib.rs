@@ -1,8 +1,7 @@
 //! The message types of the `raft` crate, on prost 0.14.
 //!
-//! The published `raft-proto` runs a system protoc while it builds, which a fresh machine does not have. This crate
-//! takes its place (`[patch.crates-io]` in the workspace) with the same messages, field for field, and the same
-//! few helpers; `raft` itself is used as published.
+//! The published `raft-proto` needs a system protoc at build time. This crate replaces it (`[patch.crates-io]` in the
+//! workspace) with identical messages and helpers. `raft` itself is used as published.
 
 mod confchange;
 pub mod eraftpb;

@@ -1,7 +1,8 @@
-//! What nodes serve to the outside, in words that know neither Ingresses nor the Gateway API: both are translated to these, and the proxy goes by nothing else.
+//! The routing model (listeners, routes and backends) of the ingress proxy that runs on each node. Ingresses and
+//! Gateway API resources are both translated to it, and the proxy uses nothing else.
 //!
-//! Whatever could be refused has been by the time that it stands here: who may attach where, and who may name whose Service or Secret, the servers decide.
-//! A host is written as it is, as `*.` before the rest of one, or empty, which is any.
+//! The configuration is already validated: the servers decide route attachment and cross-namespace references to
+//! Services and Secrets. A host is an exact name, a `*.` wildcard, or empty for any host.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -17,8 +18,8 @@ mod tls;
 pub use pattern::Pattern;
 pub use report::Report;
 pub use rule::{
-    Action, Cors, Edits, Filters, Match, Mirror, NewPath, Pair, Port, Redirect, Rewrite, Rule, Share, Subject, Target,
-    Terms,
+    Action, Cors, Filters, HeaderEdits, Match, Mirror, NewPath, Pair, Port, ProxyOptions, Redirect, Rewrite, Rule,
+    Subject, Target, WeightedBackend,
 };
 pub use socket::Socket;
 pub use tls::{AltName, Authorities, BackendTls};
@@ -27,19 +28,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The name under which agents are told of [`Part`]s.
+/// The resource name under which agents receive [`Part`]s.
 pub const RESOURCE: &str = "routing";
-/// A GatewayClass that names this is served by the nodes.
+/// The controller name of GatewayClasses that the nodes serve.
 pub const GATEWAY_CONTROLLER: &str = "skiff.dev/gateway";
 
-/// What a node is told in one piece.
+/// One unit of routing configuration sent to a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Part {
     Listeners(Vec<Listener>),
     Route(Route),
-    /// What an authority is about to ask for: key authorizations (RFC 8555, section 8.1).
+    /// Key authorizations for pending ACME challenges (RFC 8555, section 8.1).
     Challenges(Vec<String>),
-    /// The certificates of an authority, under the name `NAMESPACE/NAME` of their ConfigMap.
+    /// A CA bundle, named by its ConfigMap as `NAMESPACE/NAME`.
     Authority {
         name: String,
         pem: String,
@@ -51,15 +52,15 @@ pub enum Protocol {
     #[default]
     Http,
     Https,
-    /// Passed on as it is, by the name that the client asks for.
+    /// TLS passthrough, routed by SNI.
     Tls,
-    /// TLS ends at the node, and what is inside is passed on as it is.
+    /// TLS is terminated at the node, and the stream is forwarded unchanged.
     TlsTerminated,
     Tcp,
     Udp,
 }
 
-/// How connections begin. A port has one of these.
+/// The transport of a port. Each port has exactly one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Transport {
     Plain,
@@ -84,27 +85,27 @@ impl Protocol {
         }
     }
 
-    /// Whether the node shows a certificate.
-    pub fn ends_tls(self) -> bool {
+    /// Whether the node terminates TLS.
+    pub fn terminates_tls(self) -> bool {
         matches!(self, Protocol::Https | Protocol::TlsTerminated)
     }
 }
 
-/// No two have the same socket and host.
+/// A listener, unique by socket and host.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listener {
     pub port: u16,
     pub host: String,
     pub protocol: Protocol,
-    /// The second in which its Gateway was created, or in which an edit added it.
+    /// Unix time at which its Gateway was created, or at which an edit added it.
     pub since: i64,
-    /// Where its certificates are: `NAMESPACE/NAME`.
+    /// Its certificate Secrets, as `NAMESPACE/NAME`.
     pub secrets: Vec<String>,
-    /// Clients must show a certificate of one of these authorities. Where the list is empty, nobody can.
+    /// CAs for required client certificates. An empty list rejects all clients.
     pub clients: Option<Vec<String>>,
-    /// Where the certificate is that is shown to pods.
+    /// The Secret with the client certificate for backend connections.
     pub client_secret: Option<String>,
-    /// It is served at these only; at all where there are none.
+    /// The addresses to serve on. Empty means all.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
 }
@@ -117,13 +118,13 @@ impl Listener {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Route {
-    /// The second in which it was made: of equal rules the older is taken.
+    /// Unix creation time. The older of two equal rules wins.
     pub since: i64,
     pub attachments: Vec<Attachment>,
     pub rules: Vec<Rule>,
 }
 
-/// A listener, and those of its hosts that a route is for.
+/// A route's attachment to a listener, with the hosts that it serves there.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
     pub port: u16,
@@ -131,12 +132,12 @@ pub struct Attachment {
     pub is_udp: bool,
     pub listener_host: String,
     pub hosts: Vec<String>,
-    /// The second in which an edit added a host, for those that are younger than the route.
+    /// Unix time at which an edit added each host that is newer than the route.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claimed_at: BTreeMap<String, i64>,
 }
 
-/// Whether all that `narrow` stands for is meant by `wide` too, whose `*` is one label or more.
+/// Whether `wide` matches every host that `narrow` does. `*` matches one or more labels.
 pub fn covers(wide: &str, narrow: &str) -> bool {
     wide.is_empty() || wide == narrow || wide.strip_prefix('*').is_some_and(|rest| narrow.ends_with(rest))
 }

@@ -1,7 +1,8 @@
-//! Host ownership: the one rule by which Ingresses, Gateways and ACME decide which namespace may use a host.
+//! Hostname ownership: the rule by which Ingresses, Gateways and ACME decide which namespace may use a DNS hostname.
 //!
-//! Claims are taken oldest first. A claim is rejected if an older claim of another namespace names the same host or a wildcard over it, unless that claim shares it.
-//! A claim is as old as its object, or as the edit that added it: an old object cannot be edited to take a younger one's host.
+//! Claims are processed oldest first. A claim is rejected if an older claim from another namespace covers the same
+//! host, exactly or by wildcard, and does not share it. A claim dates from its object's creation or from the edit that
+//! added it, so an old object cannot be edited to take a newer one's host.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ pub const CLAIMED_AT: &str = "ingress.skiff.dev/claimed-at";
 /// On an Ingress: the namespaces, separated by commas, whose Ingresses may use its hosts. `*` means all.
 pub const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";
 
-/// When an object made each of its claims, in Unix seconds.
+/// The time of each of an object's claims, in Unix seconds.
 #[derive(Debug, Default)]
 pub struct ClaimTimes<'a> {
     created: i64,
@@ -71,10 +72,11 @@ struct Owner<'a> {
 pub struct Owners<'a>(BTreeMap<&'a str, Owner<'a>>);
 
 impl<'a> Owners<'a> {
-    /// Grants the next oldest claim and returns the namespace whose host it joins, which is its own unless the host was shared.
+    /// Grants the next oldest claim and returns the host's tenant namespace, which is the claim's own unless the host
+    /// is shared.
     ///
     /// # Errors
-    /// The namespace that owns the host.
+    /// Returns the namespace that owns the host.
     pub fn claim(&mut self, claim: HostClaim<'a>) -> Result<&'a str, &'a str> {
         let HostClaim { host, namespace, is_gateway, share_with } = claim;
         let is_guest = |owner: &Owner<'_>| {

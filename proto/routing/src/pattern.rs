@@ -1,7 +1,7 @@
-//! Regular expressions that tenants write and every node runs.
+//! Size-limited regular expressions for route matching, written by tenants and run on every node.
 //!
-//! The servers judge all routes anew for each batch of news, so they only read an expression and count its size; a node compiles it once, when a request first meets it.
-//! Matching takes time in proportion to that size and to the text, whatever both are.
+//! Servers revalidate all routes on each batch of changes, so they only parse a pattern and compute its size. A node
+//! compiles it on first use. Matching time is proportional to the pattern size times the input length.
 
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
@@ -15,14 +15,14 @@ skiff_types::message_error! {
 }
 
 const TEXT_BYTES_MAX: usize = 1024;
-/// With all repetitions written out.
+/// Maximum pattern size with repetitions expanded.
 const STEPS_MAX: usize = 1000;
-/// Far more than [`STEPS_MAX`] come to, so that nodes can compile all that the servers take.
+/// Far more than [`STEPS_MAX`] needs, so that nodes can compile every pattern that servers accept.
 const COMPILED_BYTES_MAX: usize = 2 << 20;
-/// What one thread remembers of one expression.
+/// DFA cache size per thread and pattern.
 const CACHE_BYTES_MAX: usize = 128 << 10;
 
-/// An expression that must fit the whole of a text, byte by byte. Copies share what was compiled.
+/// A byte-oriented regex that must match the entire input. Clones share the compiled form.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Pattern {
@@ -38,25 +38,25 @@ impl PartialEq for Pattern {
 }
 
 impl Pattern {
-    /// The error says why it is refused.
+    /// Validates a pattern. The error is the reason for rejecting it.
     pub fn new(text: &str) -> Result<Pattern, InvalidPattern> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes").into());
         }
-        // By itself first: `a)|(b` would break out of what is put around it.
+        // Parse it unanchored first, because `a)|(b` would escape the anchoring group.
         if steps(&parse(text)?) > STEPS_MAX {
-            return Err(format!("with its repetitions written out it has more than {STEPS_MAX} steps").into());
+            return Err(format!("it has more than {STEPS_MAX} steps with its repetitions expanded").into());
         }
         parse(&anchored(text))?;
         Ok(Pattern { text: text.into(), compiled: Arc::default() })
     }
 
-    pub fn fits(&self, whole: &[u8]) -> bool {
+    pub fn is_match(&self, input: &[u8]) -> bool {
         let compiled = self.compiled.get_or_init(|| {
             let mut builder = RegexBuilder::new(&anchored(&self.text));
             builder.unicode(false).size_limit(COMPILED_BYTES_MAX).dfa_size_limit(CACHE_BYTES_MAX).build().ok()
         });
-        compiled.as_ref().is_some_and(|regex| regex.is_match(whole))
+        compiled.as_ref().is_some_and(|regex| regex.is_match(input))
     }
 }
 
@@ -66,7 +66,7 @@ fn anchored(text: &str) -> String {
 
 fn parse(text: &str) -> Result<Hir, String> {
     let read = ParserBuilder::new().unicode(false).utf8(false).build().parse(text);
-    // The lines before the last draw the expression with a mark under it.
+    // The earlier lines only quote the pattern with a caret.
     read.map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").into())
 }
 
@@ -77,9 +77,9 @@ fn steps(part: &Hir) -> usize {
         HirKind::Class(Class::Bytes(class)) => class.ranges().len().div_ceil(8).max(1),
         HirKind::Class(Class::Unicode(class)) => 8 * class.ranges().len().max(1),
         HirKind::Capture(group) => steps(&group.sub).saturating_add(1),
-        HirKind::Repetition(again) => {
-            let times = again.max.unwrap_or(again.min).max(1);
-            steps(&again.sub).saturating_mul(times as usize).saturating_add(1)
+        HirKind::Repetition(repetition) => {
+            let times = repetition.max.unwrap_or(repetition.min).max(1);
+            steps(&repetition.sub).saturating_mul(times as usize).saturating_add(1)
         }
         HirKind::Concat(all) | HirKind::Alternation(all) => all.iter().map(steps).fold(0, usize::saturating_add),
     }
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expression_fits_the_whole_or_is_refused() {
-        let check = |text: &str, whole: &str, expect: Result<bool, &str>| {
-            let found = Pattern::new(text).map(|pattern| pattern.fits(whole.as_bytes()));
+    fn matches_entire_input_and_rejects_oversized_patterns() {
+        let check = |text: &str, input: &str, expect: Result<bool, &str>| {
+            let found = Pattern::new(text).map(|pattern| pattern.is_match(input.as_bytes()));
             match expect {
-                Ok(expect) => assert_eq!(found, Ok(expect), "{text} {whole}"),
+                Ok(expect) => assert_eq!(found, Ok(expect), "{text} {input}"),
                 Err(part) => assert!(found.as_ref().is_err_and(|why| why.0.contains(part)), "{text}: {found:?}"),
             }
         };
@@ -104,7 +104,7 @@ mod tests {
         check("(?i)^a.*$", "Aü", Ok(true));
         check("(?m)a$", "a\nb", Ok(false));
         check("(a*)*b", &"a".repeat(10_000), Ok(false));
-        // The largest that are taken can be compiled.
+        // The largest accepted patterns must compile.
         check(r"\w{1,999}", "a", Ok(true));
         check("(?u).{1,41}", "ü", Ok(true));
         check("a)|(b", "", Err("unopened group"));

@@ -1,19 +1,21 @@
-//! Annotations by which other Ingress controllers restrict access, and which Skiff does not enforce.
+//! Access-restricting annotations of other Ingress controllers, which Skiff does not enforce.
 //!
-//! Serving such an Ingress would publish what its author meant to protect, so its routes are denied. The API server's warning, the controller's event and the proxy all use
-//! this list. To implement an annotation, enforce it in the proxy and exempt it in [`scope`].
+//! Serving such an Ingress would expose what its author meant to protect, so its routes are denied. The API server's
+//! warning, the controller's event and the proxy all use this list. To implement an annotation, enforce it in the proxy
+//! and exempt it in [`scope`].
 
-/// What an unenforced annotation closes.
+/// The requests that an unenforced annotation causes to be denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     /// The paths and the default backend of the Ingress.
     Paths,
-    /// Every path of its hosts, also those of other Ingresses: the original controller applies it to the whole virtual server.
+    /// Every path of its hosts, including those of other Ingresses, because the original controller applies it to the
+    /// entire virtual server.
     Hosts,
 }
 
-/// The annotation prefixes of ingress-nginx, F5 NGINX, Traefik, both HAProxy controllers, OpenShift, Kong, APISIX, Contour, Pomerium, Skipper, Higress, Citrix, ngrok and the
-/// controllers of AWS and Azure. Subdomains count.
+/// The annotation prefixes of ingress-nginx, F5 NGINX, Traefik, both HAProxy controllers, OpenShift, Kong, APISIX,
+/// Contour, Pomerium, Skipper, Higress, Citrix, ngrok and the controllers of AWS and Azure. Subdomains count.
 const CONTROLLERS: [&str; 18] = [
     "ingress.kubernetes.io",
     "nginx.org",
@@ -35,7 +37,8 @@ const CONTROLLERS: [&str; 18] = [
     "ingress.bluemix.net",
 ];
 
-/// Parts of annotation names, compared without case and punctuation. Controllers keep adding variants, so whole names would miss some.
+/// Substrings of annotation names, compared without case or punctuation. Controllers often add variants, so exact names
+/// would miss some.
 const FOR_HOSTS: [&str; 10] = [
     "serversnippet",
     "streamsnippet",
@@ -97,7 +100,7 @@ const HARMLESS: [&str; 9] = [
     "loadbalancerpolicy",
 ];
 
-/// What one annotation closes; None if it restricts nothing.
+/// The scope that an annotation restricts, or `None` if it restricts nothing.
 pub fn scope(key: &str, value: &str) -> Option<Scope> {
     let (prefix, name) = key.split_once('/')?;
     let is_of = |domain: &&str| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.'));
@@ -111,13 +114,13 @@ pub fn scope(key: &str, value: &str) -> Option<Scope> {
         // Charts render these for a feature that is turned off.
         (_, "" | "false" | "off" | "none") => None,
         _ if has(&HARMLESS) => None,
-        (_, ranges) if has(&["whitelist", "allowlist", "inboundcidrs"]) && allows_everybody(ranges) => None,
+        (_, ranges) if has(&["whitelist", "allowlist", "inboundcidrs"]) && allows_all(ranges) => None,
         _ if has(&FOR_HOSTS) => Some(Scope::Hosts),
         _ => has(&FOR_PATHS).then_some(Scope::Paths),
     }
 }
 
-fn allows_everybody(ranges: &str) -> bool {
+fn allows_all(ranges: &str) -> bool {
     ranges.split([',', ' ']).any(|range| range == "0.0.0.0/0") && !ranges.contains('!')
 }
 

@@ -1,4 +1,5 @@
-//! Which requests are meant, and what is done with them. Filters have the fields that the Gateway API gives them, and refuse any other.
+//! The ingress proxy's routing rules: request matches and actions. Filters have the Gateway API's fields and reject
+//! unknown ones.
 
 use crate::pattern::Pattern;
 use crate::tls::BackendTls;
@@ -8,18 +9,18 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rule {
-    /// Any of them will do.
+    /// The rule applies if any of these match.
     pub matches: Vec<Match>,
     pub action: Action,
 }
 
-/// All of it must hold; the default one always does.
+/// All conditions must match. The default value matches every request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Match {
-    /// This one alone, or all below it too, element by element.
+    /// An exact path, or a prefix matched by path segment.
     pub path: String,
     pub is_exact: bool,
-    /// The path's last element: a method of gRPC, of whatever service.
+    /// The last path segment, to match a gRPC method of any service.
     pub last: Option<String>,
     pub method: Option<String>,
     pub headers: Vec<Pair>,
@@ -28,12 +29,12 @@ pub struct Match {
     pub patterns: Vec<(Subject, Pattern)>,
 }
 
-/// The part of a request that a pattern is for.
+/// The part of a request that a pattern applies to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Subject {
-    /// As it is written, without the query.
+    /// The raw path, without the query.
     Path,
-    /// The two elements of the path of a call of gRPC.
+    /// The service and method segments of a gRPC path.
     Service,
     Method,
     Header(String),
@@ -49,15 +50,15 @@ pub struct Pair {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Action {
-    /// Who says so, for logs: `KIND NAMESPACE/NAME`.
+    /// The originating object, for logs: `KIND NAMESPACE/NAME`.
     pub source: String,
     pub filters: Filters,
-    pub shares: Vec<Share>,
-    pub terms: Terms,
+    pub shares: Vec<WeightedBackend>,
+    pub terms: ProxyOptions,
 }
 
 impl Action {
-    /// Everywhere that a request or its copy may go.
+    /// All backends, including mirrors.
     pub fn backends(&self) -> impl Iterator<Item = (&Target, Option<&BackendTls>)> {
         let shares = self.shares.iter().filter_map(|share| Some((share.target.as_ref()?, share.tls.as_ref())));
         let filters = self.shares.iter().map(|share| &share.filters).chain([&self.filters]);
@@ -65,21 +66,21 @@ impl Action {
     }
 }
 
-/// A part of the requests.
+/// A weighted backend.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Share {
+pub struct WeightedBackend {
     pub weight: u32,
-    /// None: it is not there or not permitted, and this part fails.
+    /// `None` if the backend is missing or not permitted, in which case its share of requests fails.
     pub target: Option<Target>,
     pub tls: Option<BackendTls>,
-    /// After those of the action.
+    /// Applied after the action's filters.
     pub filters: Filters,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Filters {
-    pub request: Option<Edits>,
-    pub response: Option<Edits>,
+    pub request: Option<HeaderEdits>,
+    pub response: Option<HeaderEdits>,
     pub redirect: Option<Redirect>,
     pub rewrite: Option<Rewrite>,
     pub cors: Option<Cors>,
@@ -87,7 +88,7 @@ pub struct Filters {
     pub mirrors: Vec<Mirror>,
 }
 
-/// Gets a copy of so many of so many requests.
+/// Mirrors `numerator` out of every `denominator` requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Mirror {
     pub target: Target,
@@ -96,7 +97,7 @@ pub struct Mirror {
     pub denominator: u32,
 }
 
-/// Which pages of other origins browsers let read the answers.
+/// A CORS policy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Cors {
@@ -109,10 +110,11 @@ pub struct Cors {
 }
 
 impl Cors {
-    /// Where no `max_age` is said.
+    /// The default for `max_age`.
     pub const MAX_AGE_SECONDS: u32 = 5;
 
-    /// The scheme, the host in lower case and the port of an origin, whose host may be `*` or begin with `*.`. None for anything else.
+    /// Parses an origin into scheme, lower-case host and port. The host may be `*` or start with `*.`. Returns `None`
+    /// if it is invalid.
     pub fn origin(text: &str) -> Option<(&str, String, u16)> {
         let (scheme, rest) = text.split_once("://")?;
         let (_, usual) = [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme)?;
@@ -127,16 +129,16 @@ impl Cors {
     }
 }
 
-/// Of headers.
+/// Header modifications.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Edits {
+pub struct HeaderEdits {
     pub set: Vec<Pair>,
     pub add: Vec<Pair>,
     pub remove: Vec<String>,
 }
 
-/// What is not said is as in the request.
+/// A redirect. Unset fields are taken from the request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Redirect {
@@ -168,24 +170,24 @@ pub enum NewPath {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Terms {
-    /// Requests without TLS are sent to https where the host has it.
+pub struct ProxyOptions {
+    /// Redirects plain HTTP requests to HTTPS if the host supports it.
     pub to_https: bool,
     pub body_bytes_max: u64,
-    /// How long a backend may take until its answer begins. What it still receives counts as patience.
+    /// Timeout until the backend starts its response. It is extended while the backend is still receiving the request.
     pub answer_timeout: Duration,
-    /// How long it may take until the answer's end, whatever moves.
+    /// Timeout for the entire response, regardless of activity.
     pub whole_timeout: Option<Duration>,
 }
 
-impl Terms {
-    /// As good as no limit, and still a time that clocks can count to.
+impl ProxyOptions {
+    /// Effectively unlimited, but safe from clock overflow.
     pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 }
 
-impl Default for Terms {
-    fn default() -> Terms {
-        Terms {
+impl Default for ProxyOptions {
+    fn default() -> ProxyOptions {
+        ProxyOptions {
             to_https: false,
             body_bytes_max: u64::MAX,
             answer_timeout: Duration::from_secs(60),
@@ -199,11 +201,11 @@ impl Default for Terms {
 pub enum Port {
     Number(u16),
     Name(String),
-    /// By its number; the others are of TCP.
+    /// A UDP port by number. The other variants are TCP.
     Udp(u16),
 }
 
-/// A port of a Service to which requests go.
+/// The Service port that requests are sent to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Target {
     pub namespace: String,

@@ -1,4 +1,5 @@
-//! A port of the nodes. TCP and UDP have numbers of their own, so a number alone does not say who has it.
+//! A port number and protocol (TCP or UDP) on which a node's ingress proxy listens. TCP and UDP have separate port
+//! numbers, so a number alone is ambiguous.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -12,7 +13,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// As Services and pods name it.
+    /// The protocol name used by Services and pods.
     pub fn protocol(self) -> &'static str {
         if self.is_udp { "UDP" } else { "TCP" }
     }

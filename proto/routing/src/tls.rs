@@ -1,13 +1,14 @@
-//! Who is believed at the pods' end of a connection. Authorities are named, not quoted: a bundle may be large, and many rules share it.
+//! TLS settings for the ingress proxy's connections to backends. CA bundles are referenced by name, because they may be
+//! large and shared by many rules.
 
 use serde::{Deserialize, Serialize};
 
-/// Pods are spoken to with TLS.
+/// The TLS configuration for a backend.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackendTls {
-    /// What they are asked for.
+    /// The SNI hostname.
     pub hostname: String,
-    /// Their certificate must be for one of these.
+    /// The backend's certificate must match one of these names.
     pub names: Vec<AltName>,
     pub authorities: Authorities,
 }
@@ -20,7 +21,7 @@ pub enum AltName {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Authorities {
-    /// Those of the node's machine.
+    /// The node's system CAs.
     System,
     /// Names of [`Part::Authority`](crate::Part::Authority).
     Named(Vec<String>),

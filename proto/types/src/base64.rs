@@ -1,7 +1,7 @@
-//! Bytes as the API writes them. One decoder for whoever accepts, checks or uses them: what is taken must be readable by all.
+//! Base64 for API byte fields. Validation and consumers share this decoder, so every accepted value is readable.
 //!
-//! Source: Go's `encoding/base64`, by which upstream reads: the standard alphabet with padding, where neither line breaks count nor the bits that the last character has beyond
-//! the last byte.
+//! It matches Go's `encoding/base64`, which upstream uses: the standard alphabet with padding, ignoring line breaks and
+//! trailing bits.
 
 use base64::Engine as _;
 use base64::alphabet;
@@ -10,7 +10,7 @@ use base64::engine::{GeneralPurpose, general_purpose};
 const STANDARD: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, general_purpose::PAD.with_decode_allow_trailing_bits(true));
 
-/// The bytes of a text; None when it is not base64.
+/// Decodes a string. `None` if it is not base64.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     match text.contains(['\r', '\n']) {
         true => STANDARD.decode(text.replace(['\r', '\n'], "")).ok(),
@@ -18,7 +18,7 @@ pub fn decode(text: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Writes a text as everybody else can read it, too. What is no base64 stays as it is.
+/// Re-encodes a string in canonical form. Invalid base64 is left unchanged.
 pub fn normalize(text: &mut String) {
     if let Some(bytes) = decode(text) {
         *text = encode(&bytes);
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read() {
+    fn decodes_like_go() {
         let check = |text: &str, expect: Option<&[u8]>| assert_eq!(decode(text).as_deref(), expect, "{text:?}");
         check("", Some(b""));
         check("YWJj", Some(b"abc"));

@@ -1,57 +1,58 @@
-//! A range of IPv4 or IPv6 addresses in CIDR notation: what subnets of pods, services and nodes are.
+//! IPv4 and IPv6 CIDR ranges, used for pod, service and node subnets.
 
 use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// `base/prefix`, the host bits always zero.
+/// `base/prefix`. The host bits are always zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Cidr(IpNet);
 
-/// Why a text is not a range.
+/// Error for an invalid CIDR string.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a range of addresses: {reason} (write for example 10.42.0.0/16 or fd00:42::/56)")]
+#[error("{text:?} is not a valid CIDR: {reason} (for example 10.42.0.0/16 or fd00:42::/56)")]
 pub struct BadCidr {
     text: String,
     reason: &'static str,
 }
 
-/// Parses `address/prefix` and keeps the host bits. Unlike `IpNet`'s own parser, it rejects octets with leading zeros, which programs read differently.
+/// Parses `address/prefix` and keeps the host bits. Unlike `IpNet`'s own parser, it rejects octets with leading zeros,
+/// which programs read differently.
 pub fn parse_network(text: &str) -> Option<IpNet> {
     let (address, prefix) = text.split_once('/')?;
     IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()
 }
 
 impl Cidr {
-    /// The range of `prefix` bits (at most all) that holds `address`.
+    /// The range with this prefix length that contains `address`. The length is capped at the address width.
     pub fn around(address: impl Into<IpAddr>, prefix: u8) -> Cidr {
         let address = address.into();
         Cidr(IpNet::new(address, prefix).map_or(address.into(), |network| network.trunc()))
     }
 
-    /// One address, and no other.
+    /// The range that contains only `address`.
     pub fn host(address: IpAddr) -> Cidr {
         Cidr::around(address, u8::MAX)
     }
 
-    /// A range as the Kubernetes API takes it: bits beyond the prefix do not count.
+    /// Parses as the Kubernetes API does, ignoring host bits.
     pub fn lenient(text: &str) -> Option<Cidr> {
         parse_network(text.trim()).map(|network| Cidr(network.trunc()))
     }
 
-    /// Ranges with a comma between.
+    /// Parses a comma-separated list.
     pub fn list(text: &str) -> Result<Vec<Cidr>, BadCidr> {
         text.split(',').map(str::parse).collect()
     }
 
-    /// The same, at most one of each family.
+    /// Parses a comma-separated list with at most one range per IP family.
     pub fn of_each_family(text: &str) -> Result<Vec<Cidr>, BadCidr> {
         let all = Cidr::list(text)?;
         match all[..] {
             [_] => Ok(all),
             [one, other] if !one.is_of_family(other.base()) => Ok(all),
-            _ => Err(BadCidr { text: text.to_owned(), reason: "there may be one for IPv4 and one for IPv6" }),
+            _ => Err(BadCidr { text: text.to_owned(), reason: "at most one IPv4 and one IPv6 range are allowed" }),
         }
     }
 
@@ -71,12 +72,12 @@ impl Cidr {
         self.0.netmask()
     }
 
-    /// How many addresses the range has, as far as 64 bits can say it.
+    /// The number of addresses, saturating at `u64::MAX`.
     pub fn size(&self) -> u64 {
         u64::try_from(number(self.0.hostmask())).unwrap_or(u64::MAX).saturating_add(1)
     }
 
-    /// The n-th address, counted from the base; none beyond the end.
+    /// The address at offset `n`, or `None` if it is out of range.
     pub fn nth(&self, n: u64) -> Option<IpAddr> {
         let nth = || number(self.base()) + u128::from(n);
         (n < self.size())
@@ -102,7 +103,7 @@ impl Cidr {
     }
 }
 
-/// An address as packets carry it: 4 or 16 bytes.
+/// An address in network byte order: 4 or 16 bytes.
 pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -129,7 +130,7 @@ impl FromStr for Cidr {
     fn from_str(text: &str) -> Result<Cidr, BadCidr> {
         let bad = |reason| BadCidr { text: text.to_owned(), reason };
         let (address, prefix) = text.split_once('/').ok_or_else(|| bad("the /prefix is missing"))?;
-        let address: IpAddr = address.parse().map_err(|_| bad("the address is not one"))?;
+        let address: IpAddr = address.parse().map_err(|_| bad("the address is invalid"))?;
         let network = prefix.parse().ok().and_then(|prefix| IpNet::new(address, prefix).ok());
         let cidr = Cidr(network.ok_or_else(|| bad("the prefix is not 0 to 32 (128 for IPv6)"))?.trunc());
         if cidr.base() != address {
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_and_refuses() {
+    fn parses_valid_and_rejects_invalid() {
         fn check(text: &str, expect: Result<&str, &str>) {
             match (text.parse::<Cidr>(), expect) {
                 (Ok(cidr), Ok(shown)) => assert_eq!(cidr.to_string(), shown),

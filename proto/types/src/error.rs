@@ -1,6 +1,7 @@
-//! Declares error types for failures that callers only report, and never match on.
+//! A macro that declares message-only error types, for failures that callers report and never match on.
 
-/// Declares a [`std::error::Error`] that holds a message for the user. It converts from and into `String`, which a crate's private functions use to build that message.
+/// Declares a [`std::error::Error`] that holds a message for the user. It converts from and into `String`, which a
+/// crate's private functions use to build that message.
 #[macro_export]
 macro_rules! message_error {
     ($(#[$doc:meta])* $name:ident) => {

@@ -1,8 +1,7 @@
-//! `$(NAME)` in commands, arguments and environment values.
+//! `$(NAME)` expansion in commands, arguments and environment values.
 //!
-//! A reference to a name that is known becomes its value; an unknown one stays as it is, so that a typo shows up in the
-//! container; `$$` is a literal `$` (the way to write a reference that must not be expanded). The source of the rule is
-//! the Kubernetes documentation on dependent environment variables.
+//! A known name is replaced by its value. An unknown one is left unchanged, so that typos are visible in the container.
+//! `$$` is a literal `$`. Source: Kubernetes documentation on dependent environment variables.
 
 /// Expands `text` with `lookup`.
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
@@ -25,7 +24,7 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
             }
             rest = after;
         } else {
-            // Neither a reference nor an escape: the dollar stands for itself, with what follows it.
+            // Neither a reference nor an escape, so the dollar sign is literal.
             out.push('$');
         }
     }

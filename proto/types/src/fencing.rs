@@ -1,9 +1,12 @@
-//! Fencing: the annotations and times by which a pod leaves a lost node without ever running twice (`docs/failover.md`).
+//! Fencing protocol: the annotations and timeouts that move a pod off a lost node without it ever running twice
+//! (`docs/reference/failover.md`).
 //!
 //! 1. The leader sets [`LEASE`] on a pod that has opted in and could run elsewhere.
 //! 2. The agent arms a lease in the pod's helper and echoes the annotation's value in the condition [`LEASED`].
-//! 3. The pod runs for [`LEASE_MS`] after each heartbeat that the leader confirms. Then the helper freezes or kills it, whether or not the agent lives.
-//! 4. The leader moves the pod only while annotation and condition agree, and no sooner than [`LAPSED_MS`] after the last heartbeat.
+//! 3. The pod runs for [`LEASE_MS`] after each heartbeat that the leader confirms. Then the helper freezes or kills it,
+//!    even if the agent is dead.
+//! 4. The leader moves the pod only while annotation and condition agree, and no sooner than [`LAPSED_MS`] after the
+//!    last heartbeat.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use std::collections::BTreeSet;
@@ -15,18 +18,20 @@ crate::message_error! {
 
 /// The annotation by which a pod or a namespace chooses its [`Failover`].
 pub const FAILOVER: &str = "skiff.dev/failover";
-/// The annotation of a pod that must run under a lease. Each request has a new value, so that a stale condition confirms no later one.
+/// The annotation of a pod that must run under a lease. Each request has a new value, so that a stale condition
+/// confirms no later one.
 pub const LEASE: &str = "skiff.dev/lease";
 /// The condition of a pod whose lease is armed. Its message is the value of [`LEASE`].
 pub const LEASED: &str = "skiff.dev/Leased";
-/// The annotation of a spare replica: the uid of the pod that it stands in for.
+/// The annotation of a replacement pod: the UID of the pod that it replaces.
 pub const SPARE_FOR: &str = "skiff.dev/spare-for";
 /// The annotation of a Node whose agent arms a lease on request.
 pub const LEASES: &str = "skiff.dev/leases";
-/// The annotation of a Node whose agent, from before 0.2.0, leases every StatefulSet pod and every pod with a single-writer volume.
+/// The annotation of a Node whose agent, from before 0.2.0, leases every StatefulSet pod and every pod with a
+/// single-writer volume.
 pub const FENCES: &str = "skiff.dev/fences";
 
-/// What happens to a pod that must not run twice when its node is lost.
+/// The failover policy for a pod that must not run twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Failover {
     /// It stays on its node, as in Kubernetes.
@@ -53,29 +58,31 @@ pub fn annotation<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
     node.metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// How long an answered heartbeat is good for, milliseconds from its sending.
+/// Lease duration in milliseconds, from the sending of an acknowledged heartbeat.
 pub const LEASE_MS: u64 = 5000;
-/// After this much silence, milliseconds, a node has ended what must not run twice: its lease, and time to kill and for clocks that differ.
+/// Milliseconds without a heartbeat after which fenced pods are certain to have stopped: the lease, plus margin for the
+/// kill and clock drift.
 pub const LAPSED_MS: u64 = LEASE_MS + 500;
 
-/// The taint of a node that nobody hears.
+/// The taint of an unreachable node.
 ///
 /// Source: Kubernetes documentation, "Well-Known Labels, Annotations and Taints".
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// Whether a Node shows that nobody hears it. Its pods are moved only while it does, and it gets no new lease before that has gone.
-pub fn is_marked(node: &Node) -> bool {
+/// Whether a Node is tainted as unreachable. Its pods are moved only while it is, and it gets no new lease until the
+/// taint is removed.
+pub fn is_unreachable(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     taints.into_iter().flatten().any(|taint| taint.key == UNREACHABLE)
 }
 
-/// Whether pods of this kind of controller must never run twice: each has a name, and often data, of its own.
+/// Whether this controller's pods have a stable identity and must never run twice.
 pub fn runs_once(controller: &str) -> bool {
     controller == "StatefulSet"
 }
 
-/// Whether one pod at a time may write to a volume, and another node could reach it. (Of `hostPath`, each node has its own: that is one volume only where it is
-/// said to be for one pod alone.)
+/// Whether a volume has a single writer and is reachable from another node. A `hostPath` is per node, so it counts only
+/// with `ReadWriteOncePod`.
 ///
 /// Source of the fields: Kubernetes API reference, "PersistentVolume", `accessModes`.
 pub fn has_one_writer(volume: &PersistentVolume) -> bool {
@@ -84,12 +91,13 @@ pub fn has_one_writer(volume: &PersistentVolume) -> bool {
     let only = |allowed: &[&str]| !modes.is_empty() && modes.iter().all(|mode| allowed.contains(&mode.as_str()));
     let is_for_one =
         only(&["ReadWriteOncePod"]) || spec.host_path.is_none() && only(&["ReadWriteOnce", "ReadWriteOncePod"]);
-    // A driver is asked for the widest mode: one that may also be read by many is still written by one.
-    let is_driven = spec.csi.is_some() && only(&["ReadWriteOnce", "ReadOnlyMany"]) && !only(&["ReadOnlyMany"]);
-    (is_for_one || is_driven) && only_node(volume).is_none()
+    // CSI uses the most permissive mode, so a volume that also allows many readers still has one writer.
+    let is_csi_single_writer =
+        spec.csi.is_some() && only(&["ReadWriteOnce", "ReadOnlyMany"]) && !only(&["ReadOnlyMany"]);
+    (is_for_one || is_csi_single_writer) && only_node(volume).is_none()
 }
 
-/// The one node from which a volume is reached; None where there are several.
+/// The only node that can reach a volume, or `None` if there are several.
 ///
 /// Source of the fields: Kubernetes API reference, "PersistentVolume", `nodeAffinity`.
 pub fn only_node(volume: &PersistentVolume) -> Option<&str> {
@@ -113,7 +121,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_volume_that_one_pod_writes() {
+    fn detects_single_writer_volumes() {
         let check = |modes: &[&str], source: &str, expect: bool| {
             let volume = json!({"spec": {"accessModes": modes, source: {}}});
             assert_eq!(has_one_writer(&serde_json::from_value(volume).unwrap()), expect, "{modes:?} {source}");
@@ -128,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_one_node_has() {
+    fn detects_single_node_volumes() {
         let check = |terms: Value, expect: Option<&str>| {
             let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
             assert_eq!(only_node(&serde_json::from_value(volume).unwrap()), expect, "{terms}");

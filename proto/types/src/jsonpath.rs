@@ -64,15 +64,15 @@ enum Node {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
-    /// `$`: the whole document, also within a range.
+    /// `$`: the document root, even within a range.
     Root,
     Field(String),
     All,
     Index(i64),
-    /// From, to (not included), stride.
+    /// Start, exclusive end and stride.
     Slice(Option<i64>, Option<i64>, i64),
     Union(Vec<Step>),
-    /// Every value below, and the value itself.
+    /// Recursive descent, including the value itself.
     Descend,
     Filter(Vec<Step>, Option<(String, Operand)>),
 }
@@ -84,7 +84,7 @@ enum Operand {
 }
 
 impl Template {
-    /// Reads a template; a bare path needs no braces.
+    /// Parses a template. A bare path needs no braces.
     pub fn parse(text: &str) -> Result<Template, InvalidJsonPath> {
         let wrapped = if text.contains('{') { text.to_owned() } else { format!("{{{text}}}") };
         let mut rest = wrapped.as_str();
@@ -129,7 +129,7 @@ impl Template {
     }
 }
 
-/// Where the brace that opened `text` closes; braces in quotes do not count.
+/// Finds the closing brace, ignoring braces in quotes.
 fn closing(text: &str) -> Option<usize> {
     let (mut quote, mut escaped) = (None, false);
     for (at, c) in text.char_indices() {
@@ -145,7 +145,7 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-/// A text in quotes, with `\n` and `\t` in it.
+/// Parses a quoted string with `\n` and `\t` escapes.
 fn literal(text: &str) -> Result<String, InvalidJsonPath> {
     let quote = text.chars().next().unwrap_or('"');
     let inner =
@@ -189,7 +189,7 @@ fn name_step(name: String) -> Step {
     if name == "*" { Step::All } else { Step::Field(name) }
 }
 
-/// A field's name; a backslash takes the next character as it is.
+/// Reads a field name. A backslash escapes the next character.
 fn field(chars: &mut Peekable<Chars<'_>>) -> String {
     let mut name = String::new();
     while let Some(&c) = chars.peek() {
@@ -207,7 +207,7 @@ fn field(chars: &mut Peekable<Chars<'_>>) -> String {
     name
 }
 
-/// What stands in brackets that were just opened.
+/// Reads up to the matching closing bracket.
 fn inside(chars: &mut Peekable<Chars<'_>>, path: &str) -> Result<String, InvalidJsonPath> {
     let (mut depth, mut quote, mut text) = (1, None, String::new());
     for c in chars.by_ref() {
@@ -243,7 +243,7 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
         return Ok(Step::Union(text.split(',').map(bracket).collect::<Result<_, InvalidJsonPath>>()?));
     }
     let number =
-        |t: &str| t.trim().parse::<i64>().ok().ok_or_else(|| format!("[{text}] is no index, slice or name in quotes"));
+        |t: &str| t.trim().parse::<i64>().ok().ok_or_else(|| format!("[{text}] is not an index, slice or quoted name"));
     if text.contains(':') {
         let bounds: Vec<&str> = text.split(':').collect();
         let bound = |i: usize| bounds.get(i).filter(|t| !t.trim().is_empty()).map(|t| number(t)).transpose();
@@ -266,13 +266,13 @@ fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
         Operand::Literal(Value::String(literal(right)?))
     } else {
         Operand::Literal(
-            serde_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is no value to compare with"))?,
+            serde_json::from_str(right).ok().ok_or_else(|| format!("{right:?} is not a valid comparison value"))?,
         )
     };
     Ok(Step::Filter(parse_path(left)?, Some((operator.to_owned(), operand))))
 }
 
-/// A comparison's sides and its operator, which may not stand in quotes.
+/// Splits a comparison at its first unquoted operator.
 fn comparison(text: &str) -> Option<(&str, &'static str, &str)> {
     let mut quote = None;
     for (at, c) in text.char_indices() {
@@ -296,8 +296,8 @@ fn render(nodes: &[Node], root: &Value, current: &Value, out: &mut String) {
         match node {
             Node::Text(text) => out.push_str(text),
             Node::Path(steps) => {
-                let words: Vec<String> = walk(steps, root, current).into_iter().map(word).collect();
-                out.push_str(&words.join(" "));
+                let values: Vec<String> = walk(steps, root, current).into_iter().map(word).collect();
+                out.push_str(&values.join(" "));
             }
             Node::Range(steps, inner) => {
                 for value in walk(steps, root, current) {
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong() {
+    fn rejects_malformed_templates() {
         for template in ["{.a", "{range .a}", "{end}", "{.a[}", "{.a[x]}", "{\"x}", "{.a[?(@.b==x)]}"] {
             assert!(Template::parse(template).is_err(), "{template}");
         }
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_refused() {
+    fn rejects_invalid_simple_paths() {
         for text in [
             "spec",
             ".spec..x",

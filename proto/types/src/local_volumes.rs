@@ -1,23 +1,23 @@
-//! Volumes that are directories of a node: by which names the class, the volumes that are made by it and the node that has their data know each other.
+//! Well-known names and checks for `local-path` PersistentVolumes, shared by the provisioner and nodes.
 //!
-//! A volume names its node and never a path: each node keeps the directories in a place of its own, and nothing that is written in the API leads out of it.
+//! A volume specifies its node but never a path. Each node chooses the base directory, and no API value can escape it.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 
-/// Who makes such volumes: the class's provisioner and the volumes' driver.
+/// The name of both the provisioner and the volume driver.
 pub const DRIVER: &str = "local-path.skiff.dev";
-/// The provisioner of classes whose volumes people make.
-pub const BY_HAND: &str = "kubernetes.io/no-provisioner";
-/// The class that every cluster begins with.
+/// The provisioner of classes with statically created volumes.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+/// The StorageClass of a new cluster.
 pub const CLASS: &str = "local-path";
-/// Holds a volume until its node has removed the data.
+/// Blocks a volume's deletion until its node has removed the data.
 pub const FINALIZER: &str = "skiff.dev/local-path";
-/// Where a volume names its node.
+/// The volume attribute that holds the node name.
 const NODE: &str = "node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// The class as a new cluster gets it.
+/// The initial StorageClass object.
 pub fn class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
@@ -29,8 +29,8 @@ pub fn class() -> Value {
     })
 }
 
-/// The part of a volume's spec that says where it is. `hostname` is the node's label, which may differ from its name.
-pub fn place(volume: &str, node: &str, hostname: &str) -> Value {
+/// The location part of a volume's spec. `hostname` is the node's label, which may differ from its name.
+pub fn location_spec(volume: &str, node: &str, hostname: &str) -> Value {
     let expression = json!({"key": HOSTNAME, "operator": "In", "values": [hostname]});
     json!({
         "csi": {"driver": DRIVER, "volumeHandle": volume, "volumeAttributes": {NODE: node}},
@@ -38,26 +38,26 @@ pub fn place(volume: &str, node: &str, hostname: &str) -> Value {
     })
 }
 
-/// A node's name and the name of the directory there.
+/// The node and directory name of a `local-path` volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Local<'a> {
+pub struct LocalVolume<'a> {
     pub node: &'a str,
     pub directory: &'a str,
 }
 
-impl<'a> Local<'a> {
-    /// None for a volume of another sort, and for one that names no directory.
-    pub fn of(volume: &'a PersistentVolume) -> Option<Local<'a>> {
+impl<'a> LocalVolume<'a> {
+    /// `None` for other volumes, and for an invalid directory name.
+    pub fn of(volume: &'a PersistentVolume) -> Option<LocalVolume<'a>> {
         let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == DRIVER)?;
         let directory = source.volume_handle.as_str();
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let is_name = !directory.is_empty() && !directory.starts_with('.') && directory.chars().all(is_plain);
-        Some(Local { node: source.volume_attributes.as_ref()?.get(NODE)?, directory }).filter(|_| is_name)
+        Some(LocalVolume { node: source.volume_attributes.as_ref()?.get(NODE)?, directory }).filter(|_| is_name)
     }
 }
 
-/// Whether a volume's data are to go now: it is being deleted, no claim has it, and its policy does not keep them.
-pub fn is_to_go(volume: &PersistentVolume) -> bool {
+/// Whether a volume's data must be removed now: it is being deleted, is unbound and has the `Delete` policy.
+pub fn should_reclaim(volume: &PersistentVolume) -> bool {
     let is = |text: Option<&String>, wanted: &str| text.is_some_and(|text| text == wanted);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_ref());
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_ref());
@@ -72,13 +72,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_names_its_node_and_a_directory_and_no_path() {
+    fn volume_handle_cannot_be_a_path() {
         let check = |handle: &str, expect: Option<&str>| {
-            let mut volume = json!({"metadata": {"name": "v"}, "spec": place(handle, "n1", "host")});
+            let mut volume = json!({"metadata": {"name": "v"}, "spec": location_spec(handle, "n1", "host")});
             let read: PersistentVolume = serde_json::from_value(volume.clone()).unwrap();
-            assert_eq!(Local::of(&read).map(|local| local.directory), expect, "{handle}");
+            assert_eq!(LocalVolume::of(&read).map(|local| local.directory), expect, "{handle}");
             volume["spec"]["csi"]["driver"] = "another".into();
-            assert_eq!(Local::of(&serde_json::from_value(volume).unwrap()), None);
+            assert_eq!(LocalVolume::of(&serde_json::from_value(volume).unwrap()), None);
         };
         check("pvc-1", Some("pvc-1"));
         for outside in ["", ".", "..", ".hidden", "a/b", "/etc", "../pods", "a\0"] {

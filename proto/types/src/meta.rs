@@ -1,6 +1,6 @@
-//! Reading and writing the parts that every object has: `metadata`, times, owner references.
+//! Accessors for object metadata, timestamps and owner references.
 //!
-//! Accessors never panic: what is absent or of another type reads as empty. Name rules are in [`names`].
+//! They never panic: a missing or mistyped value reads as empty. Name rules are in [`names`].
 
 pub mod names;
 
@@ -17,10 +17,10 @@ pub fn at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Value> {
     path.iter().try_fold(obj, |v, key| member(v.as_object()?, key))
 }
 
-/// Up to so many keys are looked through sooner than one is hashed.
+/// Up to this many keys, a linear scan is faster than hashing.
 const FEW_KEYS: usize = 16;
 
-/// A member of an object, as `Map::get` finds it; faster for the small ones that nearly all are.
+/// Like `Map::get`, but faster for small maps.
 pub fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
     match map.len() <= FEW_KEYS {
         true => map.iter().find_map(|(name, value)| (name == key).then_some(value)),
@@ -28,11 +28,11 @@ pub fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
     }
 }
 
-/// `a == b`; faster where members stand in the same order, as they do in two versions of one object.
+/// Like `a == b`, but faster when members are in the same order, as in two versions of one object.
 pub fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
-            let is_in_b = |((key, value), (beside, other)): ((&String, _), (&String, _))| match key == beside {
+            let is_in_b = |((key, value), (other_key, other)): ((&String, _), (&String, _))| match key == other_key {
                 true => equal(value, other),
                 false => member(b, key).is_some_and(|other| equal(value, other)),
             };
@@ -43,10 +43,10 @@ pub fn equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// Whether two objects are equal but for these members.
-pub fn equal_but(a: &Value, b: &Value, but: &[&str]) -> bool {
+/// Whether two objects are equal except for these members.
+pub fn equal_except(a: &Value, b: &Value, except: &[&str]) -> bool {
     let (Value::Object(a), Value::Object(b)) = (a, b) else { return a == b };
-    let counts = |key: &&String| !but.contains(&key.as_str());
+    let counts = |key: &&String| !except.contains(&key.as_str());
     a.keys().filter(counts).count() == b.keys().filter(counts).count()
         && a.iter().all(|(key, value)| !counts(&key) || member(b, key).is_some_and(|other| equal(value, other)))
 }
@@ -132,7 +132,7 @@ pub fn time_at(obj: &Value, path: &[&str]) -> Option<Timestamp> {
     str_at(obj, path).parse().ok()
 }
 
-/// Sets `metadata.key`, making `metadata` when it is not there.
+/// Sets `metadata.key`, creating `metadata` if needed.
 pub fn set(obj: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(meta) = metadata_mut(obj) {
         meta.insert(key.to_string(), value.into());
@@ -181,22 +181,22 @@ pub fn format_time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// A time of the API (RFC 3339, up to the year 9999). The last hours of that year are beyond what can be counted here: they are read as the last time that can,
-/// so that whoever reads the object later can read it, too.
+/// Parses an RFC 3339 time up to the year 9999. The last hours of that year are not representable and are clamped, so
+/// that such objects stay readable.
 pub fn parse_time(text: &str) -> Option<Timestamp> {
-    // Years of more than four digits, or before the first, are none there.
+    // Extended and negative years are not valid in the API.
     if text.starts_with(['+', '-']) {
         return None;
     }
     if let Ok(at) = text.parse() {
         return Some(at);
     }
-    // Whether it is a time at all is the same two years earlier.
+    // Validate the same time two years earlier.
     let earlier = format!("9997{}", text.strip_prefix("9999")?);
     earlier.parse::<Timestamp>().ok().map(|_| Timestamp::MAX)
 }
 
-/// `at` and so many seconds (before it, where negative); the end of time where it would be later than that.
+/// Adds a signed number of seconds, saturating at the representable range.
 pub fn seconds_after(at: Timestamp, seconds: i64) -> Timestamp {
     let end = if seconds < 0 { Timestamp::MIN } else { Timestamp::MAX };
     at.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(end)

@@ -1,9 +1,8 @@
-//! Resource quantities: exact decimal numbers with a suffix, `100m`, `1.5Gi`, `2e3`.
+//! Resource quantities: exact decimal numbers with a suffix, such as `100m`, `1.5Gi` or `2e3`.
 //!
-//! The value is kept as an integer of nano units (10^-9), the smallest step that the API allows: finer digits round
-//! up. That is exact in 128 bits for every quantity the format can hold usefully (up to about 10^29). The canonical form is
-//! the one Kubernetes prints: no fraction, the largest suffix that needs none, in the family (binary, decimal,
-//! exponent) that the quantity was written in.
+//! Values are stored as 128-bit integers of nano units, the API's smallest step; finer digits round up. This is exact
+//! up to about 10^29. The canonical form matches Kubernetes: no fraction, with the largest possible suffix in the
+//! original family (binary, decimal or exponent).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -30,7 +29,7 @@ pub struct Quantity {
     format: Format,
 }
 
-/// The text is not a quantity. The message is the one clients know.
+/// A parse error, with upstream's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
@@ -48,7 +47,7 @@ const DECIMAL: [(&str, i32); 10] =
 impl Quantity {
     pub const ZERO: Quantity = Quantity { nanos: 0, format: Format::Decimal };
 
-    /// A whole number of units.
+    /// An integer number of units.
     pub fn from_units(units: i64, format: Format) -> Self {
         Quantity { nanos: i128::from(units) * NANO, format }
     }
@@ -77,16 +76,17 @@ impl Quantity {
             return Err(QuantityError::Format);
         }
         let (scale, format) = Scale::of(suffix).ok_or(QuantityError::Suffix)?;
-        // Only the binary family ends at 2^63 (as upstream); the others go on as far as they are exact here.
+        // As upstream, only the binary family is capped at 2^63. The others extend to the limit of exact
+        // representation.
         let most = if format == Format::Binary { MAX_BINARY } else { MAX };
         let nanos = scaled(whole, fraction, scale).min(most);
         Ok(Quantity { nanos: if negative { -nanos } else { nanos }, format })
     }
 
-    /// The quantity in a JSON value: a string (blanks around it do not count, as upstream) or a number.
+    /// Parses a JSON number or string. As upstream, surrounding whitespace is ignored.
     ///
     /// # Errors
-    /// As [`Quantity::parse`]; what is neither is no quantity.
+    /// As for [`Quantity::parse`]. Other JSON types are rejected.
     pub fn read(value: &serde_json::Value) -> Result<Self, QuantityError> {
         match value {
             serde_json::Value::String(text) => Self::parse(text.trim_matches([' ', '\t', '\n', '\r'])),
@@ -94,7 +94,7 @@ impl Quantity {
         }
     }
 
-    /// As [`Quantity::read`]; None for what is no quantity.
+    /// Like [`Quantity::read`], but returns `None` on error.
     pub fn from_value(value: &serde_json::Value) -> Option<Self> {
         Self::read(value).ok()
     }
@@ -121,7 +121,7 @@ impl Quantity {
         self.nanos == 0
     }
 
-    /// Whether it is a whole number of units.
+    /// Whether the value is an integer number of units.
     pub fn is_integer(&self) -> bool {
         self.nanos % NANO == 0
     }
@@ -171,21 +171,23 @@ impl Scale {
     }
 }
 
-/// `whole.fraction` times the scale, in nanos; rounds up what is finer, saturates what is larger than can be held.
+/// `whole.fraction` times the scale, in nanos. Rounds up and saturates.
 fn scaled(whole: &str, fraction: &str, scale: Scale) -> i128 {
-    // A digit beyond these adds nothing that the result could hold.
+    // Further digits cannot affect the result.
     const DIGITS_MAX: usize = 36;
     let (multiplier, exp) = match scale {
         Scale::Binary(bits) => (1i128 << bits, 0),
-        // Far beyond either end the result is the same: the largest quantity, or the smallest.
+        // Beyond these exponents the result saturates anyway.
         Scale::Decimal(exp) => (1, exp.clamp(-1000, 1000)),
     };
-    let kept = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(whole.len().min(DIGITS_MAX)))];
-    let lost = fraction[kept.len()..].bytes().any(|c| c != b'0');
-    let mantissa =
-        whole.bytes().chain(kept.bytes()).try_fold(0i128, |n, c| n.checked_mul(10)?.checked_add(i128::from(c - b'0')));
+    let significant = &fraction[..fraction.len().min(DIGITS_MAX.saturating_sub(whole.len().min(DIGITS_MAX)))];
+    let lost = fraction[significant.len()..].bytes().any(|c| c != b'0');
+    let mantissa = whole
+        .bytes()
+        .chain(significant.bytes())
+        .try_fold(0i128, |n, c| n.checked_mul(10)?.checked_add(i128::from(c - b'0')));
     let Some(mantissa) = mantissa.and_then(|m| m.checked_mul(multiplier)) else { return MAX };
-    let power = 9 + exp - kept.len() as i32;
+    let power = 9 + exp - significant.len() as i32;
     let nanos = if power >= 0 {
         u32::try_from(power)
             .ok()
@@ -213,7 +215,7 @@ impl fmt::Display for Quantity {
         }
         let whole_kibis = self.nanos % (1024 * NANO) == 0;
         let format = match self.format {
-            // Below a kibi, or with a fraction, the binary family has no suffix: the decimal one does.
+            // Values below 1Ki or with a fraction use the decimal family.
             Format::Binary if self.nanos.abs() >= 1024 * NANO && self.nanos % NANO == 0 => Format::Binary,
             Format::Binary => Format::Decimal,
             other => other,
@@ -233,7 +235,7 @@ impl fmt::Display for Quantity {
             return write!(f, "{units}{suffix}");
         }
         let (mut mantissa, mut exp) = (self.nanos, -9);
-        // The exponents go on where the letters end.
+        // Exponent notation continues beyond the largest suffix.
         while mantissa % 1000 == 0 && (exp < 18 || format == Format::Exponent) {
             mantissa /= 1000;
             exp += 3;
@@ -265,7 +267,7 @@ impl Ord for Quantity {
     }
 }
 
-/// The sum keeps the format of the left side, unless that is zero.
+/// The sum has the format of the left operand, unless that is zero.
 impl Add for Quantity {
     type Output = Quantity;
     fn add(self, other: Self) -> Self {
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_around_a_json_text_do_not_count() {
+    fn ignores_whitespace_around_json_string() {
         let check = |value: serde_json::Value, expect: Option<&str>| {
             assert_eq!(Quantity::from_value(&value).map(|q| q.to_string()).as_deref(), expect, "{value}");
         };
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn rejects_invalid_quantities() {
         for text in ["", "x", "1x", "1.2.3", ".", "1 ", " 1", "1Ki2", "1e", "--1", "Ki"] {
             assert!(Quantity::parse(text).is_err(), "{text}");
         }

@@ -1,10 +1,10 @@
-//! Reading that refuses nothing: what the API server took, everybody inside can read.
+//! Lenient deserialization, so that internal components can read every object that the API server accepted.
 //!
-//! A type is stricter than the API. A number is too large for it, a time lies beyond its calendar, a text stands where it wants a list. Where such a field stood,
-//! there is the nearest number or time, or nothing, and all the other fields are as they were written. That holds for every type that serde reads, because it is not the
-//! types that know of it: a field that its type refuses is read again from nothing.
+//! Rust types are stricter than the API: a number may overflow, a time may be out of range, or a string may appear in
+//! place of a list. Such a field becomes the nearest valid value or the default, and all other fields are preserved.
+//! This works for any serde type, because the fallback is in the deserializer.
 //!
-//! Nearly all objects are read at once, as ever; only what was refused is read a second time.
+//! Objects are parsed strictly first, and a second time only if that fails.
 
 use crate::meta::parse_time;
 use k8s_openapi::api::{apps, batch, core, discovery, networking, policy, rbac, storage};
@@ -15,7 +15,8 @@ use serde_json::{Error, Map, Value};
 
 /// A type that is decoded from the JSON of an API object.
 ///
-/// The Kubernetes kinds implement it here without generics, so their large deserializers are compiled once, not in every crate that reads them.
+/// The Kubernetes kinds implement it here without generics, so their large deserializers are compiled once, not in
+/// every crate that reads them.
 pub trait Decode: DeserializeOwned {
     /// Decodes leniently. Fails only if `json` is not a JSON object, which the API server never stores.
     fn decode(json: &[u8]) -> Result<Self, Error> {
@@ -80,32 +81,32 @@ fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
     })
 }
 
-/// What a type can read of a value; where it can read nothing, what it is made of nothing.
+/// Deserializes a value leniently, falling back to the type's empty value.
 fn value<'v, T: Deserialize<'v>>(value: &'v Value) -> Result<T, Error> {
-    let forms = [Lenient { value, is_near: false }, Lenient { value, is_near: true }];
+    let forms = [Lenient { value, clamps: false }, Lenient { value, clamps: true }];
     forms.into_iter().find_map(|form| T::deserialize(form).ok()).map_or_else(|| T::deserialize(Nothing), Ok)
 }
 
-/// A value that is read as far as it can be.
+/// A deserializer that skips or clamps invalid parts.
 #[derive(Clone, Copy)]
 struct Lenient<'v> {
     value: &'v Value,
-    /// It was refused as it is. What does not say how large it may be is no larger than a number of 32 bits, or than the last time there is.
-    is_near: bool,
+    /// Set on the second attempt, in which untyped numbers are clamped to 32 bits and times to the representable range.
+    clamps: bool,
 }
 
 impl Lenient<'_> {
-    /// The nearest whole number between two.
+    /// The nearest integer within the bounds.
     fn number(self, least: i128, most: i128) -> Result<i128, Error> {
         let Value::Number(number) = self.value else { return Err(Error::custom("not a number")) };
-        let whole = number.as_i64().map(i128::from).or(number.as_u64().map(i128::from));
-        // A cast from a fraction stops at the ends.
-        let whole = whole.or(number.as_f64().map(|n| n as i128));
-        Ok(whole.unwrap_or_default().clamp(least, most))
+        let integer = number.as_i64().map(i128::from).or(number.as_u64().map(i128::from));
+        // A cast from a float saturates.
+        let integer = integer.or(number.as_f64().map(|n| n as i128));
+        Ok(integer.unwrap_or_default().clamp(least, most))
     }
 }
 
-/// Reads a whole number as the nearest that fits.
+/// Deserializes an integer, clamped to its type.
 macro_rules! nearest {
     ($($read:ident, $visit:ident, $type:ident;)*) => {
         $(fn $read<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -123,9 +124,9 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
         match self.value {
             Value::Null => visitor.visit_unit(),
             Value::Bool(yes) => visitor.visit_bool(*yes),
-            Value::Number(_) if self.is_near => self.deserialize_i32(visitor),
+            Value::Number(_) if self.clamps => self.deserialize_i32(visitor),
             Value::Number(number) => number.deserialize_any(visitor),
-            Value::String(text) => match parse_time(text).filter(|_| self.is_near) {
+            Value::String(text) => match parse_time(text).filter(|_| self.clamps) {
                 Some(time) => visitor.visit_string(time.to_string()),
                 None => visitor.visit_borrowed_str(text),
             },
@@ -158,7 +159,7 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
     }
 }
 
-/// The fields of an object; those that cannot be read are as if they were not there.
+/// The fields of an object. Unreadable ones are treated as absent.
 struct Fields<'v> {
     rest: serde_json::map::Iter<'v>,
     value: &'v Value,
@@ -174,7 +175,7 @@ impl<'de> MapAccess<'de> for Fields<'de> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        seed.deserialize(Lenient { value: self.value, is_near: false })
+        seed.deserialize(Lenient { value: self.value, clamps: false })
     }
 
     fn next_value<V: Deserialize<'de>>(&mut self) -> Result<V, Error> {
@@ -187,25 +188,25 @@ impl<'de> MapAccess<'de> for Fields<'de> {
     }
 }
 
-/// The elements of a list, without those that cannot be read.
+/// The elements of a list, skipping unreadable ones.
 struct Elements<'v>(std::slice::Iter<'v, Value>);
 
 impl<'de> SeqAccess<'de> for Elements<'de> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
-        self.0.next().map(|value| seed.deserialize(Lenient { value, is_near: false })).transpose()
+        self.0.next().map(|value| seed.deserialize(Lenient { value, clamps: false })).transpose()
     }
 
     fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {
-        Ok(self.0.find_map(|element| T::deserialize(Lenient { value: element, is_near: false }).ok()))
+        Ok(self.0.find_map(|element| T::deserialize(Lenient { value: element, clamps: false }).ok()))
     }
 }
 
-/// What is not there: no, zero, and empty.
+/// A deserializer for absent values: false, zero or empty.
 struct Nothing;
 
-/// Gives what a form is when there is nothing in it.
+/// Defines methods that yield an empty value.
 macro_rules! nothing {
     ($($read:ident: $visit:ident($($nothing:expr)?);)*) => {
         $(fn $read<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -262,7 +263,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_a_type_refuses_is_the_nearest_or_nothing() {
+    fn invalid_fields_are_clamped_or_defaulted() {
         let check = |what: &str, object: Value, expect: Value| {
             let read: Deployment = read(object.to_string().as_bytes()).unwrap();
             let mut read = json!(read);
@@ -298,7 +299,7 @@ mod tests {
         check("of a list", with(containers(json!([{"name": "c"}, 7]))), containers(json!([{"name": "c"}])));
     }
 
-    /// Puts one document into another; null takes a field away.
+    /// Merges one document into another. Null removes a field.
     fn merge(into: &mut Value, from: Value) {
         match (into, from) {
             (Value::Object(into), Value::Object(from)) => from.into_iter().for_each(|(field, value)| {
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_no_object() {
+    fn rejects_non_objects() {
         for json in ["", "7", "[]", "{", "null"] {
             assert!(read::<Deployment>(json.as_bytes()).is_err(), "{json}");
         }

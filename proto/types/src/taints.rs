@@ -1,8 +1,9 @@
-//! Taints keep pods away from nodes, tolerations let them stay: whether one bears the other, for whoever asks (placing a pod, moving one away).
+//! Taint and toleration matching, shared by scheduling and eviction.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
-/// Whether a toleration bears a taint (Kubernetes API reference, `Toleration`): an empty effect means every effect, an empty key with `Exists` every key.
+/// Whether a toleration matches a taint (Kubernetes API reference, `Toleration`). An empty effect matches all effects,
+/// and an empty key with `Exists` all keys.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let set = |s: &'_ Option<String>| s.clone().filter(|s| !s.is_empty());
     if set(&toleration.effect).is_some_and(|e| e != taint.effect) {
@@ -23,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_bears_what() {
+    fn matches_tolerations_to_taints() {
         let toleration = |key: &str, operator: &str, value: &str, effect: &str| {
             let text = |t: &str| Some(t.to_owned());
             Toleration {

@@ -1,4 +1,4 @@
-//! JSON values as YAML, in the block style and with the sorted keys that Kubernetes clients know.
+//! Writes JSON values as YAML, in block style with sorted keys, as Kubernetes does.
 
 use serde_json::Value;
 use std::fmt::Write;
@@ -85,7 +85,7 @@ fn is_printable(text: &str) -> bool {
     !text.starts_with([' ', '\n']) && text.chars().all(|c| c == '\n' || c == '\t' || !c.is_control())
 }
 
-/// A text of several lines as a block scalar.
+/// Writes a multi-line string as a block scalar.
 fn literal(text: &str, indent: usize, out: &mut String) {
     let chomp = if text.ends_with("\n\n") {
         "+"
@@ -105,7 +105,7 @@ fn literal(text: &str, indent: usize, out: &mut String) {
     }
 }
 
-/// Whether a plain text would be read back as something else (YAML 1.1).
+/// Whether an unquoted string would parse as another value in YAML 1.1.
 fn needs_quotes(text: &str) -> bool {
     let Some(first) = text.chars().next() else { return true };
     let lower = text.to_ascii_lowercase();

@@ -1,4 +1,4 @@
-//! Archives that `ADD` unpacks. What is one is told by its content, never by its name.
+//! Archive extraction for `ADD`. Archives are detected by content, never by file name.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -6,30 +6,30 @@ use std::path::Path;
 
 use skiff_runtime::image::{decompress, extract};
 
-/// What unpacking xz may hold; `xz -9` needs a fifteenth.
+/// Memory limit for xz decompression. `xz -9` needs a fifteenth of it.
 const XZ_KIB_MAX: u32 = 1 << 20;
 
-/// Whether a file is a tar, perhaps packed with gzip, zstd, xz or bzip2. It is read from its beginning again afterwards.
+/// Whether a file is a tar archive, optionally compressed with gzip, zstd, xz or bzip2. Rewinds the file afterwards.
 ///
 /// # Errors
-/// It cannot be read.
+/// Fails if the file cannot be read.
 pub fn is_archive(file: &mut File) -> io::Result<bool> {
     let mut block = Vec::new();
-    // What only begins like something packed is an ordinary file.
-    let read = plain(file).and_then(|plain| plain.take(512).read_to_end(&mut block));
+    // A file that only starts with a compression magic number is an ordinary file.
+    let read = decompressed(file).and_then(|plain| plain.take(512).read_to_end(&mut block));
     file.rewind()?;
     Ok(read.is_ok() && is_header(&block))
 }
 
-/// Unpacks a file into an empty directory.
+/// Extracts an archive into an empty directory.
 ///
 /// # Errors
-/// It is damaged, or beyond what is taken.
+/// Fails if the archive is corrupt or exceeds the limits.
 pub fn unpack(file: &File, into: &Path) -> io::Result<()> {
-    extract(plain(file)?, into)
+    extract(decompressed(file)?, into)
 }
 
-fn plain(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
+fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
     let mut head = Vec::new();
     file.take(6).read_to_end(&mut head)?;
     file.rewind()?;
@@ -41,7 +41,8 @@ fn plain(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
     }
 }
 
-/// The first block of a tar has the sum of its own bytes, its field for that taken as spaces (POSIX pax, "ustar Interchange Format").
+/// Verifies the tar header checksum, which is computed with the checksum field set to spaces (POSIX pax, "ustar
+/// Interchange Format").
 fn is_header(block: &[u8]) -> bool {
     let (Some(field), 512) = (block.get(148..156), block.len()) else { return false };
     let text: String = field.iter().map(|byte| *byte as char).filter(char::is_ascii_digit).collect();
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// A tar with a file `a` of one letter, packed by `xz -0` and `bzip2`.
+    /// A tar with a one-letter file `a`, compressed by `xz -0` and `bzip2`.
     const XZ: &str = include_str!("archive/a.tar.xz.hex");
     const BZIP2: &str = include_str!("archive/a.tar.bz2.hex");
 
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn by_content() {
+    fn detects_archives_by_content() {
         let dir = std::env::temp_dir().join(format!("skiff-archive-{}", std::process::id()));
         fs::create_dir_all(dir.join("into")).unwrap();
         let check = |bytes: &[u8], expect: bool| {

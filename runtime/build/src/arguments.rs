@@ -1,4 +1,4 @@
-//! What a build is given from outside and all of its stages see: `--build-arg`, the platform, and what `ARG` says before the first `FROM`.
+//! Global build arguments: `--build-arg`, the platform arguments, and `ARG` before the first `FROM`.
 //!
 //! Source: Dockerfile reference, "ARG", "Predefined ARGs", "Automatic platform ARGs in the global scope".
 
@@ -8,7 +8,7 @@ use crate::dockerfile::{Instruction, Kind};
 use crate::error::{Error, Result};
 use crate::expand::Expander;
 
-/// Good without an `ARG`: where a step finds the network. They change no result, so the cache does not ask for them.
+/// Predefined proxy arguments, usable without `ARG`. They do not affect results, so they are not part of the cache key.
 const PROXIES: [&str; 10] = [
     "HTTP_PROXY",
     "http_proxy",
@@ -22,7 +22,7 @@ const PROXIES: [&str; 10] = [
     "all_proxy",
 ];
 
-/// Those that an index tells apart without a variant.
+/// Architectures that an image index distinguishes without a variant.
 const ARCHITECTURES: [&str; 6] = ["amd64", "arm64", "386", "ppc64le", "riscv64", "s390x"];
 
 /// Arguments of a build.
@@ -30,43 +30,43 @@ const ARCHITECTURES: [&str; 6] = ["amd64", "arm64", "386", "ppc64le", "riscv64",
 pub struct Arguments {
     /// `--build-arg`.
     given: BTreeMap<String, String>,
-    /// Before the first `FROM`, and those of the platform.
+    /// Arguments declared before the first `FROM`, and the platform arguments.
     global: BTreeMap<String, String>,
-    /// What escapes in this Dockerfile.
+    /// The Dockerfile's escape character.
     pub escape: char,
 }
 
 impl Arguments {
-    /// `target`: the platform that is built for, `linux/arm64`.
+    /// `target` is the target platform, such as `linux/arm64`.
     pub fn new(given: BTreeMap<String, String>, target: &str, escape: char) -> Arguments {
         let mut global = BTreeMap::new();
-        for (who, platform) in [("TARGET", target), ("BUILD", platform().as_str())] {
+        for (prefix, platform) in [("TARGET", target), ("BUILD", platform().as_str())] {
             let (os, architecture) = platform.split_once('/').unwrap_or((platform, ""));
             let parts = [("PLATFORM", platform), ("OS", os), ("ARCH", architecture), ("VARIANT", "")];
-            global.extend(parts.map(|(part, value)| (format!("{who}{part}"), value.to_owned())));
+            global.extend(parts.map(|(part, value)| (format!("{prefix}{part}"), value.to_owned())));
         }
         Arguments { given, global, escape }
     }
 
-    /// Takes in an instruction that stands before the first `FROM`.
+    /// Processes an instruction before the first `FROM`.
     ///
     /// # Errors
-    /// It is none that may stand there, or its default cannot be read.
+    /// Fails if it is not `ARG`, or if its default cannot be expanded.
     pub fn declare_global(&mut self, instruction: &Instruction) -> Result<()> {
         let Kind::Arg(list) = &instruction.kind else {
-            let why = "only ARG may stand before the first FROM, which says what the image is made from";
-            return Err(Error::new(why).at(&instruction.place));
+            let reason = "only ARG may appear before the first FROM, which sets the base image";
+            return Err(Error::new(reason).at(&instruction.place));
         };
         for (name, default) in list {
             let value = self.value(name, default.as_deref(), &|name| self.global.get(name).cloned());
-            if let Some(value) = value.map_err(|why| Error::new(why).at(&instruction.place))? {
+            if let Some(value) = value.map_err(|reason| Error::new(reason).at(&instruction.place))? {
                 self.global.insert(name.clone(), value);
             }
         }
         Ok(())
     }
 
-    /// What a declared argument has: what was given, else its default, else what holds for all stages.
+    /// The value of a declared argument: from `--build-arg`, else its default, else the global value.
     pub fn value(
         &self,
         name: &str,
@@ -82,17 +82,17 @@ impl Arguments {
         }
     }
 
-    /// A text of a `FROM`.
+    /// Expands global arguments in a `FROM` line.
     pub fn expand(&self, text: &str) -> std::result::Result<String, String> {
         Expander::new(self.escape, &|name| self.global.get(name).cloned()).word(text)
     }
 
-    /// Proxies that were given.
+    /// The proxy arguments that were passed.
     pub fn proxies(&self) -> impl Iterator<Item = (&str, &str)> {
         PROXIES.iter().filter_map(|name| self.given.get(*name).map(|value| (*name, value.as_str())))
     }
 
-    /// Given, but declared nowhere.
+    /// Arguments that were passed but never declared.
     pub fn unused<'a>(&'a self, instructions: &[Instruction]) -> Vec<&'a str> {
         let declares = |name: &str| {
             instructions.iter().any(|instruction| match &instruction.kind {
@@ -110,10 +110,10 @@ pub fn platform() -> String {
     format!("linux/{}", skiff_runtime::image::architecture())
 }
 
-/// The architecture of a platform. `linux/arm64/v8` is `linux/arm64`.
+/// The architecture of a platform. `linux/arm64/v8` equals `linux/arm64`.
 ///
 /// # Errors
-/// It is not Linux, or a variant that images of the same architecture would be mistaken for.
+/// Fails for a non-Linux platform, or for a variant that could be confused with other images of the same architecture.
 pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, String> {
     let own = skiff_runtime::image::architecture();
     let wanted = match platform {
@@ -123,7 +123,7 @@ pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, Stri
     };
     let found = ARCHITECTURES.into_iter().chain([own]).find(|known| Some(*known) == wanted);
     found.ok_or_else(|| {
-        format!("an image is built for one of linux/{}; not for {platform}", ARCHITECTURES.join(", linux/"))
+        format!("the platform must be one of linux/{}; {platform} is not supported", ARCHITECTURES.join(", linux/"))
     })
 }
 
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(arguments.expand("$A $B $C $D $TARGETPLATFORM").unwrap(), "given given  given-amd64 linux/amd64");
         assert_eq!(arguments.unused(&file.instructions), ["X"]);
         assert_eq!(arguments.proxies().collect::<Vec<_>>(), [("no_proxy", "*")]);
-        // In a stage, a name alone has what holds for all.
+        // In a stage, `ARG` without a default inherits the global value.
         assert_eq!(arguments.value("B", None, &|_| None), Ok(Some("given".into())));
         assert_eq!(arguments.value("B", Some("own"), &|_| None), Ok(Some("own".into())));
         assert_eq!(arguments.value("C", None, &|_| None), Ok(None));

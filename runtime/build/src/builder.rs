@@ -1,42 +1,43 @@
-//! Where builds happen on this machine: images and their layers, the cache, and a place of its own for each process.
+//! `Builder`: the image builder's data directory, which holds images, layers, the build cache and a working directory
+//! per process.
 //!
-//! Processes share everything but that place. One that dies leaves no mount and no process, since namespaces and containers end with it; the next build clears
-//! away the files that are left.
+//! Processes share everything except their working directories. A crashed build leaves no mounts or processes, because
+//! its namespaces and containers die with it; the next build removes its files.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use skiff_runtime::image::LayerRecord;
-use skiff_runtime::owned::OwnDir;
+use skiff_runtime::owned::ProcessDir;
 use skiff_runtime::{ImageStore, Runtime, RuntimeConfig, private};
 
-use crate::cache::{Cache, Entry};
+use crate::cache::{Cache, CacheEntry};
 use crate::error::{Error, Result};
 
-/// Steps that no build has asked for in this time are forgotten, with their layers.
-const KEPT: Duration = Duration::from_secs(14 * 24 * 3600);
+/// Cache entries and their layers are pruned after being unused for this long.
+const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// A directory for builds.
+/// An open build data directory.
 pub struct Builder {
     dir: PathBuf,
     runtime: Runtime,
     pub(crate) cache: Cache,
-    own: OwnDir,
+    own: ProcessDir,
 }
 
 impl Builder {
-    /// Opens a directory, making it when absent. `insecure`: registries (`host:port`) that are spoken to without TLS.
+    /// Opens or creates the directory. `insecure` lists registries (`host:port`) to access without TLS.
     ///
     /// # Errors
-    /// The directory or the control groups cannot be written; this needs root.
+    /// Fails if the directory or the cgroups are not writable; this needs root.
     pub fn open(dir: &Path, insecure: &[String]) -> Result<Builder> {
         private::dir(dir).map_err(Error::io("make", dir))?;
         let dir = dir.canonicalize().map_err(Error::io("open", dir))?;
         let places = dir.join("run");
         private::dir(&places).map_err(Error::io("make", &places))?;
         let clear = |left: &Path| Runtime::sweep(left).map_err(std::io::Error::other);
-        let own = OwnDir::among(&places, clear).map_err(Error::io("make a place in", &places))?;
+        let own = ProcessDir::create_in(&places, clear).map_err(Error::io("create a working directory in", &places))?;
         let name = own.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: own.path().to_owned(),
@@ -51,7 +52,7 @@ impl Builder {
         Ok(Builder { dir, runtime, cache, own })
     }
 
-    /// Images that were built and fetched.
+    /// Returns the store of built and pulled images.
     pub fn images(&self) -> &ImageStore {
         self.runtime.images()
     }
@@ -60,37 +61,37 @@ impl Builder {
         &self.runtime
     }
 
-    /// Where `RUN --mount=type=cache` keeps its directories.
+    /// Returns the directory for `RUN --mount=type=cache`.
     pub(crate) fn caches(&self) -> PathBuf {
         self.dir.join("mounts")
     }
 
-    /// Where digests of contexts' files are kept.
-    pub(crate) fn known_files(&self) -> PathBuf {
+    /// Returns the directory of the context digest caches.
+    pub(crate) fn digest_cache_dir(&self) -> PathBuf {
         self.dir.join("digests")
     }
 
-    /// Sees to it that what was made is on the disk, and says so in the cache.
-    pub(crate) fn settle(&self, made: &mut Vec<(String, Entry)>) -> Result<()> {
+    /// Syncs new layers to disk and marks their cache entries as durable.
+    pub(crate) fn sync_cache(&self, made: &mut Vec<(String, CacheEntry)>) -> Result<()> {
         if made.is_empty() {
             return Ok(());
         }
         self.images().sync()?;
         for (key, entry) in made.drain(..) {
-            self.cache.put(&key, &Entry { boot: None, ..entry })?;
+            self.cache.put(&key, &CacheEntry { boot: None, ..entry })?;
         }
         Ok(())
     }
 
-    /// Forgets what has been of no use for long. Nothing goes while another build is at work.
+    /// Prunes long-unused cache data. No layers are removed while another build is running.
     ///
     /// # Errors
-    /// Something cannot be removed.
-    pub fn tidy(&self) -> Result<()> {
-        let kept: Vec<LayerRecord> = self.cache.prune(KEPT)?;
-        self.images().collect_but(&kept)?;
-        for context in unused(&self.known_files())? {
-            // It is only read again then.
+    /// Fails if a file cannot be removed.
+    pub fn prune(&self) -> Result<()> {
+        let kept: Vec<LayerRecord> = self.cache.prune(CACHE_TTL)?;
+        self.images().collect_except(&kept)?;
+        for context in unused(&self.digest_cache_dir())? {
+            // Losing it only causes the context to be hashed again.
             let _ = fs::remove_file(context);
         }
         for caches in fs::read_dir(self.caches()).into_iter().flatten().flatten() {
@@ -105,11 +106,11 @@ impl Builder {
     }
 }
 
-/// What lies in a directory and was neither used nor changed for long.
+/// Lists the entries of a directory that have been unused for too long.
 fn unused(dir: &Path) -> Result<Vec<PathBuf>> {
     let is_old = |entry: &fs::DirEntry| {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
-        modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > KEPT))
+        modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CACHE_TTL))
     };
     let entries = fs::read_dir(dir).map_err(Error::io("list", dir))?.flatten();
     Ok(entries.filter(is_old).map(|entry| entry.path()).collect())
@@ -117,7 +118,7 @@ fn unused(dir: &Path) -> Result<Vec<PathBuf>> {
 
 impl Drop for Builder {
     fn drop(&mut self) {
-        // Containers of a build that was interrupted end here; what stays is the next one's to clear.
+        // Kill the containers of an interrupted build. The next build removes any leftovers.
         let _ = Runtime::sweep(self.own.path());
         let _ = fs::remove_dir_all(self.own.path());
     }

@@ -1,8 +1,8 @@
-//! What steps made before, by everything that they depend on.
+//! The build step cache, keyed by all inputs of a step.
 //!
-//! A key is the digest of the layers below, of the instruction with its variables replaced, and of the files that it reads. Two builds that would do the same have the
-//! same key, whatever their Dockerfiles are called; whatever could change the result changes the key. Each entry is a small file of its own, so builds do not
-//! wait for each other.
+//! A key is the digest of the base layers, the instruction after variable expansion, and the files that it reads.
+//! Equivalent steps share a key across Dockerfiles, and any input that could change the result changes the key. Each
+//! entry is a separate small file, so builds need no lock.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,27 +19,27 @@ use crate::error::{Error, Result};
 use crate::state::RunStep;
 use crate::tree::{Kind, Source};
 
-/// Another number makes every earlier entry unknown: for when a step of the same words begins to do something else.
+/// Increment this to invalidate all entries when the behavior of a step changes.
 const VERSION: &[u8] = b"1";
 
-/// What was made by a step.
+/// The result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
-    /// None: it changed no file.
+pub struct CacheEntry {
+    /// `None` if the step changed no file.
     pub layer: Option<LayerRecord>,
-    /// When (RFC 3339).
+    /// Creation time (RFC 3339).
     pub created: String,
-    /// The boot in which it was made, until it is known to be on the disk: a power cut may have taken it otherwise.
+    /// The boot ID, until the layer is synced. A power failure may have lost an unsynced layer of another boot.
     pub boot: Option<String>,
 }
 
-/// Collects what a step depends on. Each part goes in with its length, so that no two lists run into each other.
-pub struct Key(Sha256);
+/// Hashes a step's inputs. Each part is length-prefixed to avoid ambiguity.
+pub struct CacheKey(Sha256);
 
-impl Key {
-    /// For a step of this kind on these layers. `newest`: `SOURCE_DATE_EPOCH`, which files' times keep to.
-    pub fn new(kind: &str, below: &[LayerRecord], newest: Option<i64>) -> Key {
-        let mut key = Key(Sha256::new());
+impl CacheKey {
+    /// Starts a key for a step of this kind on these layers. `newest` is `SOURCE_DATE_EPOCH`, which clamps file times.
+    pub fn new(kind: &str, below: &[LayerRecord], newest: Option<i64>) -> CacheKey {
+        let mut key = CacheKey(Sha256::new());
         key.add(VERSION);
         key.add(kind.as_bytes());
         key.add(format!("{newest:?}").as_bytes());
@@ -47,7 +47,7 @@ impl Key {
         key
     }
 
-    /// One part.
+    /// Adds one part.
     pub fn add(&mut self, part: &[u8]) {
         self.0.update((part.len() as u64).to_le_bytes());
         self.0.update(part);
@@ -58,12 +58,12 @@ impl Key {
         parts.iter().for_each(|part| self.add(part.as_ref()));
     }
 
-    /// Files as the layers have them.
+    /// Adds layers by their diff IDs.
     pub fn layers(&mut self, layers: &[LayerRecord]) {
         self.all(&layers.iter().map(|layer| layer.diff_id.as_str()).collect::<Vec<_>>());
     }
 
-    /// What is chosen of a tree that can change: names, permissions and content, not times.
+    /// Adds selected files: names, permissions and content, but not times.
     pub fn sources(&mut self, sources: &[Source]) {
         self.add(&(sources.len() as u64).to_le_bytes());
         for source in sources {
@@ -82,7 +82,7 @@ impl Key {
         }
     }
 
-    /// What a copy does with its files.
+    /// Adds the options of a copy.
     pub fn copy(&mut self, copy: &Copy) {
         self.add(copy.target.as_bytes());
         for word in [&copy.chown, &copy.chmod] {
@@ -94,7 +94,7 @@ impl Key {
         self.all(&documents.collect::<Vec<_>>());
     }
 
-    /// What a program is told.
+    /// Adds the arguments and environment of a `RUN` step.
     pub fn step(&mut self, step: &RunStep) {
         self.all(&step.args);
         let script = step.script.iter().flat_map(|script| [script.name.as_str(), script.text.as_str()]);
@@ -105,43 +105,43 @@ impl Key {
         self.add(&[u8::from(step.no_network)]);
     }
 
-    /// Its name.
+    /// Returns the key in hexadecimal.
     pub fn finish(self) -> String {
         hex::encode(self.0.finalize())
     }
 }
 
-/// Entries in a directory.
+/// A directory of cache entries.
 #[derive(Debug, Clone)]
 pub struct Cache {
     dir: PathBuf,
 }
 
 impl Cache {
-    /// Opens it, making the directory when absent.
+    /// Opens or creates the cache directory.
     pub fn open(dir: &Path) -> Result<Cache> {
         fs::create_dir_all(dir).map_err(Error::io("make", dir))?;
         Ok(Cache { dir: dir.to_owned() })
     }
 
-    /// What is known by this key, if its layer is still here. Looking keeps it.
-    pub fn get(&self, key: &str, store: &ImageStore) -> Option<Entry> {
+    /// Returns an entry if its layer still exists, and marks it as used.
+    pub fn get(&self, key: &str, store: &ImageStore) -> Option<CacheEntry> {
         let path = self.dir.join(key);
-        let entry: Entry = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
-        let whole = entry.boot.as_ref().is_none_or(|boot| *boot == skiff_runtime::boot_id())
+        let entry: CacheEntry = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
+        let is_valid = entry.boot.as_ref().is_none_or(|boot| *boot == skiff_runtime::boot_id())
             && entry.layer.as_ref().is_none_or(|layer| store.has_layer(layer));
-        if whole && let Ok(file) = File::options().write(true).open(&path) {
-            // How long ago it was of use.
+        if is_valid && let Ok(file) = File::options().write(true).open(&path) {
+            // The modification time records the last use.
             let _ = file.set_modified(SystemTime::now());
         }
-        whole.then_some(entry)
+        is_valid.then_some(entry)
     }
 
-    /// Notes what was made.
+    /// Stores an entry.
     ///
     /// # Errors
-    /// The file cannot be written.
-    pub fn put(&self, key: &str, entry: &Entry) -> Result<()> {
+    /// Fails if the file cannot be written.
+    pub fn put(&self, key: &str, entry: &CacheEntry) -> Result<()> {
         let path = self.dir.join(key);
         let beside = self.dir.join(format!("{key}.{}", std::process::id()));
         let write = || -> io::Result<()> {
@@ -151,21 +151,21 @@ impl Cache {
         write().map_err(Error::io("write", &path))
     }
 
-    /// Removes entries that nobody asked for in this time; gives the layers of those that stay.
+    /// Removes entries unused for longer than `unused`, and returns the layers of the rest.
     ///
     /// # Errors
-    /// The directory cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn prune(&self, unused: Duration) -> Result<Vec<LayerRecord>> {
         let mut layers = Vec::new();
         for file in fs::read_dir(&self.dir).map_err(Error::io("list", &self.dir))?.flatten() {
             let age =
                 file.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
             if age.is_some_and(|age| age > unused) {
-                // Another build may have done it.
+                // Another build may have removed it already.
                 let _ = fs::remove_file(file.path());
                 continue;
             }
-            let entry = fs::read(file.path()).ok().and_then(|text| serde_json::from_slice::<Entry>(&text).ok());
+            let entry = fs::read(file.path()).ok().and_then(|text| serde_json::from_slice::<CacheEntry>(&text).ok());
             layers.extend(entry.and_then(|entry| entry.layer));
         }
         Ok(layers)
@@ -175,18 +175,18 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dockerfile::Document;
+    use crate::dockerfile::HereDocument;
     use std::collections::BTreeSet;
 
-    fn key(change: impl FnOnce(&mut Key)) -> String {
-        let mut key = Key::new("x", &[], None);
+    fn key(change: impl FnOnce(&mut CacheKey)) -> String {
+        let mut key = CacheKey::new("x", &[], None);
         change(&mut key);
         key.finish()
     }
 
-    /// Whatever could change a result makes another key.
+    /// Every input that could change a result changes the key.
     #[test]
-    fn every_part_counts() {
+    fn every_input_changes_key() {
         let entry = |name: &str, mode: u32, kind: Kind| crate::tree::Entry {
             path: "anywhere".into(),
             below: name.into(),
@@ -218,7 +218,7 @@ mod tests {
         ];
         let mut keys: Vec<String> = lists.iter().map(|list| key(|key| key.sources(list))).collect();
         let document =
-            |text: &str| Document { name: "E".into(), expand: true, tabs_stripped: false, text: text.into() };
+            |text: &str| HereDocument { name: "E".into(), expand: true, tabs_stripped: false, text: text.into() };
         let copies = [
             Copy::default(),
             Copy { target: "/a".into(), ..Copy::default() },
@@ -243,22 +243,23 @@ mod tests {
             RunStep { no_network: true, ..RunStep::default() },
         ];
         keys.extend(steps.iter().map(|step| key(|key| key.step(step))));
-        keys.extend([Key::new("y", &[], None).finish(), Key::new("x", &[], Some(1)).finish()]);
+        keys.extend([CacheKey::new("y", &[], None).finish(), CacheKey::new("x", &[], Some(1)).finish()]);
         assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), keys.len(), "{keys:?}");
-        // A proxy changes no result.
+        // Proxy variables do not affect the key.
         let proxy = RunStep { proxies: vec![("http_proxy".into(), "p".into())], ..RunStep::default() };
         assert_eq!(key(|key| key.step(&proxy)), key(|key| key.step(&RunStep::default())));
     }
 
     #[test]
-    fn entries_last_as_long_as_they_are_true() {
+    fn invalidates_stale_entries() {
         let dir = std::env::temp_dir().join(format!("skiff-cache-{}", std::process::id()));
         let (cache, store) =
             (Cache::open(&dir.join("cache")).unwrap(), ImageStore::open(&dir.join("images"), &[]).unwrap());
         let digest = skiff_runtime::image::Digest::of(b"x");
         let gone = LayerRecord { diff_id: digest.clone(), blob: digest };
-        let entry = |layer, boot: Option<&str>| Entry { layer, created: "t".into(), boot: boot.map(str::to_owned) };
-        let check = |entry: Entry, expect: bool| {
+        let entry =
+            |layer, boot: Option<&str>| CacheEntry { layer, created: "t".into(), boot: boot.map(str::to_owned) };
+        let check = |entry: CacheEntry, expect: bool| {
             cache.put("k", &entry).unwrap();
             assert_eq!(cache.get("k", &store), expect.then_some(entry));
         };

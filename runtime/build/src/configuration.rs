@@ -1,6 +1,6 @@
-//! An image's configuration: what a build reads of the one below, changes, and writes.
+//! The OCI image configuration, which a build inherits from its base image, modifies and writes.
 //!
-//! Source: OCI image specification, config.md; `Healthcheck`, `Shell` and `OnBuild` are Docker's additions, kept by its tools.
+//! Source: OCI image specification, config.md. `Healthcheck`, `Shell` and `OnBuild` are Docker extensions.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use skiff_runtime::image::LayerRecord;
 
 use crate::error::{Error, Result};
 
-/// Bytes of a configuration; what is longer no store takes in.
+/// The maximum configuration size that stores accept.
 const BYTES_MAX: usize = 4 << 20;
-/// Where programs are looked for when an image is made of nothing.
+/// The default `PATH` of an image built from scratch.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The whole document.
+/// The image configuration document.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Configuration {
-    /// When its newest layer was made (RFC 3339).
+    /// Creation time of the newest layer (RFC 3339).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub created: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -35,7 +35,7 @@ pub struct Configuration {
     pub history: Vec<History>,
 }
 
-/// How to run it.
+/// The execution parameters.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Execution {
@@ -63,7 +63,7 @@ pub struct Execution {
     pub shell: Vec<String>,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub on_build: Vec<String>,
-    /// What the image below has and nobody here knows.
+    /// Unknown fields inherited from the base image.
     #[serde(flatten)]
     pub others: Map<String, Value>,
 }
@@ -72,7 +72,7 @@ pub struct Execution {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Health {
-    /// `NONE`, or `CMD` and a program, or `CMD-SHELL` and a line.
+    /// `NONE`, `CMD` and a program, or `CMD-SHELL` and a command line.
     #[serde(deserialize_with = "nullable")]
     pub test: Vec<String>,
     #[serde(skip_serializing_if = "is_zero")]
@@ -87,7 +87,7 @@ pub struct Health {
     pub retries: u64,
 }
 
-/// The layers, by the digests of their tars, lowest first.
+/// The layers' diff IDs, lowest first.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RootFs {
@@ -96,7 +96,7 @@ pub struct RootFs {
     pub diff_ids: Vec<String>,
 }
 
-/// What each instruction did.
+/// The history entry of one instruction.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
@@ -113,7 +113,7 @@ pub struct History {
 }
 
 impl Configuration {
-    /// That of an image with nothing in it.
+    /// Returns the configuration of an empty image.
     pub fn scratch() -> Configuration {
         Configuration {
             architecture: skiff_runtime::image::architecture().into(),
@@ -123,18 +123,18 @@ impl Configuration {
         }
     }
 
-    /// The document, for these layers.
+    /// Serializes the configuration with these layers.
     ///
     /// # Errors
-    /// It has become too long.
+    /// Fails if it is too large.
     pub fn document(&self, layers: &[LayerRecord]) -> Result<Vec<u8>> {
         let diff_ids = layers.iter().map(|layer| layer.diff_id.to_string()).collect();
-        let whole = Configuration { rootfs: RootFs { r#type: "layers".into(), diff_ids }, ..self.clone() };
-        let text = serde_json::to_vec(&whole)
+        let complete = Configuration { rootfs: RootFs { r#type: "layers".into(), diff_ids }, ..self.clone() };
+        let text = serde_json::to_vec(&complete)
             .map_err(|error| Error::new(format!("write the image's configuration: {error}")))?;
         if text.len() > BYTES_MAX {
-            let why = format!("the image's configuration has {} bytes, more than {BYTES_MAX}", text.len());
-            return Err(Error::new(format!("{why}: labels, variables and history are all in there")));
+            let message = format!("the image's configuration has {} bytes, more than {BYTES_MAX}", text.len());
+            return Err(Error::new(format!("{message}: it includes all labels, variables and history")));
         }
         Ok(text)
     }
@@ -146,7 +146,7 @@ impl Execution {
         self.env.iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Sets a variable, where it stands if it is there.
+    /// Sets a variable, in place if it exists.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         let entry = format!("{name}={value}");
         let place = self.env.iter_mut().find(|have| have.split('=').next() == Some(name));
@@ -157,7 +157,7 @@ impl Execution {
     }
 }
 
-/// Builders write `null` for what is empty.
+/// Some builders write `null` for empty values.
 fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(input: D) -> std::result::Result<T, D::Error> {
     Ok(Option::<T>::deserialize(input)?.unwrap_or_default())
 }
@@ -170,9 +170,9 @@ fn is_zero(number: &u64) -> bool {
 mod tests {
     use super::*;
 
-    /// What a build does not change goes on as it was, also what is not known here.
+    /// Unchanged fields, including unknown ones, are preserved.
     #[test]
-    fn what_is_below_is_kept() {
+    fn preserves_base_configuration() {
         let text = r#"{"created":"2026-01-01T00:00:00Z","architecture":"amd64","os":"linux","config":{"Env":["A=1"],"Cmd":null,"Shell":["sh"],
             "Healthcheck":{"Test":["NONE"]},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":[]},"history":null}"#;
         let mut read: Configuration = serde_json::from_str(text).unwrap();

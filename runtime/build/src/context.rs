@@ -1,4 +1,4 @@
-//! The directory that a build may take files from, its Dockerfile, and what is not there for it.
+//! The build context: its directory, Dockerfile and `.dockerignore`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,32 +7,32 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
-use crate::digests::Digests;
+use crate::digests::DigestCache;
 use crate::dockerfile::Dockerfile;
 use crate::error::{Error, Result};
-use crate::ignore::Ignore;
-use crate::tree::Tree;
+use crate::ignore::DockerIgnore;
+use crate::tree::SourceTree;
 
-/// No Dockerfile and no list of patterns is longer; both have their own bounds below this.
+/// Read limit for the Dockerfile and ignore files, which have stricter limits of their own.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// A build context.
 #[derive(Debug)]
-pub struct Context {
+pub struct BuildContext {
     root: OwnedFd,
-    ignore: Ignore,
-    digests: Digests,
+    ignore: DockerIgnore,
+    digests: DigestCache,
 }
 
-impl Context {
-    /// Opens a directory with the Dockerfile that is named, or the one that is in it. `known`: where digests of its files are kept.
+impl BuildContext {
+    /// Opens a context with the given or default Dockerfile. `known` is the digest cache directory.
     ///
     /// # Errors
-    /// There is no such directory or file, or it cannot be understood.
-    pub fn open(dir: &Path, dockerfile: Option<&Path>, known: &Path) -> Result<(Context, Dockerfile)> {
+    /// Fails if the directory or file is missing or cannot be parsed.
+    pub fn open(dir: &Path, dockerfile: Option<&Path>, known: &Path) -> Result<(BuildContext, Dockerfile)> {
         let root = File::open(dir).map_err(Error::io("open the context", dir))?;
         if !root.metadata().is_ok_and(|metadata| metadata.is_dir()) {
-            return Err(Error::new(format!("the context {} is no directory", dir.display())));
+            return Err(Error::new(format!("the context {} is not a directory", dir.display())));
         }
         let path = dockerfile.map_or_else(|| dir.join("Dockerfile"), PathBuf::from);
         let bytes = read(&root, dir, &path).map_err(|error| match error.kind() {
@@ -44,41 +44,42 @@ impl Context {
         })?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let file = Dockerfile::read(&name, &bytes)?;
-        // One of the Dockerfile's own counts in place of the context's.
+        // A Dockerfile-specific ignore file takes precedence over the context's.
         let mut own = path.clone().into_os_string();
         own.push(".dockerignore");
-        let mut ignore = Ignore::default();
+        let mut ignore = DockerIgnore::default();
         for path in [PathBuf::from(own), dir.join(".dockerignore")] {
             match read(&root, dir, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Error::io("read", &path)(error)),
                 Ok(bytes) => {
                     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                    ignore = Ignore::read(&name, &String::from_utf8_lossy(&bytes))?;
+                    ignore = DockerIgnore::read(&name, &String::from_utf8_lossy(&bytes))?;
                     break;
                 }
             }
         }
         let place = dir.canonicalize().map_err(Error::io("open the context", dir))?;
         let name = skiff_runtime::image::Digest::of(place.as_os_str().as_encoded_bytes());
-        Ok((Context { root: root.into(), ignore, digests: Digests::open(&known.join(name.hex())) }, file))
+        Ok((BuildContext { root: root.into(), ignore, digests: DigestCache::open(&known.join(name.hex())) }, file))
     }
 
-    /// Its files.
-    pub fn tree(&self) -> Tree<'_> {
-        Tree { root: &self.root, ignore: &self.ignore, digests: Some(&self.digests) }
+    /// Returns the context's file tree.
+    pub fn tree(&self) -> SourceTree<'_> {
+        SourceTree { root: &self.root, ignore: &self.ignore, digests: Some(&self.digests) }
     }
 
-    /// Remembers what was read for the next build.
+    /// Saves the file digests for the next build.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn remember(&self) -> Result<()> {
+    /// Fails if they cannot be written.
+    pub fn save_digests(&self) -> Result<()> {
         self.digests.save()
     }
 }
 
-/// Reads a file. A path in the context `dir` is resolved within it, as BuildKit does: a link in a checked-out repository must not expose the host's files.
+/// Reads a file. A path in the context `dir` is resolved within it, as BuildKit does: a link in a checked-out
+/// repository must not expose the host's files.
 fn read(context: &File, dir: &Path, path: &Path) -> io::Result<Vec<u8>> {
     let absolute = std::path::absolute(path)?;
     let inside = absolute.strip_prefix(std::path::absolute(dir)?).ok();
@@ -104,7 +105,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn the_nearest_list_counts() {
+    fn dockerfile_ignore_file_takes_precedence() {
         let dir = std::env::temp_dir().join(format!("skiff-context-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         for (name, text) in [("Dockerfile", "FROM a"), ("x.Dockerfile", "FROM b"), ("one", ""), ("two", "")] {
@@ -113,14 +114,16 @@ mod tests {
         fs::write(dir.join(".dockerignore"), "one\n*file").unwrap();
         fs::write(dir.join("x.Dockerfile.dockerignore"), "two").unwrap();
         let there = |dockerfile: Option<&str>, name: &str| {
-            let (context, _) = Context::open(&dir, dockerfile.map(|name| dir.join(name)).as_deref(), &dir).unwrap();
+            let (context, _) =
+                BuildContext::open(&dir, dockerfile.map(|name| dir.join(name)).as_deref(), &dir).unwrap();
             context.tree().find(name, &Filter::default()).is_ok()
         };
         assert_eq!([there(None, "one"), there(None, "two"), there(None, "Dockerfile")], [false, true, false]);
         assert_eq!([there(Some("x.Dockerfile"), "one"), there(Some("x.Dockerfile"), "two")], [true, false]);
-        let why = |dir: &Path, file: Option<&Path>| Context::open(dir, file, Path::new("/none")).unwrap_err().why;
+        let why =
+            |dir: &Path, file: Option<&Path>| BuildContext::open(dir, file, Path::new("/none")).unwrap_err().message;
         assert!(why(&dir.join("none"), None).contains("open the context"));
-        assert!(why(&dir.join("one"), None).contains("no directory"));
+        assert!(why(&dir.join("one"), None).contains("not a directory"));
         assert!(why(&dir, Some(&dir.join("none"))).contains("name another with -f"));
         fs::remove_dir_all(dir).unwrap();
     }
@@ -135,12 +138,12 @@ mod tests {
         let opens = |target: &Path| {
             let _ = fs::remove_file(dir.join("Dockerfile"));
             std::os::unix::fs::symlink(target, dir.join("Dockerfile")).unwrap();
-            [None, Some(dir.join("Dockerfile"))].map(|file| Context::open(&dir, file.as_deref(), &top).is_ok())
+            [None, Some(dir.join("Dockerfile"))].map(|file| BuildContext::open(&dir, file.as_deref(), &top).is_ok())
         };
         assert_eq!(opens(Path::new("../outside")), [false; 2]);
         assert_eq!(opens(&top.join("outside")), [false; 2]);
         assert_eq!(opens(Path::new("inside")), [true; 2]);
-        assert!(Context::open(&dir, Some(&dir.join("../outside")), &top).is_ok(), "-f may name any file");
+        assert!(BuildContext::open(&dir, Some(&dir.join("../outside")), &top).is_ok(), "-f may name any file");
         fs::remove_dir_all(top).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! `COPY` and `ADD`: what they take is selection first, so that the cache can be asked, and put into the image only when it does not know the step.
+//! The Dockerfile `COPY` and `ADD` instructions. Sources are selected first to compute the cache key, and copied only
+//! on a cache miss.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -7,47 +8,47 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
-use skiff_runtime::image::{LayerRecord, Scratch};
+use skiff_runtime::image::{LayerRecord, ScratchDir};
 use skiff_runtime::{ImageStore, open_in_root};
 use tokio::task::block_in_place;
 
-use crate::context::Context;
-use crate::digests::Digests;
+use crate::context::BuildContext;
+use crate::digests::DigestCache;
 use crate::dockerfile::Copy;
 use crate::error::{Error, Result};
-use crate::ignore::Ignore;
-use crate::place::{Target, place};
-use crate::rights::{Mode, owner};
-use crate::tree::{Filter, Source, Tree};
+use crate::ignore::DockerIgnore;
+use crate::permissions::{Mode, owner};
+use crate::place::{CopyTarget, place};
+use crate::tree::{Filter, Source, SourceTree};
 use crate::{archive, fetch, layer};
 
-/// The longest passwd(5) that is read.
+/// Read limit for passwd(5) and group(5).
 const ACCOUNTS_BYTES_MAX: u64 = 4 << 20;
 
-/// Where files come from.
-pub enum From<'a> {
-    /// The directory that the build was given.
-    Context(&'a Context),
+/// The source of a copy.
+pub enum CopySource<'a> {
+    /// The build context.
+    Context(&'a BuildContext),
     /// A stage or an image.
     Layers(Vec<LayerRecord>),
 }
 
-/// What a copy takes, as far as it can be known before the image is looked at.
+/// The sources of a copy that can be determined without the image.
 pub struct Selection {
-    /// Of the context.
+    /// Files from the context.
     pub chosen: Vec<Source>,
-    /// Fetched and written files, in a directory of their own.
+    /// Downloads and here-documents, in a temporary directory.
     pub made: Vec<Source>,
-    /// Those of `made` that were fetched.
+    /// The number of leading entries of `made` that are downloads.
     fetched: usize,
-    scratch: Scratch,
+    scratch: ScratchDir,
 }
 
-/// Finds, fetches and writes what does not come from another image.
+/// Selects context files, downloads URLs and writes here-documents.
 ///
 /// # Errors
-/// Something is not there.
-pub async fn select(store: &ImageStore, copy: &Copy, from: &From<'_>) -> Result<Selection> {
+/// Fails if a source is missing.
+pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> Result<Selection> {
     let scratch = store.scratch()?;
     let (remote, local): (Vec<&String>, Vec<&String>) =
         copy.sources.iter().partition(|source| copy.add && fetch::is_url(source));
@@ -66,20 +67,20 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &From<'_>) -> Result<
     for document in &copy.documents {
         let path = scratch.path().join(skiff_runtime::clean(Path::new(&document.name)));
         fs::write(&path, &document.text).map_err(Error::io("write", &path))?;
-        // Whenever it is built, it is the same.
-        let dress = || {
+        // Use a fixed mode and time for reproducibility.
+        let set_metadata = || {
             let file = File::open(&path)?;
             file.set_permissions(PermissionsExt::from_mode(0o644))?;
             file.set_modified(std::time::SystemTime::UNIX_EPOCH)
         };
-        dress().map_err(Error::io("write", &path))?;
+        set_metadata().map_err(Error::io("write", &path))?;
         names.push(document.name.clone());
     }
     let chosen = match from {
-        From::Context(context) => block_in_place(|| choose(&context.tree(), copy, &local))?,
-        From::Layers(_) => Vec::new(),
+        CopySource::Context(context) => block_in_place(|| choose(&context.tree(), copy, &local))?,
+        CopySource::Layers(_) => Vec::new(),
     };
-    if matches!(from, From::Context(_)) && chosen.is_empty() && names.is_empty() {
+    if matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty() {
         return Err(nothing(copy));
     }
     let made = in_directory(scratch.path(), |tree| {
@@ -89,13 +90,13 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &From<'_>) -> Result<
     Ok(Selection { chosen, made, fetched: remote.len(), scratch })
 }
 
-fn choose(tree: &Tree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
+fn choose(tree: &SourceTree<'_>, copy: &Copy, sources: &[&String]) -> Result<Vec<Source>> {
     let exclude = exclusions(copy)?;
     let filter = Filter { exclude: exclude.as_ref(), parents: copy.parents };
     Ok(sources.iter().map(|source| tree.find(source, &filter)).collect::<Result<Vec<_>>>()?.concat())
 }
 
-/// A name that happens to look like a pattern is a name.
+/// Escapes glob characters in a literal name.
 fn escaped(name: &str) -> String {
     name.chars().flat_map(|c| "*?[\\".contains(c).then_some('\\').into_iter().chain([c])).collect()
 }
@@ -104,25 +105,25 @@ fn nothing(copy: &Copy) -> Error {
     Error::new(format!("there is nothing that {} matches", copy.sources.join(" ")))
 }
 
-fn exclusions(copy: &Copy) -> Result<Option<Ignore>> {
-    let mut ignore = Ignore::default();
+fn exclusions(copy: &Copy) -> Result<Option<DockerIgnore>> {
+    let mut ignore = DockerIgnore::default();
     copy.exclude.iter().try_for_each(|pattern| ignore.add(pattern)).map_err(Error::new)?;
     Ok((!copy.exclude.is_empty()).then_some(ignore))
 }
 
-fn in_directory<T>(dir: &Path, work: impl FnOnce(&Tree<'_>) -> Result<T>) -> Result<T> {
+fn in_directory<T>(dir: &Path, work: impl FnOnce(&SourceTree<'_>) -> Result<T>) -> Result<T> {
     let root = OwnedFd::from(File::open(dir).map_err(Error::io("open", dir))?);
-    work(&Tree { root: &root, ignore: &Ignore::default(), digests: Some(&Digests::default()) })
+    work(&SourceTree { root: &root, ignore: &DockerIgnore::default(), digests: Some(&DigestCache::default()) })
 }
 
-/// Puts everything into the image; the layer that comes of it, if it changed anything.
+/// Copies the selection into the image. Returns the resulting layer, if anything changed.
 ///
 /// # Errors
-/// Something is in the way, or the image does not know the owner.
+/// Fails on a path conflict, or if the owner does not exist in the image.
 pub fn apply(
     store: &ImageStore,
     copy: &Copy,
-    from: &From<'_>,
+    from: &CopySource<'_>,
     selection: &Selection,
     below: &[LayerRecord],
     newest: Option<i64>,
@@ -130,17 +131,17 @@ pub fn apply(
     let own = store.scratch()?;
     let under = store.names(below);
     let owner = match &copy.chown {
-        Some(text) => Some(store.visit(&under, None, |root| known_owner(root, text))??),
+        Some(text) => Some(store.with_mounted(&under, None, |root| resolve_owner(root, text))??),
         None => None,
     };
     let mode = copy.chmod.as_deref().map(Mode::read).transpose().map_err(Error::new)?;
-    // A linked copy knows nothing of what is below it.
+    // A linked copy ignores the base layers.
     let (under, below) = if copy.link { (Vec::new(), &[][..]) } else { (under, below) };
-    let put = |tree: &Tree<'_>, sources: &[Source], root: &OwnedFd, default: Option<(u32, u32)>| {
-        place(tree, sources, &Target { root, path: &copy.target, owner: owner.or(default), mode: mode.as_ref() })
+    let put = |tree: &SourceTree<'_>, sources: &[Source], root: &OwnedFd, default: Option<(u32, u32)>| {
+        place(tree, sources, &CopyTarget { root, path: &copy.target, owner: owner.or(default), mode: mode.as_ref() })
     };
     match from {
-        From::Context(context) => store.visit(&under, Some(own.path()), |root| {
+        CopySource::Context(context) => store.with_mounted(&under, Some(own.path()), |root| {
             let (archives, files) = split(&context.tree(), &selection.chosen, copy.add && copy.unpack != Some(false))?;
             put(&context.tree(), &files, root, Some((0, 0)))?;
             for file in archives {
@@ -155,21 +156,21 @@ pub fn apply(
                     .try_for_each(|file| unpacked(store, file, |tree, sources| put(tree, sources, root, None)))
             })
         })??,
-        From::Layers(layers) => store.visit(&store.names(layers), None, |source| {
-            let ignore = Ignore::default();
-            let tree = Tree { root: source, ignore: &ignore, digests: None };
+        CopySource::Layers(layers) => store.with_mounted(&store.names(layers), None, |source| {
+            let ignore = DockerIgnore::default();
+            let tree = SourceTree { root: source, ignore: &ignore, digests: None };
             let found = choose(&tree, copy, &copy.sources.iter().collect::<Vec<_>>())?;
             if found.is_empty() {
                 return Err(nothing(copy));
             }
-            store.visit(&under, Some(own.path()), |root| put(&tree, &found, root, None))?
+            store.with_mounted(&under, Some(own.path()), |root| put(&tree, &found, root, None))?
         })??,
     }
     layer::commit(store, &own.path().join("upper"), below, newest)
 }
 
-/// Files that are archives, open, and the others.
-fn split(tree: &Tree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
+/// Splits sources into opened archives and other files.
+fn split(tree: &SourceTree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec<File>, Vec<Source>)> {
     let (mut archives, mut others) = (Vec::new(), Vec::new());
     for source in sources {
         let path = source.entries.first().map(|entry| entry.path.as_path()).filter(|_| unpack && !source.is_directory);
@@ -191,18 +192,18 @@ fn split(tree: &Tree<'_>, sources: &[Source], unpack: bool) -> Result<(Vec<File>
     Ok((archives, others))
 }
 
-/// Unpacks an archive beside the image, and hands over what was in it as the content of a directory.
-fn unpacked(store: &ImageStore, file: &File, put: impl FnOnce(&Tree<'_>, &[Source]) -> Result<()>) -> Result<()> {
+/// Unpacks an archive into a temporary directory and passes its contents to `put`.
+fn unpacked(store: &ImageStore, file: &File, put: impl FnOnce(&SourceTree<'_>, &[Source]) -> Result<()>) -> Result<()> {
     let scratch = store.scratch()?;
     archive::unpack(file, scratch.path()).map_err(|error| Error::new(format!("unpack the archive: {error}")))?;
     let root = OwnedFd::from(File::open(scratch.path()).map_err(Error::io("open", scratch.path()))?);
-    let tree = Tree { root: &root, ignore: &Ignore::default(), digests: None };
+    let tree = SourceTree { root: &root, ignore: &DockerIgnore::default(), digests: None };
     put(&tree, &tree.find(".", &Filter::default())?)
 }
 
-/// Who a name is in an image.
-pub fn known_owner(root: &OwnedFd, text: &str) -> Result<(u32, u32)> {
-    // An image may have put anything in the place of these files.
+/// Resolves an owner name in an image.
+pub fn resolve_owner(root: &OwnedFd, text: &str) -> Result<(u32, u32)> {
+    // These paths are untrusted and may not be regular files.
     let read = |path: &str| {
         let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK;
         let file = open_in_root(root.as_raw_fd(), Path::new(path), flags).map(File::from);

@@ -1,7 +1,7 @@
-//! Digests of files that were read before, so that a build that changes nothing need not read a large context again.
+//! File digest cache, which avoids rereading a large unchanged context.
 //!
-//! A file is known by its number, size and times. Whoever writes to a file changes its `ctime`, which nobody can set; only a change within the clock's own grain
-//! could hide, so a file that was changed a moment before it was read is not kept in mind.
+//! A file is identified by its inode, size and times. Every write changes `ctime`, which cannot be forged. Only a
+//! change within the clock's granularity could go unnoticed, so recently changed files are not cached.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -12,20 +12,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{Error, Result};
 
-/// How long a file must have been left alone, in nanoseconds: far more than the grain of any file system's clock.
+/// Minimum age of a cacheable file in nanoseconds, far above any filesystem's timestamp granularity.
 const SETTLED_NS: i128 = 2_000_000_000;
-/// Bytes of an entry in the file: seven numbers and a digest.
+/// The size of a stored entry: seven numbers and a digest.
 const ENTRY_BYTES: usize = 7 * 8 + 32;
 
-/// Device, number, size, and when it was modified and changed, as seconds and nanoseconds.
+/// Device, inode, size, mtime and ctime, with the times as seconds and nanoseconds.
 type Version = [i64; 7];
 
-/// Known digests of one context.
+/// The cached digests of one context.
 #[derive(Debug, Default)]
-pub struct Digests {
+pub struct DigestCache {
     file: Option<PathBuf>,
     known: BTreeMap<Version, [u8; 32]>,
-    /// What this build has asked for: that alone is kept.
+    /// The entries that this build used; only these are saved.
     used: Mutex<BTreeMap<Version, [u8; 32]>>,
 }
 
@@ -35,9 +35,9 @@ fn version(metadata: &Metadata) -> Version {
     [numbers[0], numbers[1], numbers[2], times[0], times[1], times[2], times[3]]
 }
 
-impl Digests {
-    /// Reads what is known, if anything is. A file that is damaged is as good as none.
-    pub fn open(file: &Path) -> Digests {
+impl DigestCache {
+    /// Loads the cache. A missing or corrupt file is treated as empty.
+    pub fn open(file: &Path) -> DigestCache {
         let bytes = fs::read(file).unwrap_or_default();
         let entries = bytes.chunks_exact(ENTRY_BYTES).filter_map(|entry| {
             let (numbers, digest) = entry.split_at(7 * 8);
@@ -47,7 +47,7 @@ impl Digests {
             }
             Some((version, digest.try_into().ok()?))
         });
-        Digests { file: Some(file.to_owned()), known: entries.collect(), used: Mutex::default() }
+        DigestCache { file: Some(file.to_owned()), known: entries.collect(), used: Mutex::default() }
     }
 
     fn used(&self) -> MutexGuard<'_, BTreeMap<Version, [u8; 32]>> {
@@ -62,7 +62,7 @@ impl Digests {
         Some(digest)
     }
 
-    /// Keeps a digest in mind. `metadata` is from before the file was read.
+    /// Caches a digest. `metadata` must be from before the file was read.
     pub fn put(&self, metadata: &Metadata, digest: [u8; 32]) {
         let changed = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128);
@@ -71,10 +71,10 @@ impl Digests {
         }
     }
 
-    /// Writes down what was asked for, if that is something else than was known.
+    /// Saves the used entries if they differ from the loaded ones.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn save(&self) -> Result<()> {
         let used = self.used();
         let Some(file) = self.file.as_ref().filter(|_| *used != self.known) else { return Ok(()) };
@@ -94,30 +94,30 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_change_is_noticed() {
+    fn detects_changed_file() {
         let dir = std::env::temp_dir().join(format!("skiff-digests-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (path, store) = (dir.join("a"), dir.join("digests"));
         fs::write(&path, "a").unwrap();
         let read = |path: &Path| fs::metadata(path).unwrap();
-        let digests = Digests::open(&store);
+        let digests = DigestCache::open(&store);
         digests.put(&read(&path), [1; 32]);
         digests.save().unwrap();
-        // It was written just now, so it may be written again without a trace.
-        assert_eq!(Digests::open(&store).get(&read(&path)), None);
+        // A file that was just written could change again undetected.
+        assert_eq!(DigestCache::open(&store).get(&read(&path)), None);
 
-        // This program's own file was left alone for longer, or will have been.
+        // The test binary is old enough, or soon will be.
         let old = std::env::current_exe().unwrap();
         while read(&old).ctime() + 3 > SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64 {
             std::thread::sleep(Duration::from_millis(50));
         }
         digests.put(&read(&old), [2; 32]);
         digests.save().unwrap();
-        let again = Digests::open(&store);
+        let again = DigestCache::open(&store);
         assert_eq!((again.get(&read(&old)), again.get(&read(&path))), (Some([2; 32]), None));
-        // What nobody asks for is forgotten.
-        Digests::open(&store).save().unwrap();
-        assert_eq!(Digests::open(&store).get(&read(&old)), None);
+        // Unused entries are dropped.
+        DigestCache::open(&store).save().unwrap();
+        assert_eq!(DigestCache::open(&store).get(&read(&old)), None);
         fs::remove_dir_all(dir).unwrap();
     }
 }

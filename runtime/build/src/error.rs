@@ -1,60 +1,60 @@
-//! Why a build ended: in words, with the line of the Dockerfile that it is about.
+//! Build errors, with the Dockerfile line that they refer to.
 
 use std::fmt;
 use std::path::Path;
 
 /// A line of a Dockerfile.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Place {
-    /// The file, as it was named.
+pub struct SourceLine {
+    /// The file name as given.
     pub file: String,
-    /// Counted from 1; an instruction of several lines is where it begins.
+    /// The 1-based line at which the instruction starts.
     pub line: usize,
-    /// What is written there.
+    /// The source text.
     pub text: String,
 }
 
-/// A build, or the reading of a Dockerfile, that came to no good end.
+/// A build or Dockerfile parsing error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
-    /// What was attempted, on what, and why it failed.
-    pub why: String,
-    /// The line that it is about, if it is about one.
-    pub place: Option<Box<Place>>,
-    /// Of the command, when one failed.
+    /// The failed operation, its target and the cause.
+    pub message: String,
+    /// The related Dockerfile line, if any.
+    pub location: Option<Box<SourceLine>>,
+    /// The exit code of a failed command.
     pub exit_code: Option<i32>,
 }
 
 /// Result of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Characters of a source line that are shown.
+/// Maximum number of characters of a source line to display.
 const SHOWN_MAX: usize = 200;
 
 impl Error {
-    /// A failure that is about no line, or not yet.
-    pub fn new(why: impl Into<String>) -> Error {
-        Error { why: why.into(), place: None, exit_code: None }
+    /// Creates an error without a location.
+    pub fn new(message: impl Into<String>) -> Error {
+        Error { message: message.into(), location: None, exit_code: None }
     }
 
-    /// A file operation that failed: `read`, `write`, ...
+    /// Creates an error for a failed file operation, such as `read` or `write`.
     pub fn io(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
         let path = path.to_owned();
-        move |error| Error::new(format!("{verb} {}: {error}", shown(&path.to_string_lossy())))
+        move |error| Error::new(format!("{verb} {}: {error}", sanitize(&path.to_string_lossy())))
     }
 
-    /// The same, about a line, unless it is about one already.
-    pub fn at(mut self, place: &Place) -> Error {
-        self.place.get_or_insert_with(|| Box::new(place.clone()));
+    /// Attaches a location unless the error has one.
+    pub fn at(mut self, location: &SourceLine) -> Error {
+        self.location.get_or_insert_with(|| Box::new(location.clone()));
         self
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(place) = &self.place else { return f.write_str(&self.why) };
-        let text: String = shown(&place.text).chars().take(SHOWN_MAX).collect();
-        write!(f, "{}:{}: {}\n{:>6} | {text}", place.file, place.line, self.why, place.line)
+        let Some(location) = &self.location else { return f.write_str(&self.message) };
+        let text: String = sanitize(&location.text).chars().take(SHOWN_MAX).collect();
+        write!(f, "{}:{}: {}\n{:>6} | {text}", location.file, location.line, self.message, location.line)
     }
 }
 
@@ -66,8 +66,8 @@ impl From<skiff_runtime::Error> for Error {
     }
 }
 
-/// A text that somebody else wrote, for a terminal: nothing in it moves the cursor.
-pub fn shown(text: &str) -> String {
+/// Replaces control characters in untrusted text for terminal output.
+pub fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 
@@ -76,10 +76,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_is_shown() {
-        let place = Place { file: "Dockerfile".into(), line: 3, text: "RUNN make\u{1b}[2J".into() };
-        let error = Error::new("there is no instruction RUNN").at(&place);
-        let other = error.clone().at(&Place::default());
+    fn error_shows_source_line() {
+        let location = SourceLine { file: "Dockerfile".into(), line: 3, text: "RUNN make\u{1b}[2J".into() };
+        let error = Error::new("there is no instruction RUNN").at(&location);
+        let other = error.clone().at(&SourceLine::default());
         assert_eq!(error.to_string(), "Dockerfile:3: there is no instruction RUNN\n     3 | RUNN make\u{fffd}[2J");
         assert_eq!(error, other);
     }

@@ -1,4 +1,4 @@
-//! Variables in an instruction get their values, and quotes and escapes go.
+//! Variable expansion and quote removal in Dockerfile instructions.
 //!
 //! Source: Dockerfile reference, "Environment replacement".
 
@@ -7,51 +7,52 @@ use std::str::Chars;
 
 use crate::pattern::{Cut, cut, replace};
 
-/// Bytes that the variables of one instruction may come to: a variable that holds itself twice doubles with each line.
+/// Limit on the expanded size of one instruction. A variable that references itself twice doubles with each line.
 const VALUES_BYTES_MAX: usize = 1 << 20;
-/// `${a:-${b:-...}}` so many times within each other.
+/// Maximum nesting of `${a:-${b:-...}}`.
 const DEPTH_MAX: usize = 50;
 
 type Text<'t> = Peekable<Chars<'t>>;
 
-/// Replaces variables in the words of one instruction: all of them see the same values.
+/// Expands the words of one instruction, all with the same variable values.
 pub struct Expander<'a> {
     escape: char,
     value: &'a dyn Fn(&str) -> Option<String>,
-    /// Bytes that values may still come to.
-    room: usize,
+    /// The remaining expansion budget in bytes.
+    budget: usize,
     depth: usize,
 }
 
-/// How quotes and escapes are read.
+/// How quotes and escapes are interpreted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// They group, and go.
+    /// Quotes and escapes are interpreted and removed.
     Word,
-    /// Quotes are text; only a variable can be escaped.
+    /// Quotes are literal; only `$` and the escape character can be escaped.
     Document,
-    /// Escapes stay, for a pattern to read.
+    /// Escapes are preserved for the pattern matcher.
     Pattern,
 }
 
 impl<'a> Expander<'a> {
-    /// `value`: what a variable has, if it is set.
+    /// `value` looks up a variable.
     pub fn new(escape: char, value: &'a dyn Fn(&str) -> Option<String>) -> Expander<'a> {
-        Expander { escape, value, room: VALUES_BYTES_MAX, depth: 0 }
+        Expander { escape, value, budget: VALUES_BYTES_MAX, depth: 0 }
     }
 
-    /// A word without its quotes.
+    /// Expands a word and removes its quotes.
     ///
     /// # Errors
-    /// A quote or brace that does not end, a substitution that there is not, a variable that must be set (`${x:?why}`), or too much of it all.
+    /// Fails on an unterminated quote or brace, an unknown substitution, an unset required variable (`${x:?message}`),
+    /// or an exceeded limit.
     pub fn word(&mut self, text: &str) -> Result<String, String> {
-        self.until(&mut text.chars().peekable(), None, Mode::Word).map_err(|why| format!("{why} in {text:?}"))
+        self.until(&mut text.chars().peekable(), None, Mode::Word).map_err(|message| format!("{message} in {text:?}"))
     }
 
-    /// A here-document, whose quotes are its own.
+    /// Expands a here-document, preserving its quotes.
     ///
     /// # Errors
-    /// As with [`Expander::word`].
+    /// As for [`Expander::word`].
     pub fn document(&mut self, text: &str) -> Result<String, String> {
         self.until(&mut text.chars().peekable(), None, Mode::Document)
     }
@@ -91,39 +92,39 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// What follows a `$`.
+    /// Expands the text after a `$`.
     fn variable(&mut self, text: &mut Text<'_>) -> Result<String, String> {
         if text.next_if_eq(&'{').is_some() {
             self.depth += 1;
             if self.depth > DEPTH_MAX {
-                return Err(format!("more than {DEPTH_MAX} substitutions are within each other"));
+                return Err(format!("more than {DEPTH_MAX} substitutions are nested"));
             }
             let value = self.braced(text);
             self.depth -= 1;
-            return self.taken(value?);
+            return self.charge(value?);
         }
         let name = name(text);
         if name.is_empty() {
             return Ok("$".into());
         }
         let value = (self.value)(&name).unwrap_or_default();
-        self.taken(value)
+        self.charge(value)
     }
 
-    fn taken(&mut self, value: String) -> Result<String, String> {
-        let why = || format!("the variables come to more than {VALUES_BYTES_MAX} bytes");
-        self.room = self.room.checked_sub(value.len()).ok_or_else(why)?;
+    fn charge(&mut self, value: String) -> Result<String, String> {
+        let message = || format!("the variables expand to more than {VALUES_BYTES_MAX} bytes");
+        self.budget = self.budget.checked_sub(value.len()).ok_or_else(message)?;
         Ok(value)
     }
 
-    /// `${name}` and its forms, after the brace.
+    /// Expands `${name}` and its variants, after the brace.
     fn braced(&mut self, text: &mut Text<'_>) -> Result<String, String> {
         let name = name(text);
         if name.is_empty() {
-            return Err("${ is followed by no name".into());
+            return Err("${ is not followed by a name".into());
         }
         let set = (self.value)(&name);
-        // With a colon, an empty value is as good as none.
+        // With a colon, an empty value counts as unset.
         let colon = text.next_if_eq(&':').is_some();
         let value = set.clone().filter(|value| !colon || !value.is_empty());
         let double = |text: &mut Text<'_>, c| text.next_if_eq(&c).is_some();
@@ -168,7 +169,7 @@ fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), String> {
     }
 }
 
-/// A name, a number, or one of the shell's own variables, which have no value here.
+/// Reads a name, a number, or a special shell parameter, which has no value here.
 fn name(text: &mut Text<'_>) -> String {
     let mut name = String::new();
     match text.peek() {
@@ -239,19 +240,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn reports_expansion_errors() {
         let check = |text: &str, expect: &str| {
-            let why = Expander::new('\\', &value).word(text).err().unwrap_or_default();
-            assert!(why.contains(expect), "{}: {why}", &text[..text.len().min(40)]);
+            let message = Expander::new('\\', &value).word(text).err().unwrap_or_default();
+            assert!(message.contains(expect), "{}: {message}", &text[..text.len().min(40)]);
         };
         check("'a", "a ' is missing");
         check("\"a", "a \" is missing");
         check("${foo", "no such substitution");
         check("${foo:-a", "a } is missing");
-        check("${}", "no name");
+        check("${}", "not followed by a name");
         check("${foo^^}", "no such substitution");
         check("${unset:?give it}", "unset must be set: give it");
         check("$big$big$big", "more than 1048576 bytes");
-        check(&"${a:-".repeat(100_000), "within each other");
+        check(&"${a:-".repeat(100_000), "are nested");
     }
 }

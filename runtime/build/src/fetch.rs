@@ -1,4 +1,4 @@
-//! Files that `ADD` takes from the network. Source: Dockerfile reference, "Adding files from a URL".
+//! HTTP downloads for `ADD`. Source: Dockerfile reference, "Adding files from a URL".
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -12,18 +12,18 @@ use sha2::{Digest, Sha256};
 use crate::error::{Error, Result};
 use crate::tree::Hasher;
 
-const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// How long a server may be silent.
-const SILENT_MAX: Duration = Duration::from_secs(60);
-/// What is longer is no file for an image.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Read timeout.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum download size.
 const FILE_BYTES_MAX: u64 = 64 << 30;
 
-/// Whether a source is fetched rather than found.
+/// Whether a source is an HTTP URL.
 pub fn is_url(source: &str) -> bool {
     source.starts_with("http://") || source.starts_with("https://")
 }
 
-/// Whether a source is a repository, which is not cloned here.
+/// Whether a source is a Git repository, which is unsupported.
 pub fn is_repository(source: &str) -> bool {
     let path = source.split(['#', '?']).next().unwrap_or_default();
     source.starts_with("git@")
@@ -32,47 +32,51 @@ pub fn is_repository(source: &str) -> bool {
         || (is_url(source) && path.ends_with(".git"))
 }
 
-/// Fetches a file into a directory; gives its name there, which is the last part of the URL.
+/// Downloads a file into a directory. Returns its name, which is the URL's last path segment.
 ///
 /// # Errors
-/// The server does not give it, or it is not what `checksum` says.
+/// Fails if the download fails or does not match `checksum`.
 pub async fn fetch(url: &str, checksum: Option<&str>, into: &Path) -> Result<String> {
-    let fail = |why: String| Error::new(format!("fetch {url}: {why}"));
+    let fail = |reason: String| Error::new(format!("fetch {url}: {reason}"));
     let parsed = Url::parse(url).map_err(|error| fail(error.to_string()))?;
     let name = parsed
         .path_segments()
         .and_then(|mut parts| parts.next_back().map(str::to_owned))
         .filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| fail("its path has no name for the file".into()))?;
+    let name = name.ok_or_else(|| fail("its path has no file name".into()))?;
     let path = into.join(&name);
     // Another provider may be installed already; any will do.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().connect_timeout(CONNECT_MAX).read_timeout(SILENT_MAX).build();
-    let response =
-        client.map_err(|error| fail(told(&error)))?.get(parsed).send().await.map_err(|error| fail(told(&error)))?;
+    let client = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build();
+    let response = client
+        .map_err(|error| fail(error_chain(&error)))?
+        .get(parsed)
+        .send()
+        .await
+        .map_err(|error| fail(error_chain(&error)))?;
     if !response.status().is_success() {
-        return Err(fail(format!("the server answers {}", response.status())));
+        return Err(fail(format!("the server responded with {}", response.status())));
     }
     let modified = modified(&response);
-    let digest = keep(response, &path).await.map_err(fail)?;
+    let digest = download(response, &path).await.map_err(fail)?;
     if let Some(wanted) = checksum.filter(|wanted| **wanted != digest) {
         return Err(fail(format!(
-            "it has the digest {digest}, not {wanted}: it was changed, or the checksum is another file's"
+            "it has the digest {digest}, not {wanted}: the file has changed, or the checksum is wrong"
         )));
     }
-    let dress = || {
+    let set_metadata = || {
         let file = File::open(&path)?;
         file.set_modified(modified)?;
         fs::set_permissions(&path, PermissionsExt::from_mode(0o600))
     };
-    dress().map_err(Error::io("write", &path))?;
+    set_metadata().map_err(Error::io("write", &path))?;
     Ok(name)
 }
 
-async fn keep(mut response: Response, path: &Path) -> std::result::Result<String, String> {
+async fn download(mut response: Response, path: &Path) -> std::result::Result<String, String> {
     let mut file = File::create(path).map_err(|error| error.to_string())?;
     let (mut hasher, mut bytes) = (Hasher(Sha256::new()), 0u64);
-    while let Some(piece) = response.chunk().await.map_err(|error| told(&error))? {
+    while let Some(piece) = response.chunk().await.map_err(|error| error_chain(&error))? {
         bytes += piece.len() as u64;
         if bytes > FILE_BYTES_MAX {
             return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
@@ -89,8 +93,8 @@ fn modified(response: &Response) -> SystemTime {
     time.map_or(SystemTime::UNIX_EPOCH, |time| SystemTime::from(time.timestamp()))
 }
 
-/// An error with its causes: the first words alone say little.
-fn told(error: &reqwest::Error) -> String {
+/// Formats an error with its cause chain.
+fn error_chain(error: &reqwest::Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
@@ -141,11 +145,13 @@ mod tests {
         let metadata = fs::metadata(dir.join("a.txt")).unwrap();
         let seconds = metadata.modified().unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
         assert_eq!((metadata.permissions().mode() & 0o777, seconds), (0o600, 784_111_777));
-        for (path, checksum, expect) in
-            [("a.txt", Some("sha256:0"), "it has the digest sha256:ba78"), ("b", None, "404"), ("", None, "no name")]
-        {
-            let why = fetch(&format!("http://{address}/{path}"), checksum, &dir).await.unwrap_err().why;
-            assert!(why.contains(expect), "{why}");
+        for (path, checksum, expect) in [
+            ("a.txt", Some("sha256:0"), "it has the digest sha256:ba78"),
+            ("b", None, "404"),
+            ("", None, "no file name"),
+        ] {
+            let reason = fetch(&format!("http://{address}/{path}"), checksum, &dir).await.unwrap_err().message;
+            assert!(reason.contains(expect), "{reason}");
         }
         fs::remove_dir_all(dir).unwrap();
     }

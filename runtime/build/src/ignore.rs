@@ -1,63 +1,64 @@
-//! `.dockerignore`: what of the context is not there for a build.
+//! `.dockerignore` parsing and matching.
 //!
-//! The last pattern that matches a file, or a directory above it, decides. Source: Dockerfile reference, "`.dockerignore` files".
+//! The last pattern that matches a file or one of its ancestors wins. Source: Dockerfile reference, "`.dockerignore`
+//! files".
 
 use std::path::Path;
 
-use crate::error::{Error, Place, Result};
+use crate::error::{Error, Result, SourceLine};
 use crate::pattern::PathPattern;
 
-/// A list of patterns is written by people.
+/// Size limits, generous for a hand-written file.
 const FILE_BYTES_MAX: usize = 1 << 20;
 const RULES_MAX: usize = 5000;
 
 /// The patterns of a file, in their order.
 #[derive(Debug, Clone, Default)]
-pub struct Ignore {
+pub struct DockerIgnore {
     rules: Vec<Rule>,
 }
 
 #[derive(Debug, Clone)]
 struct Rule {
     pattern: PathPattern,
-    /// It takes back (`!`) what others ignore.
-    keeps: bool,
+    /// A `!` pattern, which re-includes ignored paths.
+    is_negated: bool,
 }
 
-impl Ignore {
-    /// Reads the file's text. `file`: its name, for errors.
+impl DockerIgnore {
+    /// Parses an ignore file. `file` is its name, for errors.
     ///
     /// # Errors
-    /// A line that is no pattern, or too many of them.
-    pub fn read(file: &str, text: &str) -> Result<Ignore> {
+    /// Fails on an invalid pattern or too many patterns.
+    pub fn read(file: &str, text: &str) -> Result<DockerIgnore> {
         if text.len() > FILE_BYTES_MAX {
             return Err(Error::new(format!("{file} has {} bytes, more than {FILE_BYTES_MAX}", text.len())));
         }
-        let mut ignore = Ignore::default();
+        let mut ignore = DockerIgnore::default();
         for (number, row) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             if !row.starts_with('#') {
-                let place = || Place { file: file.to_owned(), line: number + 1, text: row.to_owned() };
-                ignore.add(row).map_err(|why| Error::new(why).at(&place()))?;
+                let place = || SourceLine { file: file.to_owned(), line: number + 1, text: row.to_owned() };
+                ignore.add(row).map_err(|message| Error::new(message).at(&place()))?;
             }
         }
         Ok(ignore)
     }
 
-    /// Adds a pattern, which counts more than those before.
+    /// Adds a pattern, which overrides earlier ones.
     ///
     /// # Errors
-    /// It is none, in words.
+    /// Fails if the pattern is invalid.
     pub fn add(&mut self, row: &str) -> std::result::Result<(), String> {
         let row = row.trim();
-        let (keeps, pattern) = row.strip_prefix('!').map_or((false, row), |pattern| (true, pattern.trim()));
+        let (is_negated, pattern) = row.strip_prefix('!').map_or((false, row), |pattern| (true, pattern.trim()));
         let pattern = clean(pattern);
         if pattern.is_empty() {
-            return if keeps && row == "!" { Err("! is followed by no pattern".into()) } else { Ok(()) };
+            return if is_negated && row == "!" { Err("! is not followed by a pattern".into()) } else { Ok(()) };
         }
         if self.rules.len() == RULES_MAX {
-            return Err(format!("there are more than {RULES_MAX} patterns; name directories in place of their files"));
+            return Err(format!("there are more than {RULES_MAX} patterns; list directories instead of their files"));
         }
-        self.rules.push(Rule { pattern: PathPattern::new(&pattern, true)?, keeps });
+        self.rules.push(Rule { pattern: PathPattern::new(&pattern, true)?, is_negated });
         Ok(())
     }
 
@@ -65,25 +66,25 @@ impl Ignore {
     pub fn ignores(&self, path: &Path) -> bool {
         let mut ignored = false;
         for rule in &self.rules {
-            // What it would say is so already.
-            if rule.keeps != ignored {
+            // This rule could not change the result.
+            if rule.is_negated != ignored {
                 continue;
             }
             let mut above = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
             if above.any(|path| rule.pattern.matches(path.as_os_str().as_encoded_bytes())) {
-                ignored = !rule.keeps;
+                ignored = !rule.is_negated;
             }
         }
         ignored
     }
 
-    /// Whether something below an ignored directory may be there all the same.
+    /// Whether any pattern may re-include a path under an ignored directory.
     pub fn has_exceptions(&self) -> bool {
-        self.rules.iter().any(|rule| rule.keeps)
+        self.rules.iter().any(|rule| rule.is_negated)
     }
 }
 
-/// A path without `.`, `..` and slashes that say nothing; a pattern may have dots within brackets, so it stays text.
+/// Removes `.`, `..` and redundant slashes. It operates on text, because a pattern may have dots in brackets.
 fn clean(pattern: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in pattern.split('/') {
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn the_last_match_decides() {
         let check = |text: &str, ignored: &[&str], kept: &[&str]| {
-            let ignore = Ignore::read(".dockerignore", text).unwrap();
+            let ignore = DockerIgnore::read(".dockerignore", text).unwrap();
             for (paths, expect) in [(ignored, true), (kept, false)] {
                 for path in paths {
                     assert_eq!(ignore.ignores(Path::new(path)), expect, "{text:?} {path}");
@@ -130,9 +131,9 @@ mod tests {
 
     #[test]
     fn wrong_lines_are_named() {
-        let error = Ignore::read(".dockerignore", "a\n[b\n").unwrap_err().to_string();
+        let error = DockerIgnore::read(".dockerignore", "a\n[b\n").unwrap_err().to_string();
         assert!(error.starts_with(".dockerignore:2: ") && error.ends_with("| [b"), "{error}");
-        assert!(Ignore::read("f", "!").is_err());
-        assert!(Ignore::read("f", &"a\n".repeat(1 << 20)).is_err());
+        assert!(DockerIgnore::read("f", "!").is_err());
+        assert!(DockerIgnore::read("f", &"a\n".repeat(1 << 20)).is_err());
     }
 }

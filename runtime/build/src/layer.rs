@@ -1,7 +1,7 @@
-//! What a step wrote, as overlayfs keeps it, becomes a layer's tar: the same bytes for the same files.
+//! Converts a step's overlayfs upper directory to a reproducible layer tar.
 //!
-//! A deleted name is a 0/0 character device there and a file `.wh.NAME` here; a directory that hides the one below has an attribute there and a file
-//! `.wh..wh..opq` in it here (Kernel documentation, overlayfs; OCI image specification, layer.md).
+//! A whiteout (0/0 character device) becomes a `.wh.NAME` file, and an opaque directory gets a `.wh..wh..opq` file
+//! (kernel overlayfs documentation; OCI image specification, layer.md).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -18,13 +18,13 @@ use skiff_runtime::image::LayerRecord;
 use skiff_runtime::{ImageStore, open_in_root};
 use tar::{Builder, EntryType, Header};
 
-use crate::attributes;
 use crate::error::{Error, Result};
+use crate::xattrs;
 
-/// Keeps what a step wrote as a layer on those below; none if it changed nothing. `newest` as in [`Difference`].
+/// Commits an upper directory as a layer, or returns `None` if it is empty. `newest` is as in [`LayerDiff`].
 ///
 /// # Errors
-/// It cannot be read, or has a name that no layer can have.
+/// Fails if it cannot be read or contains a name that layers cannot represent.
 pub fn commit(
     store: &ImageStore,
     upper: &Path,
@@ -35,41 +35,41 @@ pub fn commit(
     let dirs = dirs.collect::<io::Result<Vec<_>>>().map_err(Error::io("open", &store.layers_dir()))?;
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     let has = |path: &Path| dirs.iter().any(|dir| open_in_root(dir.as_raw_fd(), path, flags).is_ok());
-    let difference = Difference { upper, below: &has, newest };
+    let difference = LayerDiff { upper, below: &has, newest };
     if difference.is_empty().map_err(Error::io("list", upper))? {
         return Ok(None);
     }
-    // An image's root is everybody's to read; no layer says otherwise.
+    // An image's root is always owned by root and world-readable; layers do not record it.
     let root = std::os::unix::fs::chown(upper, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(upper, PermissionsExt::from_mode(0o755)));
     root.map_err(Error::io("write", upper))?;
     Ok(Some(store.commit_layer(upper, |out| difference.write(out))?))
 }
 
-/// How a difference is written down.
-pub struct Difference<'a> {
-    /// Where overlayfs wrote.
+/// Writes an upper directory as a tar.
+pub struct LayerDiff<'a> {
+    /// The overlayfs upper directory.
     pub upper: &'a Path,
-    /// Whether the layers below have something at a path. New directories are marked as hiding it also where nothing is.
+    /// Whether the lower layers have a path. overlayfs marks new directories opaque even if they hide nothing.
     pub below: &'a dyn Fn(&Path) -> bool,
-    /// No file is newer than this (seconds since 1970; `SOURCE_DATE_EPOCH`).
+    /// Upper limit for file times, in Unix seconds (`SOURCE_DATE_EPOCH`).
     pub newest: Option<i64>,
 }
 
-impl Difference<'_> {
+impl LayerDiff<'_> {
     /// Whether the step changed nothing.
     pub fn is_empty(&self) -> io::Result<bool> {
         Ok(fs::read_dir(self.upper)?.next().is_none())
     }
 
-    /// Writes the tar. Files get the times that it says, so that whoever unpacks it has the same.
+    /// Writes the tar, and sets the files' times to those recorded, so that they match an unpacked copy.
     ///
     /// # Errors
-    /// A name that no layer can have, or a file that cannot be read.
+    /// Fails on an unreadable file or a name that layers cannot represent.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
         let mut tar = Builder::new(out);
         let mut names = BTreeMap::new();
-        // What is still to be listed, the next one last.
+        // A stack of paths to visit.
         let mut open = vec![PathBuf::new()];
         while let Some(path) = open.pop() {
             if path.as_os_str().is_empty() {
@@ -81,10 +81,10 @@ impl Difference<'_> {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
             self.entry(&mut tar, &path, &metadata, &mut names).map_err(named)?;
             if metadata.is_dir() {
-                match attributes::is_opaque(&place)? {
+                match xattrs::is_opaque(&place)? {
                     true if (self.below)(&path) => empty(&mut tar, &path.join(".wh..wh..opq"))?,
-                    // On other layers, which may have something there, the directory must be what the tar says.
-                    true => attributes::reveal(&place)?,
+                    // Clear the attribute, so that the directory matches the tar when stacked on other layers.
+                    true => xattrs::clear_opaque(&place)?,
                     false => {}
                 }
                 open.extend(self.children(&path)?);
@@ -93,7 +93,7 @@ impl Difference<'_> {
         tar.into_inner()?.flush()
     }
 
-    /// By name, the first one last.
+    /// Lists children in reverse name order.
     fn children(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.upper.join(path))?;
         let mut children = entries.map(|entry| Ok(path.join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
@@ -112,7 +112,7 @@ impl Difference<'_> {
         if name.as_bytes().starts_with(b".wh.") {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "a name with .wh. at its beginning means a deletion in images; rename the file",
+                "a name that starts with .wh. means a deletion in images; rename the file",
             ));
         }
         let kind = metadata.file_type();
@@ -121,7 +121,7 @@ impl Difference<'_> {
             mark.push(name);
             return empty(tar, &path.with_file_name(mark));
         }
-        // Nothing without the process that listens.
+        // A socket is meaningless without its listener.
         if kind.is_socket() {
             return Ok(());
         }
@@ -134,7 +134,7 @@ impl Difference<'_> {
             }
             names.insert(metadata.ino(), path.to_owned());
         }
-        let attributes = attributes::read(&place, false)?;
+        let attributes = xattrs::read(&place, false)?;
         if !attributes.is_empty() {
             let keyed: Vec<_> =
                 attributes.iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value)).collect();
@@ -178,7 +178,7 @@ impl Difference<'_> {
     }
 }
 
-/// A file that is only its name.
+/// Appends an empty marker file.
 fn empty(tar: &mut Builder<impl Write>, path: &Path) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_mode(0o644);

@@ -1,20 +1,19 @@
-//! Images from Dockerfiles, on one machine, with Skiff's own runtime: no daemon, no cluster, no other program.
+//! Builds images from Dockerfiles on one machine with Skiff's runtime. It needs no daemon, cluster or external program.
 //!
 //! ```text
-//!   dockerfile ─► plan          which stages, and in which order              functions of values
-//!                 state         what an instruction makes of an image
-//!                 tree, cache   which files it means, and whether it is known
-//!   build ─────► copy, run      files come in, programs run                   what touches the machine
-//!                 layer         what they wrote becomes a layer
+//!   dockerfile ─► plan          stage selection and order                     pure functions
+//!                 state         each instruction's effect on the image
+//!                 tree, cache   input files and cache lookup
+//!   build ─────► copy, run      copies files and runs commands                side effects
+//!                 layer         turns the changes into a layer
 //! ```
 //!
-//! Deliberately absent: emulation of other platforms, and advice on style.
+//! Emulation of other platforms and Dockerfile linting are deliberately not supported.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
 mod archive;
 mod arguments;
-mod attributes;
 mod build;
 mod builder;
 mod cache;
@@ -30,16 +29,17 @@ mod ignore;
 mod layer;
 mod mounts;
 mod pattern;
+mod permissions;
 mod place;
 mod plan;
 mod prepare;
 mod progress;
-mod rights;
 mod run;
 mod state;
 mod tree;
+mod xattrs;
 
-pub use build::{ImageSource, Options, build};
+pub use build::{BuildOptions, ImageSource, build};
 pub use builder::Builder;
-pub use error::{Error, Place, Result, shown};
-pub use progress::{Event, Progress};
+pub use error::{Error, Result, SourceLine, sanitize};
+pub use progress::{BuildEvent, Progress};

@@ -1,49 +1,49 @@
-//! What `RUN --mount` asks for, as values. Source: Dockerfile reference, "RUN --mount".
+//! Parser of `RUN --mount` options. Source: Dockerfile reference, "RUN --mount".
 
 /// One mount of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mount {
-    /// Files of the context, of a stage or of an image. What is written there is lost.
+    /// Files from the context, a stage or an image. Writes are discarded.
     Bind { from: Option<String>, source: String, target: String, write: bool },
-    /// A directory that builds share and find again.
+    /// A directory that persists across builds.
     Cache { id: String, target: String, read_only: bool, sharing: Sharing, mode: u32, owner: (u32, u32) },
-    /// Memory.
+    /// An in-memory filesystem.
     Tmpfs { target: String, size_bytes: u64 },
-    /// A file, a variable or both that leave no trace in the image.
+    /// A secret as a file, a variable or both, which is not stored in the image.
     Secret { id: String, target: Option<String>, env: Option<String>, required: bool, mode: u32, owner: (u32, u32) },
 }
 
-/// Who may write to a cache at the same time.
+/// How concurrent builds share a cache mount.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Sharing {
-    /// Everybody.
+    /// All may write concurrently.
     #[default]
     Shared,
-    /// Each has one of its own.
+    /// Each gets a separate directory.
     Private,
-    /// One after the other.
+    /// One at a time.
     Locked,
 }
 
-/// The stage or image that a mount is from, before its variables have values: stages are chosen by it.
+/// Returns a mount's unexpanded `from=` value, which determines stage dependencies.
 pub fn source(text: &str) -> Option<&str> {
     text.split(',').find_map(|option| option.strip_prefix("from="))
 }
 
-/// The options of one mount while they are taken from it.
+/// The remaining options of one mount during parsing.
 struct Options<'t> {
     text: &'t str,
     left: Vec<(&'t str, Option<&'t str>)>,
 }
 
 impl<'t> Options<'t> {
-    /// A value, under the first of its names that is there.
+    /// Takes the value of the first option with one of these names.
     fn take(&mut self, names: &[&str]) -> Option<&'t str> {
         let at = self.left.iter().position(|(name, value)| names.contains(name) && value.is_some())?;
         self.left.remove(at).1
     }
 
-    /// `name`, or `name=true`.
+    /// Takes a flag given as `name` or `name=true`.
     fn flag(&mut self, names: &[&str]) -> Result<bool, String> {
         let Some(at) = self.left.iter().position(|(name, _)| names.contains(name)) else { return Ok(false) };
         match self.left.remove(at) {
@@ -55,14 +55,14 @@ impl<'t> Options<'t> {
 
     fn number(&mut self, name: &str, radix: u32, default: u32) -> Result<u32, String> {
         let Some(text) = self.take(&[name]) else { return Ok(default) };
-        u32::from_str_radix(text, radix).map_err(|_| format!("--mount={}: {name}={text} is no number", self.text))
+        u32::from_str_radix(text, radix).map_err(|_| format!("--mount={}: {name}={text} is not a number", self.text))
     }
 }
 
-/// Reads `type=cache,target=/x`. Relative targets begin in `cwd`.
+/// Parses a mount such as `type=cache,target=/x`. Relative targets are resolved against `cwd`.
 ///
 /// # Errors
-/// An option that there is not, or a value that is none, in words.
+/// Fails on an unknown option or an invalid value.
 pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
     let left = text.split(',').map(|option| match option.split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -75,8 +75,8 @@ pub fn read(text: &str, cwd: &str) -> Result<Mount, String> {
         "cache" => cache(&mut options, needed(target, text)?),
         "tmpfs" => tmpfs(&mut options, needed(target, text)?),
         "secret" => secret(&mut options, target),
-        "ssh" => Err("--mount=type=ssh is not supported: give the key as a secret (type=secret)".into()),
-        other => Err(format!("--mount=type={other} is none of bind, cache, tmpfs, secret")),
+        "ssh" => Err("--mount=type=ssh is not supported: pass the key as a secret (type=secret)".into()),
+        other => Err(format!("--mount=type={other} must be one of bind, cache, tmpfs, secret")),
     }?;
     match options.left.first() {
         None => Ok(mount),
@@ -89,13 +89,13 @@ fn needed(target: Option<String>, text: &str) -> Result<String, String> {
 }
 
 fn absolute(path: &str, cwd: &str) -> String {
-    let whole = std::path::Path::new(cwd).join(path);
-    format!("/{}", skiff_runtime::clean(&whole).to_string_lossy())
+    let joined = std::path::Path::new(cwd).join(path);
+    format!("/{}", skiff_runtime::clean(&joined).to_string_lossy())
 }
 
 fn bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
     let write = options.flag(&["rw", "readwrite"])?;
-    // What is the case anyway may be said.
+    // Accept `ro`, although it is the default.
     let read_only = options.flag(&["ro", "readonly"])?;
     Ok(Mount::Bind {
         from: options.take(&["from"]).map(str::to_owned),
@@ -110,7 +110,7 @@ fn cache(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
         None | Some("shared") => Sharing::Shared,
         Some("private") => Sharing::Private,
         Some("locked") => Sharing::Locked,
-        Some(other) => return Err(format!("sharing={other} is none of shared, private, locked")),
+        Some(other) => return Err(format!("sharing={other} must be one of shared, private, locked")),
     };
     Ok(Mount::Cache {
         id: options.take(&["id"]).unwrap_or(&target).to_owned(),
@@ -133,7 +133,7 @@ fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
         _ => 64,
     };
     let bytes = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1u64.checked_shl(shift)?));
-    Ok(Mount::Tmpfs { target, size_bytes: bytes.ok_or_else(|| format!("size={size} is no size such as 64m"))? })
+    Ok(Mount::Tmpfs { target, size_bytes: bytes.ok_or_else(|| format!("size={size} is not a size such as 64m"))? })
 }
 
 fn secret(options: &mut Options<'_>, target: Option<String>) -> Result<Mount, String> {
@@ -196,20 +196,20 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_not_is_refused() {
+    fn rejects_unknown_options() {
         let check = |text: &str, expect: &str| {
-            let why = read(text, "/").err().unwrap_or_default();
-            assert!(why.contains(expect), "{text}: {why}");
+            let message = read(text, "/").err().unwrap_or_default();
+            assert!(message.contains(expect), "{text}: {message}");
         };
         check("type=ssh", "type=secret");
-        check("type=npipe", "none of bind");
+        check("type=npipe", "one of bind");
         check("type=cache", "needs a target");
         check("target=/", "below /");
         check("type=cache,target=/c,from=x", "\"from\" is not supported");
-        check("type=cache,target=/c,sharing=no", "none of shared");
-        check("type=cache,target=/c,mode=9", "no number");
-        check("type=tmpfs,target=/t,size=1x", "no size");
-        check("type=tmpfs,target=/t,size=99999999999g", "no size");
+        check("type=cache,target=/c,sharing=no", "one of shared");
+        check("type=cache,target=/c,mode=9", "not a number");
+        check("type=tmpfs,target=/t,size=1x", "not a size");
+        check("type=tmpfs,target=/t,size=99999999999g", "not a size");
         check("type=secret", "id=NAME");
         check("type=secret,id=../x", "cannot be the name");
         check("target=/x,rw=maybe", "neither true nor false");

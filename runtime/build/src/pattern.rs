@@ -1,27 +1,29 @@
-//! Patterns with `*`, `?` and `[...]`, for paths and for the values of variables, as regular expressions: those end in linear time, whatever somebody writes.
+//! Glob patterns (`*`, `?`, `[...]`) for paths and variable values, compiled to regular expressions so that matching
+//! takes linear time.
 //!
-//! Sources: Go's `path/filepath.Match`, to which the Dockerfile reference points; "`.dockerignore` files" there for `**`.
+//! Sources: Go's `path/filepath.Match`, which the Dockerfile reference cites, and its section "`.dockerignore` files"
+//! for `**`.
 
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// A pattern for a path without a slash at its beginning.
+/// A pattern for a relative path.
 #[derive(Debug, Clone)]
 pub enum PathPattern {
-    /// No more than a name: most are.
+    /// A literal name, the common case.
     Exact(Vec<u8>),
-    /// With something that stands for others.
-    Many(regex::bytes::Regex),
+    /// A pattern with wildcards.
+    Glob(regex::bytes::Regex),
 }
 
-/// One byte that is no slash, or one character of several.
+/// Matches one non-slash character or one non-ASCII byte.
 const ONE: &str = r"(?:[^/]|(?-u:[\x80-\xff]))";
 
 impl PathPattern {
-    /// `deep`: `**` stands for any number of directories, none included. Otherwise it is no more than `*`.
+    /// Compiles a pattern. With `deep`, `**` matches zero or more directories; otherwise it equals `*`.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// Fails if the pattern is invalid.
     pub fn new(text: &str, deep: bool) -> Result<PathPattern, String> {
         if !is_pattern(text) {
             return Ok(PathPattern::Exact(text.into()));
@@ -36,28 +38,26 @@ impl PathPattern {
                 }
                 '*' => expression.push_str("(?-u:[^/])*"),
                 '?' => expression.push_str(ONE),
-                '[' => {
-                    class(&mut chars, &mut expression).ok_or_else(|| format!("{text:?} has a [ that nothing ends"))?
-                }
+                '[' => class(&mut chars, &mut expression).ok_or_else(|| format!("{text:?} has an unclosed ["))?,
                 '\\' => literal(chars.next().unwrap_or('\\'), &mut expression),
                 c => literal(c, &mut expression),
             }
         }
         expression.push('$');
         let compiled = regex::bytes::Regex::new(&expression);
-        compiled.map(PathPattern::Many).map_err(|_| format!("{text:?} is no pattern, or is too long for one"))
+        compiled.map(PathPattern::Glob).map_err(|_| format!("{text:?} is not a valid pattern, or is too long"))
     }
 
-    /// Whether the whole path is as the pattern says.
+    /// Whether the pattern matches the entire path.
     pub fn matches(&self, path: &[u8]) -> bool {
         match self {
             PathPattern::Exact(name) => name == path,
-            PathPattern::Many(expression) => expression.is_match(path),
+            PathPattern::Glob(expression) => expression.is_match(path),
         }
     }
 }
 
-/// Whether a text is more than the name of one file.
+/// Whether a text contains glob characters.
 pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '\\'])
 }
@@ -66,7 +66,7 @@ fn literal(c: char, expression: &mut String) {
     expression.push_str(&regex::escape(c.encode_utf8(&mut [0; 4])));
 }
 
-/// `[a-z]`, `[^a-z]`, after the bracket.
+/// Translates `[a-z]` or `[^a-z]`, after the bracket.
 fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()> {
     expression.push('[');
     if chars.next_if_eq(&'^').is_some() {
@@ -78,7 +78,7 @@ fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()>
             ']' if !empty => break,
             '-' if !empty && chars.peek() != Some(&']') => expression.push('-'),
             '\\' => literal(chars.next()?, expression),
-            // A hyphen that is no range, and what a regular expression reads otherwise within brackets.
+            // Escape a literal hyphen and other characters that are special in a regex class.
             c if c.is_ascii_punctuation() => expression.extend(['\\', c]),
             c => expression.push(c),
         }
@@ -88,16 +88,16 @@ fn class(chars: &mut Peekable<Chars<'_>>, expression: &mut String) -> Option<()>
     Some(())
 }
 
-/// How a pattern is laid on a value.
+/// Which end of a value a pattern removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// From the beginning (`#`), or the longest such (`##`).
+    /// The shortest (`#`) or longest (`##`) prefix.
     Front { longest: bool },
-    /// From the end (`%`), or the longest such (`%%`).
+    /// The shortest (`%`) or longest (`%%`) suffix.
     Back { longest: bool },
 }
 
-/// A value without what matches at one of its ends.
+/// Removes a matching prefix or suffix.
 pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
     let reversed = |text: &str| text.chars().rev().collect::<String>();
     let (longest, back) = match cut {
@@ -106,7 +106,7 @@ pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
     };
     let mut parts = shell(pattern, longest);
     if back {
-        // From behind, the shortest match is the first again.
+        // Reversing turns the shortest suffix into the first match.
         parts.reverse();
     }
     let expression = compile(&format!("^(?:{})", parts.concat()), pattern)?;
@@ -115,7 +115,7 @@ pub fn cut(value: &str, pattern: &str, cut: Cut) -> Result<String, String> {
     Ok(if back { reversed(rest) } else { rest.to_owned() })
 }
 
-/// A value with what matches replaced, once or everywhere.
+/// Replaces the first match or all matches.
 pub fn replace(value: &str, pattern: &str, with: &str, all: bool) -> Result<String, String> {
     let expression = compile(&shell(pattern, true).concat(), pattern)?;
     Ok(expression.replacen(value, usize::from(!all), regex::NoExpand(with)).into_owned())
@@ -125,7 +125,7 @@ fn compile(expression: &str, pattern: &str) -> Result<regex::Regex, String> {
     regex::Regex::new(&format!("(?s){expression}")).map_err(|_| format!("{pattern:?} is too long for a pattern"))
 }
 
-/// The parts of a shell's pattern, each an expression.
+/// Translates a shell pattern into regex fragments.
 fn shell(pattern: &str, longest: bool) -> Vec<String> {
     let mut parts = Vec::new();
     let mut chars = pattern.chars();

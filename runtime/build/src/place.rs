@@ -1,6 +1,6 @@
-//! Chosen files go to their places in an image's tree, which is open as a directory. Links in the image are followed within it.
+//! Copies selected files into an image's root directory. Symlinks in the image are resolved within it.
 //!
-//! Source: Dockerfile reference, "COPY", "Destination"; directories that are there keep their owners and permissions.
+//! Source: Dockerfile reference, "COPY", "Destination". Existing directories retain their owners and permissions.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,18 +17,18 @@ use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlin
 use sha2::{Digest, Sha256};
 use skiff_runtime::{clean, fd_path, open_in_root};
 
-use crate::attributes::{self, Attributes};
-use crate::error::{Error, Result, shown};
-use crate::rights::Mode;
-use crate::tree::{Entry, Hasher, Kind, Source, Tree};
+use crate::error::{Error, Result, sanitize};
+use crate::permissions::Mode;
+use crate::tree::{Entry, Hasher, Kind, Source, SourceTree};
+use crate::xattrs::{self, Attributes};
 
-/// Where files go and what they become.
-pub struct Target<'a> {
+/// The destination and attributes of copied files.
+pub struct CopyTarget<'a> {
     /// The image's root.
     pub root: &'a OwnedFd,
-    /// Absolute; with a slash at its end, a directory.
+    /// An absolute path; a trailing slash means a directory.
     pub path: &'a str,
-    /// Whose they are, and the directories that are made for them; none leaves files their owners.
+    /// The owner of the files and of created directories; `None` preserves the files' owners.
     pub owner: Option<(u32, u32)>,
     /// `--chmod`.
     pub mode: Option<&'a Mode>,
@@ -37,9 +37,9 @@ pub struct Target<'a> {
 /// Copies sources of one tree.
 ///
 /// # Errors
-/// A directory is where a file should go, or the other way round; a file changed since it was chosen; the disk is full.
-pub fn place(tree: &Tree<'_>, sources: &[Source], target: &Target<'_>) -> Result<()> {
-    let mut placing = Placing { tree, target, parent: None, names: BTreeMap::new() };
+/// Fails on a file-directory conflict, if a file changed after selection, or if the disk is full.
+pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>) -> Result<()> {
+    let mut placing = Copier { tree, target, parent: None, names: BTreeMap::new() };
     let top = clean(Path::new(target.path));
     let into = target.path.ends_with('/') || placing.is_directory(&top);
     if sources.len() > 1 && !into {
@@ -62,31 +62,31 @@ pub fn place(tree: &Tree<'_>, sources: &[Source], target: &Target<'_>) -> Result
             let path = if entry.below.as_os_str().is_empty() { base.clone() } else { base.join(&entry.below) };
             placing.put(entry, &path).map_err(|error| {
                 let (from, to) = (entry.path.to_string_lossy(), path.to_string_lossy());
-                Error::new(format!("copy {} to /{}: {error}", shown(&from), shown(&to)))
+                Error::new(format!("copy {} to /{}: {error}", sanitize(&from), sanitize(&to)))
             })?;
         }
     }
     Ok(())
 }
 
-/// Makes a directory with those above it that are missing.
+/// Creates a directory and its missing parents.
 ///
 /// # Errors
-/// A file is in the way.
+/// Fails if a path component is a file.
 pub fn directory(root: &OwnedFd, path: &str, owner: (u32, u32)) -> io::Result<()> {
-    make(root, &clean(Path::new(path)), owner).map(drop)
+    open_or_create_dir(root, &clean(Path::new(path)), owner).map(drop)
 }
 
-struct Placing<'a> {
-    tree: &'a Tree<'a>,
-    target: &'a Target<'a>,
-    /// The last directory that something went to: files come directory by directory.
+struct Copier<'a> {
+    tree: &'a SourceTree<'a>,
+    target: &'a CopyTarget<'a>,
+    /// The most recent parent directory, cached because files arrive in directory order.
     parent: Option<(PathBuf, OwnedFd)>,
-    /// The first of several names of a file.
+    /// The first path of each hard-linked file.
     names: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl Placing<'_> {
+impl Copier<'_> {
     fn is_directory(&self, path: &Path) -> bool {
         open_in_root(self.target.root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok()
     }
@@ -95,7 +95,7 @@ impl Placing<'_> {
         let known = self.parent.take().filter(|(have, _)| have == path);
         let entry = match known {
             Some(entry) => entry,
-            None => (path.to_owned(), make(self.target.root, path, self.target.owner.unwrap_or((0, 0)))?),
+            None => (path.to_owned(), open_or_create_dir(self.target.root, path, self.target.owner.unwrap_or((0, 0)))?),
         };
         Ok(&self.parent.insert(entry).1)
     }
@@ -123,7 +123,7 @@ impl Placing<'_> {
             }
             Kind::File(digest) => attributes = write(tree, entry, digest.as_ref(), parent, name.as_ref())?,
         }
-        dress(target, entry, parent, name.as_ref(), &attributes)?;
+        set_metadata(target, entry, parent, name.as_ref(), &attributes)?;
         if entry.kind == Kind::Directory {
             self.parent = None;
         }
@@ -134,8 +134,8 @@ impl Placing<'_> {
     }
 }
 
-/// Opens a directory, making what is missing of its path.
-fn make(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io::Result<OwnedFd> {
+/// Opens a directory, creating missing components.
+fn open_or_create_dir(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io::Result<OwnedFd> {
     let open = |path: &Path| open_in_root(root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_DIRECTORY);
     match open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -145,11 +145,11 @@ fn make(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io::Result<Owned
         opened => return opened,
     }
     let (Some(above), Some(name)) = (path.parent(), path.file_name()) else { return open(path) };
-    let parent = make(root, above, (uid, gid))?;
+    let parent = open_or_create_dir(root, above, (uid, gid))?;
     match mkdirat(&parent, name, Bits::from_bits_truncate(0o755)) {
-        // A link that leads to nothing yet: what it names is made, within the image.
+        // A dangling symlink: create its target inside the image.
         Err(nix::Error::EEXIST) => {
-            return skiff_runtime::make_in_root(root.as_raw_fd(), path, skiff_runtime::Make::Dir);
+            return skiff_runtime::create_in_root(root.as_raw_fd(), path, skiff_runtime::EntryKind::Dir);
         }
         made => made?,
     }
@@ -157,21 +157,21 @@ fn make(root: &OwnedFd, path: &Path, (uid, gid): (u32, u32)) -> io::Result<Owned
     open(path)
 }
 
-/// Takes away what a new file replaces.
+/// Removes the file that a new one replaces.
 fn clear(parent: &OwnedFd, name: &Path) -> io::Result<()> {
     match fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
         Err(nix::Error::ENOENT) => Ok(()),
         Err(error) => Err(error.into()),
         Ok(stat) if stat.st_mode & libc::S_IFMT == libc::S_IFDIR => {
-            Err(io::Error::new(io::ErrorKind::IsADirectory, "a directory of that name is there"))
+            Err(io::Error::new(io::ErrorKind::IsADirectory, "a directory with that name already exists"))
         }
         Ok(_) => Ok(unlinkat(parent, name, UnlinkatFlags::NoRemoveDir)?),
     }
 }
 
-/// Copies a file's content; gives the attributes that come along with it.
+/// Copies a file's content and returns its extended attributes.
 fn write(
-    tree: &Tree<'_>,
+    tree: &SourceTree<'_>,
     entry: &Entry,
     digest: Option<&[u8; 32]>,
     parent: &OwnedFd,
@@ -182,10 +182,10 @@ fn write(
     let mut file = File::from(openat(parent, name, flags, Bits::from_bits_truncate(0o600))?);
     let Some(digest) = digest else {
         io::copy(&mut source, &mut file)?;
-        return attributes::read(Path::new(&fd_path(&source)), true);
+        return xattrs::read(Path::new(&fd_path(&source)), true);
     };
-    // The cache knows this step by what the file was.
-    let mut both = Both(file, Hasher(Sha256::new()));
+    // Verify the digest, because the cache key was computed from it.
+    let mut both = HashingWriter(file, Hasher(Sha256::new()));
     io::copy(&mut source, &mut both)?;
     match <[u8; 32]>::from(both.1.0.finalize()) == *digest {
         true => Ok(Attributes::new()),
@@ -193,9 +193,9 @@ fn write(
     }
 }
 
-struct Both(File, Hasher);
+struct HashingWriter(File, Hasher);
 
-impl io::Write for Both {
+impl io::Write for HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.0.write(bytes)?;
         self.1.write(&bytes[..count])
@@ -206,8 +206,14 @@ impl io::Write for Both {
     }
 }
 
-/// Owner, permissions, attributes and time, in the order in which none takes another away.
-fn dress(target: &Target<'_>, entry: &Entry, parent: &OwnedFd, name: &Path, attributes: &Attributes) -> io::Result<()> {
+/// Sets owner, permissions, attributes and time, in an order in which none resets another.
+fn set_metadata(
+    target: &CopyTarget<'_>,
+    entry: &Entry,
+    parent: &OwnedFd,
+    name: &Path,
+    attributes: &Attributes,
+) -> io::Result<()> {
     let (uid, gid) = target.owner.unwrap_or(entry.owner);
     fchownat(parent, name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::AT_SYMLINK_NOFOLLOW)?;
     if !matches!(entry.kind, Kind::Link(_)) {
@@ -216,7 +222,7 @@ fn dress(target: &Target<'_>, entry: &Entry, parent: &OwnedFd, name: &Path, attr
     }
     let path = Path::new(&fd_path(parent)).join(name);
     for (attribute, value) in attributes {
-        attributes::write(&path, attribute, value)?;
+        xattrs::write(&path, attribute, value)?;
     }
     let time = TimeSpec::new(entry.modified, 0);
     Ok(utimensat(parent, name, &time, &time, UtimensatFlags::NoFollowSymlink)?)

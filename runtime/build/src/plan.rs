@@ -1,4 +1,5 @@
-//! Which stages a Dockerfile has, what each is made from, and which ones a target needs: a function of the file and the arguments.
+//! Build planning: splits a Dockerfile into stages and determines which ones the target needs. It is a pure function of
+//! the file and the arguments.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +8,10 @@ use crate::dockerfile::{Dockerfile, Instruction, Kind};
 use crate::error::{Error, Result};
 use crate::mounts;
 
-/// What a stage begins with.
+/// The base of a stage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Base {
-    /// Nothing.
+    /// An empty filesystem.
     Scratch,
     /// An earlier stage.
     Stage(usize),
@@ -18,41 +19,41 @@ pub enum Base {
     Image(String),
 }
 
-/// From one `FROM` to the next.
+/// A build stage, from one `FROM` to the next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stage {
-    /// By `AS`, in lower case.
+    /// The `AS` name, in lower case.
     pub name: Option<String>,
-    /// What it is made from.
     pub base: Base,
-    /// By `--platform`.
+    /// The architecture from `--platform`.
     pub architecture: Option<&'static str>,
     /// Its `FROM`.
     pub from: Instruction,
-    /// What follows.
+    /// The instructions after `FROM`.
     pub instructions: Vec<Instruction>,
 }
 
 /// The stages of a build.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// All of them.
+pub struct BuildPlan {
+    /// All stages, in file order.
     pub stages: Vec<Stage>,
-    /// Those that the target needs, in order; the target is the last.
+    /// The stages that the target needs, in order and ending with the target.
     pub needed: Vec<usize>,
 }
 
-impl Plan {
-    /// Reads the stages. `arguments` learns what the file says before the first. `target`: a stage's name or number; the last one unless given.
+impl BuildPlan {
+    /// Plans a build, adding the global `ARG`s to `arguments`. `target` is a stage name or number and defaults to the
+    /// last stage.
     ///
     /// # Errors
-    /// There is no stage, none of that name, or one is made from what cannot be.
-    pub fn new(file: Dockerfile, arguments: &mut Arguments, target: Option<&str>) -> Result<Plan> {
-        let mut plan = Plan::default();
+    /// Fails if there is no stage, the target does not exist, or a base is invalid.
+    pub fn new(file: Dockerfile, arguments: &mut Arguments, target: Option<&str>) -> Result<BuildPlan> {
+        let mut plan = BuildPlan::default();
         for instruction in file.instructions {
             match (&instruction.kind, plan.stages.last_mut()) {
                 (Kind::From { image, platform, name }, _) => {
-                    let wrong = |why: String| Error::new(why).at(&instruction.place);
+                    let wrong = |message: String| Error::new(message).at(&instruction.place);
                     let base = plan.base(arguments, image).map_err(wrong)?;
                     let architecture = platform.as_ref().map(|text| architecture_of(&arguments.expand(text)?));
                     let architecture = architecture.transpose().map_err(wrong)?;
@@ -64,7 +65,7 @@ impl Plan {
             }
         }
         let last = plan.stages.len().checked_sub(1).ok_or_else(|| {
-            Error::new("the Dockerfile has no FROM, which says what the image is made from (FROM scratch for nothing)")
+            Error::new("the Dockerfile has no FROM, which specifies the base image (FROM scratch for none)")
         })?;
         let target = match target {
             None => last,
@@ -82,12 +83,12 @@ impl Plan {
         if name == "scratch" {
             return Ok(Base::Scratch);
         }
-        // A number names a stage for COPY only.
+        // Only COPY can refer to a stage by number.
         let stage = self.stages.iter().rposition(|stage| stage.name.as_deref() == Some(&name.to_ascii_lowercase()));
         Ok(stage.map_or(Base::Image(name), Base::Stage))
     }
 
-    /// A stage before `end`, by its name or its number.
+    /// Finds a stage before `end` by name or number.
     pub fn find(&self, name: &str, end: usize) -> Option<usize> {
         let lower = name.to_ascii_lowercase();
         let named = self.stages[..end].iter().rposition(|stage| stage.name.as_ref() == Some(&lower));
@@ -96,12 +97,12 @@ impl Plan {
 
     fn no_target(&self, name: &str) -> Error {
         let names: Vec<&str> = self.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
-        let there = if names.is_empty() {
+        let available = if names.is_empty() {
             "its stages have no names".into()
         } else {
             format!("there are {}", names.join(", "))
         };
-        Error::new(format!("the Dockerfile has no stage {name:?} to build; {there}"))
+        Error::new(format!("the Dockerfile has no stage {name:?} to build; {available}"))
     }
 
     fn needs(&self, target: usize) -> Result<Vec<usize>> {
@@ -117,8 +118,8 @@ impl Plan {
             for instruction in &self.stages[stage].instructions {
                 for name in sources(instruction) {
                     if name.contains('$') {
-                        let why = "variables have no value in from: name a stage of its own, FROM $IMAGE AS NAME, and take from that";
-                        return Err(Error::new(why).at(&instruction.place));
+                        let message = "variables are not expanded in from: define a stage with FROM $IMAGE AS NAME, and copy from that";
+                        return Err(Error::new(message).at(&instruction.place));
                     }
                     open.extend(self.find(name, stage));
                 }
@@ -128,7 +129,7 @@ impl Plan {
     }
 }
 
-/// Stages and images from which an instruction takes files.
+/// Returns the stages and images from which an instruction reads files.
 fn sources(instruction: &Instruction) -> Vec<&str> {
     match &instruction.kind {
         Kind::Copy(copy) => copy.from.as_deref().into_iter().collect(),
@@ -142,10 +143,10 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn plan(text: &str, target: Option<&str>) -> Result<Plan> {
+    fn plan(text: &str, target: Option<&str>) -> Result<BuildPlan> {
         let file = Dockerfile::read("f", text.as_bytes())?;
         let mut arguments = Arguments::new(BTreeMap::new(), &crate::arguments::platform(), file.escape);
-        Plan::new(file, &mut arguments, target)
+        BuildPlan::new(file, &mut arguments, target)
     }
 
     #[test]
@@ -163,24 +164,24 @@ mod tests {
         assert_eq!(bases, [Base::Image("base:3".into()), Base::Stage(0), Base::Scratch, Base::Scratch]);
     }
 
-    /// A stage cannot take from itself or from a later one: such a name is an image's.
+    /// A stage cannot refer to itself or a later stage; such a name means an image.
     #[test]
-    fn names_lead_back_only() {
+    fn stage_names_refer_only_backwards() {
         let stages = plan("FROM a AS a\nCOPY --from=b /x /\nFROM b AS b\nCOPY --from=b /x /", Some("a")).unwrap();
         assert_eq!((stages.needed, &stages.stages[1].base), (vec![0], &Base::Image("b".into())));
     }
 
     #[test]
-    fn what_cannot_be_built() {
+    fn rejects_invalid_plans() {
         let check = |text: &str, target: Option<&str>, expect: &str| {
             let error = plan(text, target).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(error.contains(expect), "{text:?}: {error}");
         };
         check("", None, "no FROM");
-        check("RUN x\nFROM a", None, "f:1: only ARG may stand before");
+        check("RUN x\nFROM a", None, "f:1: only ARG may appear before");
         check("FROM $x", None, "f:1: $x is empty");
         check("FROM a AS b", Some("c"), "no stage \"c\" to build; there are b");
         check("FROM --platform=plan9/386 a", None, "not for plan9/386");
-        check("FROM a\nCOPY --from=$x /a /", None, "f:2: variables have no value in from");
+        check("FROM a\nCOPY --from=$x /a /", None, "f:2: variables are not expanded in from");
     }
 }

@@ -1,4 +1,4 @@
-//! What a step finds beside its image: the mounts that it asks for, made ready on this machine, and held until it has ended.
+//! Prepares the mounts of a `RUN` step on the host and holds them until the step ends.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -8,40 +8,40 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use skiff_runtime::image::{LayerRecord, Scratch};
-use skiff_runtime::{ImageStore, Make, Pod, Tmpfs, spec};
+use skiff_runtime::image::{LayerRecord, ScratchDir};
+use skiff_runtime::{EntryKind, ImageStore, Pod, Tmpfs, spec};
 
-use crate::context::Context;
+use crate::context::BuildContext;
 use crate::error::{Error, Result};
 use crate::mounts::{Mount, Sharing};
-use crate::place::{Target, place};
+use crate::place::{CopyTarget, place};
 use crate::state::RunStep;
 use crate::tree::Source;
 
-/// The files that every step has, whatever its image: names are looked up with them.
+/// Host files that every step gets for name resolution.
 const HOST_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 
-/// Where files of a mount are from.
+/// The source of a bind mount.
 pub enum Origin {
-    /// Chosen of the context.
+    /// Files selected from the context.
     Context(Vec<Source>),
     /// A stage or an image.
     Layers(Vec<LayerRecord>),
 }
 
-/// Everything that a step's container is given.
+/// The mounts and secrets of a step's container.
 #[derive(Default)]
-pub struct Prepared {
-    /// For the container.
+pub struct PreparedMounts {
+    /// The container's mounts.
     pub mounts: Vec<spec::Mount>,
-    /// Where they go, which must be there, as what.
-    pub points: Vec<(String, Make)>,
-    /// For the pod.
+    /// The mount points that must exist, with their types.
+    pub points: Vec<(String, EntryKind)>,
+    /// The pod's tmpfs mounts.
     pub tmpfs: Vec<Tmpfs>,
-    /// Secrets in variables.
+    /// Secrets passed as environment variables.
     pub env: Vec<(String, String)>,
     secrets: Vec<Secret>,
-    /// Caches are this step's as long as these are open.
+    /// Locks on the cache mounts, held while the files are open.
     _locks: Vec<File>,
 }
 
@@ -52,30 +52,30 @@ struct Secret {
     owner: (u32, u32),
 }
 
-/// What mounts are made from.
+/// The inputs from which mounts are prepared.
 pub struct Inputs<'a> {
     pub store: &'a ImageStore,
-    pub context: &'a Context,
+    pub context: &'a BuildContext,
     /// By name.
     pub secrets: &'a BTreeMap<String, Vec<u8>>,
-    /// Where caches are kept.
+    /// The directory of cache mounts.
     pub caches: &'a Path,
-    /// For what goes with the step.
-    pub scratch: &'a Scratch,
+    /// The step's temporary directory.
+    pub scratch: &'a ScratchDir,
 }
 
-impl Prepared {
-    /// Makes ready what a step asks for. `mounts` with where their files are from, for those that have any.
+impl PreparedMounts {
+    /// Prepares a step's mounts. Each bind mount is paired with its source.
     ///
     /// # Errors
-    /// A source, a secret or a place for a cache is not there.
-    pub fn new(inputs: &Inputs<'_>, step: &RunStep, mounts: &[(Mount, Option<Origin>)]) -> Result<Prepared> {
-        let mut prepared = Prepared::default();
+    /// Fails if a source or required secret is missing, or a cache directory cannot be opened.
+    pub fn new(inputs: &Inputs<'_>, step: &RunStep, mounts: &[(Mount, Option<Origin>)]) -> Result<PreparedMounts> {
+        let mut prepared = PreparedMounts::default();
         for path in HOST_FILES {
             prepared.host_file(inputs, path)?;
         }
         if let Some(script) = &step.script {
-            // /dev is memory, so it leaves nothing behind.
+            // /dev is a tmpfs, so the mount point leaves nothing in the layer.
             let path = inputs.scratch.path().join("script");
             write(&path, script.text.as_bytes(), 0o755, (0, 0)).map_err(Error::io("write", &path))?;
             prepared.mounts.push(spec::Mount {
@@ -91,11 +91,11 @@ impl Prepared {
         Ok(prepared)
     }
 
-    /// Writes secrets into the pod's memory, where no disk sees them.
+    /// Writes the secrets to the pod's tmpfs, so that they never reach a disk.
     ///
     /// # Errors
-    /// The pod is gone.
-    pub fn hand_over(&self, pod: &Pod) -> Result<()> {
+    /// Fails if the pod has exited.
+    pub fn write_secrets(&self, pod: &Pod) -> Result<()> {
         for secret in &self.secrets {
             let path = pod.through_helper(&secret.path)?;
             write(&path, &secret.content, secret.mode, secret.owner).map_err(Error::io("write", &secret.path))?;
@@ -103,16 +103,16 @@ impl Prepared {
         Ok(())
     }
 
-    /// A copy, because some programs write there.
+    /// Mounts a copy of a host file, because some programs write to it.
     fn host_file(&mut self, inputs: &Inputs<'_>, path: &str) -> Result<()> {
         let copy = inputs.scratch.path().join(path.rsplit('/').next().unwrap_or_default());
         let Ok(content) = fs::read(path) else { return Ok(()) };
         write(&copy, &content, 0o644, (0, 0)).map_err(Error::io("write", &copy))?;
-        self.bind(copy, path, false, Make::File);
+        self.bind(copy, path, false, EntryKind::File);
         Ok(())
     }
 
-    fn bind(&mut self, source: PathBuf, target: &str, read_only: bool, make: Make) {
+    fn bind(&mut self, source: PathBuf, target: &str, read_only: bool, make: EntryKind) {
         self.mounts.push(spec::Mount { source, target: target.to_owned(), read_only, ..spec::Mount::default() });
         self.points.push((target.to_owned(), make));
     }
@@ -123,24 +123,24 @@ impl Prepared {
             Mount::Bind { source, target, write, .. } => match origin {
                 Some(Origin::Layers(layers)) => self.of_layers(inputs.store, layers, source, target, !write),
                 Some(Origin::Context(sources)) => self.of_context(inputs.context, sources, own, target, !write),
-                None => Err(Error::new(format!("nothing is known of what {target} is from"))),
+                None => Err(Error::new(format!("the source of the mount {target} is unknown"))),
             },
             Mount::Cache { id, target, read_only, sharing, mode, owner } => {
                 let name: String = skiff_runtime::image::Digest::of(id.as_bytes()).hex().to_owned();
                 let (dir, lock) = cache(&inputs.caches.join(name), *sharing, *mode, *owner)?;
                 self._locks.push(lock);
-                self.bind(dir, target, *read_only, Make::Dir);
+                self.bind(dir, target, *read_only, EntryKind::Dir);
                 Ok(())
             }
             Mount::Tmpfs { target, size_bytes } => {
                 self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: *size_bytes, mode: 0o1777, page_bytes: 0 });
-                self.bind(own, target, false, Make::Dir);
+                self.bind(own, target, false, EntryKind::Dir);
                 Ok(())
             }
             Mount::Secret { id, target, env, required, mode, owner } => {
                 let Some(content) = inputs.secrets.get(id) else {
-                    let why = format!("the step needs the secret {id}: give it with --secret id={id},src=FILE");
-                    return if *required { Err(Error::new(why)) } else { Ok(()) };
+                    let message = format!("the step needs the secret {id}: pass it with --secret id={id},src=FILE");
+                    return if *required { Err(Error::new(message)) } else { Ok(()) };
                 };
                 if let Some(env) = env {
                     self.env.push((env.clone(), String::from_utf8_lossy(content).into_owned()));
@@ -154,14 +154,14 @@ impl Prepared {
                         mode: *mode,
                         owner: *owner,
                     });
-                    self.bind(path, target, true, Make::File);
+                    self.bind(path, target, true, EntryKind::File);
                 }
                 Ok(())
             }
         }
     }
 
-    /// The image's own files; what is written goes to a layer that goes.
+    /// Mounts an image's layers. Writes go to a temporary layer.
     fn of_layers(
         &mut self,
         store: &ImageStore,
@@ -172,7 +172,7 @@ impl Prepared {
     ) -> Result<()> {
         let path = skiff_runtime::clean(Path::new(source));
         let layers = store.names(layers);
-        let is_directory = store.visit(&layers, None, |root| {
+        let is_directory = store.with_mounted(&layers, None, |root| {
             use std::os::fd::AsRawFd;
             let fd = skiff_runtime::open_in_root(root.as_raw_fd(), &path, nix::fcntl::OFlag::O_PATH)?;
             fs::metadata(skiff_runtime::fd_path(&fd)).map(|metadata| metadata.is_dir())
@@ -186,14 +186,14 @@ impl Prepared {
             read_only,
             ..spec::Mount::default()
         });
-        self.points.push((target.to_owned(), if is_directory { Make::Dir } else { Make::File }));
+        self.points.push((target.to_owned(), if is_directory { EntryKind::Dir } else { EntryKind::File }));
         Ok(())
     }
 
-    /// A copy without what is ignored, so that nothing of the context changes.
+    /// Mounts a copy of the context's unignored files, so that the context cannot be modified.
     fn of_context(
         &mut self,
-        context: &Context,
+        context: &BuildContext,
         sources: &[Source],
         own: PathBuf,
         target: &str,
@@ -201,16 +201,16 @@ impl Prepared {
     ) -> Result<()> {
         fs::create_dir(&own).map_err(Error::io("make", &own))?;
         let root = OwnedFd::from(File::open(&own).map_err(Error::io("open", &own))?);
-        place(&context.tree(), sources, &Target { root: &root, path: "/", owner: Some((0, 0)), mode: None })?;
+        place(&context.tree(), sources, &CopyTarget { root: &root, path: "/", owner: Some((0, 0)), mode: None })?;
         match sources {
-            [file] if !file.is_directory => self.bind(own.join(&file.name), target, read_only, Make::File),
-            _ => self.bind(own, target, read_only, Make::Dir),
+            [file] if !file.is_directory => self.bind(own.join(&file.name), target, read_only, EntryKind::File),
+            _ => self.bind(own, target, read_only, EntryKind::Dir),
         }
         Ok(())
     }
 }
 
-/// Where a script with an interpreter of its own is.
+/// The path of a here-document script with a shebang.
 pub const SCRIPT: &str = "/dev/skiff-script";
 
 fn write(path: &Path, content: &[u8], mode: u32, (uid, gid): (u32, u32)) -> io::Result<()> {
@@ -220,7 +220,7 @@ fn write(path: &Path, content: &[u8], mode: u32, (uid, gid): (u32, u32)) -> io::
     file.set_permissions(PermissionsExt::from_mode(mode))
 }
 
-/// A directory that is found again, and the lock that says who has it.
+/// Opens a persistent cache directory and takes its lock.
 fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(PathBuf, File)> {
     let open = |name: String| -> io::Result<(PathBuf, File)> {
         let path = dir.join(name);
@@ -250,7 +250,7 @@ fn cache(dir: &Path, sharing: Sharing, mode: u32, owner: (u32, u32)) -> Result<(
         }
     };
     let (path, lock) = take().map_err(Error::io("open the cache", dir))?;
-    // It is of use: nobody tidies it away.
+    // Mark the cache as used so that it is not pruned.
     lock.set_modified(SystemTime::now()).map_err(Error::io("open the cache", dir))?;
     Ok((path, lock))
 }

@@ -1,30 +1,30 @@
-//! What a build tells while it goes on. Who shows it decides how.
+//! Build progress events and their receiver.
 
-/// One piece of news.
+/// A progress event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event<'a> {
-    /// A step begins. `stage`: its name or number, where there are several.
+pub enum BuildEvent<'a> {
+    /// A step has started. `stage` is its name or number in a multi-stage build.
     Step { stage: Option<&'a str>, number: usize, of: usize, text: &'a str },
-    /// An image is fetched from its registry.
+    /// An image is being pulled from its registry.
     Pulling { image: &'a str },
-    /// The step that began was made before.
+    /// The current step was a cache hit.
     Cached,
-    /// A line that the step's program wrote, without its end.
+    /// A line of the step's output, without its newline.
     Output(&'a [u8]),
-    /// The step has ended well, after so many milliseconds.
+    /// The step succeeded after this many milliseconds.
     Done { ms: u128 },
-    /// Something that is probably not what was meant.
+    /// A likely mistake.
     Warning(String),
 }
 
-/// Who hears it.
+/// A receiver of progress events.
 pub trait Progress: Send + Sync {
-    /// Called for each piece, in order.
-    fn tell(&self, event: Event<'_>);
+    /// Called for each event, in order.
+    fn report(&self, event: BuildEvent<'_>);
 }
 
-impl<F: Fn(Event<'_>) + Send + Sync> Progress for F {
-    fn tell(&self, event: Event<'_>) {
+impl<F: Fn(BuildEvent<'_>) + Send + Sync> Progress for F {
+    fn report(&self, event: BuildEvent<'_>) {
         self(event);
     }
 }

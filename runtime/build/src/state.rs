@@ -1,6 +1,6 @@
-//! What a stage has come to, and what an instruction makes of it: a function of values. What needs files comes back as work.
+//! Interprets Dockerfile instructions as pure updates of a stage's state. Filesystem changes are returned as [`Work`].
 //!
-//! Source: Dockerfile reference, instruction by instruction.
+//! Source: Dockerfile reference, for each instruction.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -10,79 +10,79 @@ use skiff_runtime::image::LayerRecord;
 
 use crate::arguments::Arguments;
 use crate::configuration::{Configuration, Health, History};
-use crate::dockerfile::{Command, Copy, Document, Healthcheck, Instruction, Kind, Run, split};
+use crate::dockerfile::{Command, Copy, Healthcheck, HereDocument, Instruction, Kind, Run, split};
 use crate::error::{Error, Result};
 use crate::expand::Expander;
 
-/// Bytes of text that a stage's instructions may come to, variables replaced.
+/// Limit on the total expanded text of a stage's instructions.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 
-/// A stage between two instructions.
+/// The state of a stage between two instructions.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct State {
-    /// What the image would say.
+pub struct StageState {
+    /// The image configuration so far.
     pub configuration: Configuration,
-    /// Its files, lowest first.
+    /// Its layers, lowest first.
     pub layers: Vec<LayerRecord>,
-    /// Arguments that are declared so far.
+    /// The arguments declared so far.
     arguments: BTreeMap<String, String>,
-    /// `CMD` is this stage's own, so an `ENTRYPOINT` leaves it.
+    /// `CMD` was set in this stage, so `ENTRYPOINT` does not clear it.
     has_own_cmd: bool,
     text_bytes: usize,
 }
 
-/// What an instruction does to files.
+/// The filesystem change of an instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Work {
-    /// None.
+    /// No operation.
     Nothing,
-    /// A directory must be there; who makes it gives it to `owner`.
+    /// Ensure that a directory exists; a new one is owned by `owner`.
     Directory { path: String, owner: String },
-    /// Files come in. All texts are final, and the target is absolute.
+    /// Copy files. Variables are expanded and the target is absolute.
     Copy(Copy),
-    /// A program runs.
+    /// Run a program.
     Run(RunStep),
 }
 
-/// A `RUN` with everything that it depends on.
+/// A `RUN` step with all of its inputs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunStep {
     /// Program and arguments.
     pub args: Vec<String>,
-    /// A here-document that names its own interpreter; its path follows `args`.
-    pub script: Option<Document>,
+    /// A here-document with a shebang; its path is appended to `args`.
+    pub script: Option<HereDocument>,
     pub env: Vec<(String, String)>,
-    /// Where the network is; changes no result.
+    /// Proxy variables, which do not affect the cache key.
     pub proxies: Vec<(String, String)>,
     pub user: String,
     pub cwd: String,
-    /// As `--mount` has them, with final texts.
+    /// The expanded `--mount` options.
     pub mounts: Vec<String>,
     pub no_network: bool,
 }
 
-type Said<T> = std::result::Result<T, String>;
+type StateResult<T> = std::result::Result<T, String>;
 
-impl State {
-    /// A stage that begins with this.
-    pub fn new(configuration: Configuration, layers: Vec<LayerRecord>) -> State {
-        State { configuration, layers, ..State::default() }
+impl StageState {
+    /// Starts a stage from a base configuration and layers.
+    pub fn new(configuration: Configuration, layers: Vec<LayerRecord>) -> StageState {
+        StageState { configuration, layers, ..StageState::default() }
     }
 
-    /// The same files and configuration for a new stage, to which no arguments are declared.
-    pub fn below(&self) -> State {
-        State::new(self.configuration.clone(), self.layers.clone())
+    /// Starts a new stage from this one, with no arguments declared.
+    pub fn below(&self) -> StageState {
+        StageState::new(self.configuration.clone(), self.layers.clone())
     }
 
-    /// Does what an instruction says, or gives back what is to be done.
+    /// Applies an instruction and returns any filesystem work.
     ///
     /// # Errors
-    /// Its words have no meaning, with their line.
-    pub fn take(&mut self, instruction: &Instruction, arguments: &Arguments) -> Result<Work> {
-        self.act(&instruction.kind, arguments).map_err(|why| Error::new(why).at(&instruction.place))
+    /// Fails, with the line, if its arguments are invalid.
+    pub fn apply(&mut self, instruction: &Instruction, arguments: &Arguments) -> Result<Work> {
+        self.act(&instruction.kind, arguments).map_err(|message| Error::new(message).at(&instruction.place))
     }
 
-    /// Notes an instruction that is done, with the layer that it made.
+    /// Records a completed instruction and its layer.
     pub fn record(&mut self, text: &str, layer: Option<LayerRecord>, created: Option<&str>) {
         if let Some(created) = created.filter(|_| layer.is_some()) {
             self.configuration.created = created.to_owned();
@@ -101,35 +101,39 @@ impl State {
         own.or_else(|| self.arguments.get(name).cloned())
     }
 
-    /// Replaces variables in texts that see the same values.
-    fn expand<'t>(&mut self, arguments: &Arguments, texts: impl IntoIterator<Item = &'t String>) -> Said<Vec<String>> {
+    /// Expands several texts with the same variable values.
+    fn expand<'t>(
+        &mut self,
+        arguments: &Arguments,
+        texts: impl IntoIterator<Item = &'t String>,
+    ) -> StateResult<Vec<String>> {
         let value = |name: &str| self.value(name);
         let mut expander = Expander::new(arguments.escape, &value);
-        let words = texts.into_iter().map(|text| expander.word(text)).collect::<Said<Vec<_>>>()?;
+        let words = texts.into_iter().map(|text| expander.word(text)).collect::<StateResult<Vec<_>>>()?;
         self.count(words.iter().map(String::len).sum())?;
         Ok(words)
     }
 
-    fn one(&mut self, arguments: &Arguments, text: &String) -> Said<String> {
+    fn one(&mut self, arguments: &Arguments, text: &String) -> StateResult<String> {
         Ok(self.expand(arguments, [text])?.remove(0))
     }
 
-    fn count(&mut self, bytes: usize) -> Said<()> {
+    fn count(&mut self, bytes: usize) -> StateResult<()> {
         self.text_bytes += bytes;
         if self.text_bytes > TEXT_BYTES_MAX {
-            return Err(format!("the instructions of this stage come to more than {TEXT_BYTES_MAX} bytes of text"));
+            return Err(format!("the instructions of this stage expand to more than {TEXT_BYTES_MAX} bytes of text"));
         }
         Ok(())
     }
 
-    fn pairs(&mut self, arguments: &Arguments, pairs: &[(String, String)]) -> Said<Vec<(String, String)>> {
+    fn pairs(&mut self, arguments: &Arguments, pairs: &[(String, String)]) -> StateResult<Vec<(String, String)>> {
         let words = self.expand(arguments, pairs.iter().flat_map(|(name, value)| [name, value]))?;
         Ok(words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
     }
 
-    fn act(&mut self, kind: &Kind, arguments: &Arguments) -> Said<Work> {
+    fn act(&mut self, kind: &Kind, arguments: &Arguments) -> StateResult<Work> {
         match kind {
-            Kind::From { .. } => return Err("FROM begins another stage".into()),
+            Kind::From { .. } => return Err("FROM starts another stage".into()),
             Kind::Arg(list) => self.declare(list, arguments)?,
             Kind::Env(pairs) => {
                 for (name, value) in self.pairs(arguments, pairs)? {
@@ -177,7 +181,7 @@ impl State {
         Ok(Work::Nothing)
     }
 
-    fn declare(&mut self, list: &[(String, Option<String>)], arguments: &Arguments) -> Said<()> {
+    fn declare(&mut self, list: &[(String, Option<String>)], arguments: &Arguments) -> StateResult<()> {
         for (name, default) in list {
             if let Some(value) = arguments.value(name, default.as_deref(), &|name| self.value(name))? {
                 self.count(value.len())?;
@@ -199,7 +203,7 @@ impl State {
         }
     }
 
-    fn expose(&mut self, arguments: &Arguments, ports: &[String]) -> Said<()> {
+    fn expose(&mut self, arguments: &Arguments, ports: &[String]) -> StateResult<()> {
         let texts = self.expand(arguments, ports)?;
         for port in texts.iter().flat_map(|text| text.split_whitespace()) {
             let (range, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
@@ -207,10 +211,10 @@ impl State {
             let protocol = protocol.to_ascii_lowercase();
             let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
             let (Some(from), Some(to)) = (number(from), number(to)) else {
-                return Err(format!("{port:?} is no port such as 80, 53/udp or 8000-8010"));
+                return Err(format!("{port:?} is not a port such as 80, 53/udp or 8000-8010"));
             };
             if from > to || !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
-                return Err(format!("{port:?} is no port such as 80, 53/udp or 8000-8010"));
+                return Err(format!("{port:?} is not a port such as 80, 53/udp or 8000-8010"));
             }
             let all = (from..=to).map(|port| (format!("{port}/{protocol}"), json!({})));
             self.configuration.config.exposed_ports.extend(all.collect::<Vec<(String, Value)>>());
@@ -218,11 +222,11 @@ impl State {
         Ok(())
     }
 
-    /// A path of an instruction, absolute and without detours.
+    /// Returns an instruction's path in absolute, normalized form.
     fn absolute(&self, path: &str) -> String {
-        let whole = Path::new("/").join(&self.configuration.config.working_dir).join(path);
+        let joined = Path::new("/").join(&self.configuration.config.working_dir).join(path);
         let mut parts: Vec<String> = Vec::new();
-        for part in whole.components() {
+        for part in joined.components() {
             match part {
                 Component::Normal(name) => parts.push(name.to_string_lossy().into_owned()),
                 Component::ParentDir => drop(parts.pop()),
@@ -232,7 +236,7 @@ impl State {
         format!("/{}", parts.join("/"))
     }
 
-    fn workdir(&mut self, arguments: &Arguments, path: &String) -> Said<Work> {
+    fn workdir(&mut self, arguments: &Arguments, path: &String) -> StateResult<Work> {
         let path = self.one(arguments, path)?;
         if path.is_empty() {
             return Err("the path is empty once its variables are replaced".into());
@@ -242,18 +246,18 @@ impl State {
         Ok(Work::Directory { path, owner: self.configuration.config.user.clone() })
     }
 
-    fn copy(&mut self, arguments: &Arguments, copy: &Copy) -> Said<Copy> {
+    fn copy(&mut self, arguments: &Arguments, copy: &Copy) -> StateResult<Copy> {
         let target = self.one(arguments, &copy.target)?;
         let is_directory =
             target.is_empty() || target.ends_with('/') || target.ends_with("/.") || target == "." || target == "..";
-        let whole = self.absolute(&target);
+        let joined = self.absolute(&target);
         let mut done = Copy {
             sources: self.expand(arguments, &copy.sources)?,
             exclude: self.expand(arguments, &copy.exclude)?,
             chown: copy.chown.as_ref().map(|text| self.one(arguments, text)).transpose()?,
             chmod: copy.chmod.as_ref().map(|text| self.one(arguments, text)).transpose()?,
             checksum: copy.checksum.as_ref().map(|text| self.one(arguments, text)).transpose()?,
-            target: if is_directory && whole != "/" { format!("{whole}/") } else { whole.clone() },
+            target: if is_directory && joined != "/" { format!("{joined}/") } else { joined.clone() },
             ..copy.clone()
         };
         if done.sources.len() + done.documents.len() > 1 && !is_directory {
@@ -267,7 +271,7 @@ impl State {
         Ok(done)
     }
 
-    fn run(&mut self, arguments: &Arguments, run: &Run) -> Said<RunStep> {
+    fn run(&mut self, arguments: &Arguments, run: &Run) -> StateResult<RunStep> {
         let config = &self.configuration.config;
         let mut env = self.arguments.clone();
         env.extend(
@@ -296,26 +300,31 @@ impl State {
         Ok(step)
     }
 
-    /// A document alone is the script; beside a command it is for the shell to read.
-    fn with_documents(&self, line: &str, documents: &[Document], escape: char) -> (Vec<String>, Option<Document>) {
+    /// A lone here-document is the script. With a command, it is passed to the shell as written.
+    fn with_documents(
+        &self,
+        line: &str,
+        documents: &[HereDocument],
+        escape: char,
+    ) -> (Vec<String>, Option<HereDocument>) {
         let alone = documents.len() == 1 && split(line, escape).len() == 1;
         if alone && documents[0].text.starts_with("#!") {
             return (Vec::new(), Some(documents[0].clone()));
         }
         let ends = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
-        let whole =
+        let joined =
             if alone { documents[0].text.clone() } else { std::iter::once(line.to_owned()).chain(ends).collect() };
-        (self.program(&Command::Shell(whole)), None)
+        (self.program(&Command::Shell(joined)), None)
     }
 }
 
-fn signal_of(text: String) -> Said<String> {
+fn signal_of(text: String) -> StateResult<String> {
     let name = text.strip_prefix("SIG").unwrap_or(&text);
     let fits = text.parse::<u8>().is_ok_and(|number| (1..=64).contains(&number))
         || (!name.is_empty()
             && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b"+-".contains(&byte))
             && !name.starts_with(|c: char| c.is_ascii_digit()));
-    if fits { Ok(text) } else { Err(format!("{text:?} is no signal such as SIGQUIT or 3")) }
+    if fits { Ok(text) } else { Err(format!("{text:?} is not a signal such as SIGQUIT or 3")) }
 }
 
 fn health(check: &Healthcheck) -> Health {

@@ -1,6 +1,6 @@
-//! Which files an instruction means: sources with their patterns, looked up in a context, a stage or an image, and never outside of it.
+//! Resolves `COPY` and `ADD` source paths and globs in a build context, stage or image.
 //!
-//! Every path is resolved below the tree's root, symbolic links too, so `../x` and a link to `/etc` lead to what the tree has there.
+//! All paths and symlinks are resolved within the tree's root, so `../x` or a link to `/etc` cannot escape it.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,85 +14,85 @@ use nix::fcntl::OFlag;
 use sha2::{Digest, Sha256};
 use skiff_runtime::{clean, fd_path, open_in_root};
 
-use crate::digests::Digests;
-use crate::error::{Error, Result, shown};
-use crate::ignore::Ignore;
+use crate::digests::DigestCache;
+use crate::error::{Error, Result, sanitize};
+use crate::ignore::DockerIgnore;
 use crate::pattern::{PathPattern, is_pattern};
 
-/// Files to take from.
-pub struct Tree<'a> {
+/// A directory tree to copy from.
+pub struct SourceTree<'a> {
     /// Its root directory.
     pub root: &'a OwnedFd,
-    /// What is not there.
-    pub ignore: &'a Ignore,
-    /// Where files can change under our hands: their digests are taken, and looked at again when they are copied.
-    pub digests: Option<&'a Digests>,
+    /// The paths to ignore.
+    pub ignore: &'a DockerIgnore,
+    /// Set for a mutable tree, whose files are hashed on selection and verified when copied.
+    pub digests: Option<&'a DigestCache>,
 }
 
-/// What a source comes to.
+/// A resolved source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// The name that it was found by.
+    /// The name by which it was found.
     pub name: OsString,
-    /// Directories above it that come along (`--parents`).
+    /// The parent directories to preserve (`--parents`).
     pub parents: PathBuf,
-    /// Its content is meant, not itself.
+    /// For a directory, its contents are copied instead of the directory itself.
     pub is_directory: bool,
-    /// Itself, if it is a file, else what is in it: directories before their content, by name.
+    /// The file itself, or the directory's contents in name order with parents first.
     pub entries: Vec<Entry>,
 }
 
 /// One file, directory or link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Below the tree's root.
+    /// The path relative to the tree's root.
     pub path: PathBuf,
-    /// Below the source; empty for the source itself.
+    /// The path relative to the source; empty for the source itself.
     pub below: PathBuf,
     pub kind: Kind,
     /// Permissions.
     pub mode: u32,
     pub owner: (u32, u32),
-    /// Seconds since 1970.
+    /// Unix seconds.
     pub modified: i64,
-    /// Device and number, if the file has several names.
+    /// Device and inode, if the file has hard links.
     pub shared: Option<(u64, u64)>,
 }
 
-/// What is at a path.
+/// The type of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     Directory,
-    /// With its digest, where the tree can change.
+    /// A regular file, with its digest if the tree is mutable.
     File(Option<[u8; 32]>),
-    /// Where it leads.
+    /// A symlink and its target.
     Link(PathBuf),
-    /// A device or a named pipe: its type bits and its number.
+    /// A device or FIFO: its type bits and device number.
     Node(u32, u64),
 }
 
-/// What comes along and what does not.
+/// Selection options.
 #[derive(Default)]
 pub struct Filter<'a> {
-    /// `--exclude`, by paths below the source.
-    pub exclude: Option<&'a Ignore>,
+    /// `--exclude` patterns, relative to the source.
+    pub exclude: Option<&'a DockerIgnore>,
     /// `--parents`.
     pub parents: bool,
 }
 
-impl Tree<'_> {
-    /// Finds what a source means: one path, or all that a pattern matches, by name.
+impl SourceTree<'_> {
+    /// Resolves a path or glob to sources, in name order.
     ///
     /// # Errors
-    /// Nothing is there, or it cannot be read.
+    /// Fails if the path is missing or unreadable.
     pub fn find(&self, text: &str, filter: &Filter<'_>) -> Result<Vec<Source>> {
-        // With `/./`, only what follows is kept of the directories above.
+        // With `/./`, only the parent directories after it are preserved.
         let pivot = if filter.parents { text.find("/./").map_or(0, |at| at + 3) } else { 0 };
         let (before, after) = (clean(Path::new(&text[..pivot])), clean(Path::new(&text[pivot..])));
-        let whole = before.join(&after);
-        let paths = match whole.to_str().filter(|whole| is_pattern(whole)) {
+        let joined = before.join(&after);
+        let paths = match joined.to_str().filter(|joined| is_pattern(joined)) {
             Some(pattern) => self.matches(pattern, filter.parents)?,
-            None => vec![whole],
+            None => vec![joined],
         };
         let sources = paths.iter().map(|path| self.source(path, &before, filter)).collect::<Result<Vec<_>>>()?;
         Ok(sources.into_iter().flatten().collect())
@@ -118,9 +118,9 @@ impl Tree<'_> {
         Ok(Some(Source { name, parents, is_directory, entries }))
     }
 
-    /// The path of what is at `path`, links followed. What is ignored is not there, by whatever name.
+    /// Resolves symlinks in `path`. An ignored file counts as missing under any name.
     fn real(&self, path: &Path) -> Result<PathBuf> {
-        let absent = |why: &str| Error::new(format!("there is no {}{why}", shown(&path.to_string_lossy())));
+        let absent = |suffix: &str| Error::new(format!("there is no {}{suffix}", sanitize(&path.to_string_lossy())));
         let open = open_in_root(self.root.as_raw_fd(), path, OFlag::O_PATH);
         let fd = open.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => absent(" to copy"),
@@ -139,8 +139,8 @@ impl Tree<'_> {
         fs::metadata(fd_path(&open_in_root(self.root.as_raw_fd(), path, OFlag::O_PATH)?))
     }
 
-    /// Everything below a directory that is there for a build.
-    fn walk(&self, top: &Path, exclude: Option<&Ignore>) -> Result<Vec<Entry>> {
+    /// Lists everything under a directory that is not ignored.
+    fn walk(&self, top: &Path, exclude: Option<&DockerIgnore>) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut open = vec![top.to_owned()];
         while let Some(dir) = open.pop() {
@@ -148,11 +148,11 @@ impl Tree<'_> {
             for (name, metadata) in self.list(&dir)? {
                 let path = dir.join(name);
                 let relative = path.strip_prefix(top).unwrap_or(&path).to_owned();
-                let out = |ignore: &Ignore, path: &Path| (ignore.ignores(path), ignore.has_exceptions());
+                let out = |ignore: &DockerIgnore, path: &Path| (ignore.ignores(path), ignore.has_exceptions());
                 let hidden =
                     [out(self.ignore, &path), exclude.map_or((false, false), |exclude| out(exclude, &relative))];
                 let gone = hidden.iter().any(|(ignored, _)| *ignored);
-                // Something in an ignored directory may be there all the same.
+                // An exception may re-include files in an ignored directory.
                 if metadata.is_dir() && hidden.iter().all(|(ignored, exceptions)| !ignored || *exceptions) {
                     below.push(path.clone());
                 }
@@ -178,13 +178,13 @@ impl Tree<'_> {
         read().map_err(Error::io("list", dir))
     }
 
-    /// Sockets are left out: they are nothing without the process that listens, and no archive can hold one.
+    /// Builds an entry. Sockets are skipped, because archives cannot hold them.
     fn entry(&self, path: PathBuf, below: PathBuf, metadata: &fs::Metadata) -> Result<Option<Entry>> {
         let kind = metadata.file_type();
         let kind = if kind.is_dir() {
             Kind::Directory
         } else if kind.is_file() {
-            let known = |digests: &Digests| digests.get(metadata).map_or_else(|| self.digest(digests, &path), Ok);
+            let known = |digests: &DigestCache| digests.get(metadata).map_or_else(|| self.digest(digests, &path), Ok);
             Kind::File(self.digests.map(known).transpose()?)
         } else if kind.is_symlink() {
             let parent = path.parent().unwrap_or(Path::new(""));
@@ -209,20 +209,20 @@ impl Tree<'_> {
         }))
     }
 
-    /// Opens a file to read it. What has become something else meanwhile is refused, and a pipe is not waited for.
+    /// Opens a regular file for reading, without blocking on a FIFO that has replaced it.
     ///
     /// # Errors
-    /// It is gone, or no file.
+    /// Fails if the file is missing or no longer regular.
     pub fn open(&self, path: &Path) -> io::Result<File> {
         let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
         let file = File::from(open_in_root(self.root.as_raw_fd(), path, flags)?);
         match file.metadata()?.is_file() {
             true => Ok(file),
-            false => Err(io::Error::new(io::ErrorKind::InvalidData, "it is no file any more")),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "it is no longer a regular file")),
         }
     }
 
-    fn digest(&self, digests: &Digests, path: &Path) -> Result<[u8; 32]> {
+    fn digest(&self, digests: &DigestCache, path: &Path) -> Result<[u8; 32]> {
         let read = || -> io::Result<[u8; 32]> {
             let mut file = self.open(path)?;
             let metadata = file.metadata()?;
@@ -235,7 +235,7 @@ impl Tree<'_> {
         read().map_err(Error::io("read", path))
     }
 
-    /// Paths that a pattern matches, by name. `deep`: `**` stands for any number of directories.
+    /// Lists the paths that match a pattern, in name order. With `deep`, `**` matches any number of directories.
     fn matches(&self, pattern: &str, deep: bool) -> Result<Vec<PathBuf>> {
         let fixed: PathBuf =
             Path::new(pattern).iter().take_while(|part| !part.to_str().is_some_and(is_pattern)).collect();
@@ -256,7 +256,7 @@ impl Tree<'_> {
                     found.push(path);
                     continue;
                 }
-                // Links may lead in circles, which only a number of levels ends.
+                // Follow symlinks only with a depth limit, because they may form cycles.
                 let deeper =
                     if endless { metadata.is_dir() } else { !metadata.is_file() && path.iter().count() < levels };
                 if deeper && (!ignored || self.ignore.has_exceptions()) {
@@ -269,7 +269,7 @@ impl Tree<'_> {
     }
 }
 
-/// Takes the digest of what is written to it.
+/// A writer that hashes its input.
 pub struct Hasher(pub Sha256);
 
 impl io::Write for Hasher {

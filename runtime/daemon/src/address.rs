@@ -1,6 +1,7 @@
 //! Finds the machine's IP address, and detects when it changes, for example through DHCP.
 //!
-//! Routes, tunnels, listeners and certificates all depend on the address, so the process restarts itself to adopt a new one. Pods, DNS and Ingress keep running.
+//! Routes, tunnels, listeners and certificates all depend on the address, so the process restarts itself to adopt a new
+//! one. Pods, DNS and Ingress keep running.
 
 use anyhow::Context as _;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -11,28 +12,29 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WARN_AFTER: u32 = 10;
 
 /// Addresses with the names of their devices.
-type Assigned = [(String, IpAddr)];
+type AssignedAddresses = [(String, IpAddr)];
 
-/// The address from which this machine reaches `server`. Nothing is sent: a UDP socket that is connected knows its route.
+/// Returns the source address for reaching `server`. Connecting a UDP socket selects a route without sending anything.
 pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
     let towards = |to: SocketAddr| {
         let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
         socket.connect(to)?;
         std::io::Result::Ok(socket.local_addr()?.ip())
     };
-    // IPv4 where both lead there.
+    // Prefer IPv4 if both families have a route.
     let found = server.to_socket_addrs().ok().and_then(|all| all.flat_map(towards).min());
-    found.with_context(|| format!("finding the address towards {server}: no route leads there; give --node-ip"))
+    found.with_context(|| format!("finding the source address for {server}: no route to it; set --node-ip"))
 }
 
-/// The machine's address towards the outside, as its default route has it.
+/// Returns the host's source address on its default route.
 pub fn default_address() -> anyhow::Result<IpAddr> {
     address_towards("192.0.2.1:9").or_else(|error| address_towards("[2001:db8::1]:9").or(Err(error)))
 }
 
-/// Completes when `current` is gone and `detect` finds its replacement. `detect` finds none for an address that the operator has set with `flag`.
+/// Completes when `current` is gone and `detect` finds its replacement. `detect` finds none for an address that the
+/// operator has set with `flag`.
 pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<IpAddr> + Clone + Send + 'static) {
-    // An address that was never the machine's own, such as a public one in front of NAT, is not followed.
+    // An address that was never assigned locally, such as a public NAT address, is not monitored.
     let Some((device, _)) = assigned().into_iter().find(|(_, ip)| *ip == current) else {
         return std::future::pending().await;
     };
@@ -44,7 +46,7 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
             missing_for = 0;
             continue;
         }
-        // It may resolve a name.
+        // Detection may block on a DNS lookup.
         let detected = tokio::task::spawn_blocking(detect.clone()).await.ok().flatten();
         if let Some(new) = detected.filter(|new| replaces(*new, (&device, current), &now)) {
             tracing::warn!(
@@ -61,8 +63,9 @@ pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<Ip
     }
 }
 
-/// While a device waits for its lease, the kernel picks a source address of another device or a link-local one. Those are no replacement.
-fn replaces(new: IpAddr, (device, old): (&str, IpAddr), assigned: &Assigned) -> bool {
+/// While a device waits for its DHCP lease, the kernel picks a link-local address or one of another device. Neither
+/// counts as a replacement.
+fn replaces(new: IpAddr, (device, old): (&str, IpAddr), assigned: &AssignedAddresses) -> bool {
     let is_link_local = match new {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

@@ -1,4 +1,5 @@
-//! Infrastructure that the server and the agent share as long-running processes: start-up and restart, task supervision, connection limits and metrics.
+//! Infrastructure that the server and the agent share as long-running processes: start-up and restart, task
+//! supervision, connection limits and metrics.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 

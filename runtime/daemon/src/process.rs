@@ -1,4 +1,4 @@
-//! What a process of this binary begins with: the threads that it works with, where its messages go, and how it runs itself again.
+//! Process setup: Tokio runtimes, logging, scheduling priority and re-execution.
 
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use std::os::unix::fs::MetadataExt as _;
@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How many turns of tasks a busy thread takes before it looks whether something has come over the network. Tokio's own 61 is for short turns: beside a client that lists
-/// everything, all the time, a request lay unseen for longer than its answer takes.
-const TURNS_BETWEEN_LOOKS: u32 = 5;
+/// Task polls between I/O checks on a busy thread. Tokio's default of 61 suits short polls: beside a client that listed
+/// continuously, a request waited longer than it took to serve.
+const EVENT_INTERVAL: u32 = 5;
 
-/// The runtime of a command: as many threads as it needs, no more memory than that.
+/// Builds a command's runtime with only the threads it needs, to save memory.
 fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        .event_interval(TURNS_BETWEEN_LOOKS)
+        .event_interval(EVENT_INTERVAL)
         .max_blocking_threads(16)
         .thread_stack_size(2 << 20)
         .enable_all()
         .build()
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = runtime(threads)?;
     let result = runtime.block_on(work);
@@ -30,7 +30,7 @@ pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>
     result
 }
 
-/// The same on the calling thread alone, for a command that hands out many small tasks: to wake another thread costs more than one of them.
+/// Like [`block_on`], on the calling thread only. For very small tasks, waking another thread costs more than the task.
 pub fn block_on_this_thread<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(16).enable_all().build()?;
     let result = runtime.block_on(work);
@@ -38,31 +38,32 @@ pub fn block_on_this_thread<T>(work: impl Future<Output = anyhow::Result<T>>) ->
     result
 }
 
-/// Messages of a process that serves go to stderr; `SKIFF_LOG` chooses which.
+/// Sends logs to stderr, filtered by `SKIFF_LOG`.
 pub fn log_to_stderr() {
-    // To boringtun a peer that falls idle is an error.
+    // boringtun logs an idle peer as an error.
     let filter =
         tracing_subscriber::EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| "info,boringtun=off".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
 }
 
-/// By how much a server goes before what else runs on its machine, as `nice` counts.
+/// The nice value of a server process.
 const SERVER_NICE: i32 = -10;
 
-/// A server decides for everybody, so it gets a processor before the pods beside it, of which hundreds may start at once. Where somebody chose another priority for
-/// this process, or it has no right to one, all stays as it is. To be called before there are other threads: each has the priority of the one that makes it.
-pub fn go_first() {
+/// Raises the server's CPU priority above that of local pods, hundreds of which may start at once. Does nothing if a
+/// priority is already set or permission is missing. Call it before spawning threads, which inherit the priority.
+pub fn raise_priority() {
     if priority() == 0 {
         set_priority(SERVER_NICE);
-        // Kernels that group processes by their sessions look at the group's priority first (sched(7), "The autogroup feature"). Somebody's shell is not this server's to raise.
+        // With autogroup scheduling, the session's priority takes precedence (sched(7), "The autogroup feature"). Raise
+        // it only as session leader, to leave a user's shell alone.
         if nix::unistd::getsid(None).is_ok_and(|session| session == nix::unistd::getpid()) {
             let _ = std::fs::write("/proc/self/autogroup", SERVER_NICE.to_string());
         }
     }
 }
 
-/// What a server starts, a node above all, takes no part in that.
-pub fn go_along() {
+/// Resets a priority inherited from a server, as in its embedded agent.
+pub fn reset_priority() {
     if priority() == SERVER_NICE {
         set_priority(0);
     }
@@ -76,15 +77,15 @@ fn priority() -> i32 {
 fn set_priority(nice: i32) {
     // SAFETY: a plain system call about this process.
     if unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) } != 0 {
-        tracing::debug!(nice, "this process keeps its priority: {}", std::io::Error::last_os_error());
+        tracing::debug!(nice, "could not change the process priority: {}", std::io::Error::last_os_error());
     }
 }
 
-/// A command for the running binary, also after its file was replaced or removed.
-pub fn own_command() -> std::process::Command {
+/// Returns a command for the running binary, even if its file was replaced or removed.
+pub fn self_command() -> std::process::Command {
     const RUNNING: &str = "/proc/self/exe";
     let identity = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    // By its path where possible, because that gives the process its name.
+    // Prefer the path, because it determines the process name.
     let installed = std::env::current_exe().ok().filter(|path| identity(path) == identity(Path::new(RUNNING)));
     let is_replaced = installed.is_none();
     let mut command = std::process::Command::new(installed.unwrap_or_else(|| PathBuf::from(RUNNING)));
@@ -119,20 +120,20 @@ pub fn set_binary(path: PathBuf) {
 
 static IS_RESTART_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// Makes this process run its command line again, with the same pid, when the command has finished.
+/// Requests that the process re-execute itself, with the same PID, when the command finishes.
 pub fn request_restart() {
     IS_RESTART_REQUESTED.store(true, Ordering::Relaxed);
 }
 
-/// Carries out [`request_restart`], and then returns only on failure.
+/// Re-executes the process if [`request_restart`] was called, and then returns only on failure.
 pub fn restart_if_requested() -> std::io::Result<()> {
     match IS_RESTART_REQUESTED.load(Ordering::Relaxed) {
-        true => Err(own_command().args(std::env::args_os().skip(1)).exec()),
+        true => Err(self_command().args(std::env::args_os().skip(1)).exec()),
         false => Ok(()),
     }
 }
 
-/// A task that reaps the children from before a restart, whose handles are gone. Call it before any child is started.
+/// Returns a task that reaps children inherited across a restart. Call it before starting any child.
 pub fn reap_inherited_children() -> std::io::Result<impl Future<Output = ()>> {
     let listed =
         std::fs::read_to_string(format!("/proc/self/task/{}/children", std::process::id())).unwrap_or_default();
@@ -155,8 +156,8 @@ mod tests {
     use std::sync::atomic::AtomicU64;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Comes to its next turn at once, as a task that has more to do. (After `yield_now` tokio looks at the network by itself.)
-    async fn again() {
+    /// Reschedules the task immediately, like a busy task. (`yield_now` would let Tokio poll for I/O.)
+    async fn reschedule() {
         let mut is_first = true;
         std::future::poll_fn(|cx| match std::mem::take(&mut is_first) {
             true => {
@@ -168,12 +169,12 @@ mod tests {
         .await
     }
 
-    /// What comes while a thread is busy is seen soon, counted in turns of those that keep it busy.
+    /// I/O that arrives on a busy thread is noticed within a few task polls.
     #[test]
-    fn a_busy_thread_looks_at_the_network() {
+    fn busy_thread_polls_for_io() {
         const BUSY: u64 = 4;
         let found = runtime(1).unwrap().block_on(async {
-            // All on the one thread of the runtime.
+            // Everything runs on the runtime's single thread.
             let measured = tokio::spawn(async {
                 let turns = Arc::new(AtomicU64::new(0));
                 for _ in 0..BUSY {
@@ -181,7 +182,7 @@ mod tests {
                     tokio::spawn(async move {
                         loop {
                             turns.fetch_add(1, Ordering::Relaxed);
-                            again().await;
+                            reschedule().await;
                         }
                     });
                 }
@@ -192,10 +193,10 @@ mod tests {
                         there.read_u8().await.unwrap();
                         there
                     });
-                    // Until it waits for what has not come yet.
+                    // Wait until the reader is blocked.
                     let begun = turns.load(Ordering::Relaxed);
                     while turns.load(Ordering::Relaxed) < begun + 4 * BUSY {
-                        again().await;
+                        reschedule().await;
                     }
                     let sent = turns.load(Ordering::Relaxed);
                     here.write_u8(1).await.unwrap();

@@ -1,5 +1,5 @@
-//! What somebody has sent to a repository and no manifest names yet. It is kept for a while: long enough for the rest of a push, or to go on with one that broke
-//! off.
+//! Tracks uploaded blobs that no manifest references yet. They are protected from collection long enough to finish or
+//! resume a push.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,27 +7,27 @@ use std::time::{Duration, Instant};
 
 use skiff_runtime::image::Digest;
 
-/// How long a blob waits for its manifest.
-pub const HELD: Duration = Duration::from_secs(3600);
-/// Blobs that wait; with more, the oldest go.
-const HELD_MAX: usize = 50_000;
+/// How long an unreferenced blob is retained.
+pub const PENDING_TTL: Duration = Duration::from_secs(3600);
+/// Maximum number of tracked blobs; the oldest are dropped.
+const PENDING_MAX: usize = 50_000;
 
-/// Blobs with their repositories (by full name), and when they were last asked for there. Cheap to clone.
+/// Pending blobs by digest and full repository name, with their last use. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Held {
+pub struct PendingBlobs {
     blobs: Arc<Mutex<BTreeMap<(Digest, String), Instant>>>,
 }
 
 fn is_due(since: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(since) >= HELD
+    now.saturating_duration_since(since) >= PENDING_TTL
 }
 
-impl Held {
-    /// Holds a blob for a repository from now on.
+impl PendingBlobs {
+    /// Starts or extends a blob's retention for a repository.
     pub fn hold(&self, family: &str, blob: &Digest, now: Instant) {
         let mut blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
         blobs.insert((blob.clone(), family.to_owned()), now);
-        if blobs.len() > HELD_MAX
+        if blobs.len() > PENDING_MAX
             && let Some(oldest) = blobs.iter().min_by_key(|(_, since)| **since).map(|(key, _)| key.clone())
         {
             blobs.remove(&oldest);
@@ -43,15 +43,15 @@ impl Held {
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&(blob.clone(), family.to_owned()));
     }
 
-    /// Whether a blob waits, for whatever repository, and must not be removed now.
-    pub fn waits(&self, blob: &Digest, now: Instant) -> bool {
+    /// Whether any repository still holds a blob, which must then not be removed.
+    pub fn is_held(&self, blob: &Digest, now: Instant) -> bool {
         let blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
         let mut of_blob = blobs.range((blob.clone(), String::new())..).take_while(|((other, _), _)| other == blob);
         of_blob.any(|(_, since)| !is_due(*since, now))
     }
 
-    /// Forgets what has waited for too long.
-    pub(crate) fn tidy(&self, now: Instant) {
+    /// Drops expired entries.
+    pub(crate) fn prune(&self, now: Instant) {
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, since| !is_due(*since, now));
     }
 }
@@ -61,15 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blob_waits_for_an_hour() {
-        let (held, blob, now) = (Held::default(), Digest::of(b"x"), Instant::now());
+    fn holds_blob_for_an_hour() {
+        let (held, blob, now) = (PendingBlobs::default(), Digest::of(b"x"), Instant::now());
         held.hold("a/b", &blob, now);
         assert!(held.has("a/b", &blob) && !held.has("a/c", &blob));
-        assert!(held.waits(&blob, now + HELD / 2) && !held.waits(&Digest::of(b"y"), now));
-        // It was asked for again.
-        held.hold("a/c", &blob, now + HELD / 2);
-        held.tidy(now + HELD);
-        assert!(held.waits(&blob, now + HELD) && !held.has("a/b", &blob));
-        assert!(!held.waits(&blob, now + HELD * 2));
+        assert!(held.is_held(&blob, now + PENDING_TTL / 2) && !held.is_held(&Digest::of(b"y"), now));
+        // Another use extends the retention.
+        held.hold("a/c", &blob, now + PENDING_TTL / 2);
+        held.prune(now + PENDING_TTL);
+        assert!(held.is_held(&blob, now + PENDING_TTL) && !held.has("a/b", &blob));
+        assert!(!held.is_held(&blob, now + PENDING_TTL * 2));
     }
 }

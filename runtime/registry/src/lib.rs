@@ -1,19 +1,20 @@
-//! A registry of images: the server's side of the OCI distribution specification (version 1.1), as functions over a store of blobs and a table of names.
+//! Image registry: the server side of the OCI distribution specification 1.1, on top of a blob store and a name table.
 //!
 //! ```text
-//!   request   which place, which right        refused by its path alone, before a byte of a body is read
-//!   push      uploads: begun, continued, ended    a blob is held for its repository until a manifest names it
-//!   manifests a name for what is here          nothing is named that is not whole
-//!   pull      blobs, whole and in ranges
-//!   lists     tags, repositories, referrers
+//!   request    route and required permission   decided from the path, before the body is read
+//!   push       blob uploads                    a blob is held for its repository until a manifest references it
+//!   manifests  names for stored content        only complete images get a name
+//!   pull       blobs, in full or by range
+//!   lists      tags, repositories, referrers
 //! ```
 //!
-//! Who asks is known elsewhere, and so is where names are kept ([`Names`]). What belongs to a repository is what its names lead to, and what was
-//! sent there a while ago ([`Held`]): a digest alone opens nothing.
+//! Authentication and name storage ([`NameStore`]) are external. A repository contains only what its names reference
+//! and what was recently uploaded to it ([`PendingBlobs`]), so a digest alone grants no access.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
-mod answer;
+mod dispatch;
+mod error;
 mod held;
 mod lists;
 mod manifests;
@@ -22,13 +23,12 @@ mod pages;
 mod pull;
 mod push;
 mod ranges;
-mod refusal;
 mod registry;
 mod request;
 mod uploads;
 
-pub use held::Held;
-pub use names::{Entry, Names};
-pub use refusal::{Body, Code, Refusal};
+pub use error::{Body, ErrorCode, RegistryError};
+pub use held::PendingBlobs;
+pub use names::{NameEntry, NameStore};
 pub use registry::Registry;
-pub use request::{Asked, HOME, Reference, Repository, Right};
+pub use request::{LOCAL_REGISTRY, Permission, Reference, Repository, Route};

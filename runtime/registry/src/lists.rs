@@ -1,71 +1,76 @@
-//! What there is: the tags of a repository, the repositories, and what was said about a manifest (OCI distribution specification, "Content Discovery").
+//! Listing of tags, repositories and referrers (OCI distribution specification, "Content Discovery").
 
 use http::Response;
 use http::header::{CONTENT_TYPE, LINK};
 use serde_json::{Map, Value, json};
-use skiff_runtime::image::{Content, Digest};
+use skiff_runtime::image::{Digest, ManifestContent};
 
-use crate::names::Names;
+use crate::error::{Body, ErrorCode, RegistryError, body};
+use crate::names::NameStore;
 use crate::pages::{page, value};
-use crate::refusal::{Body, Code, Refusal, body};
 use crate::registry::Registry;
-use crate::request::{HOME, Repository};
+use crate::request::{LOCAL_REGISTRY, Repository};
 
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 
-fn answered(document: &Value, headers: &[(&str, String)], kind: &str) -> Result<Response<Body>, Refusal> {
+fn json_response(document: &Value, headers: &[(&str, String)], kind: &str) -> Result<Response<Body>, RegistryError> {
     let response = Response::builder().header(CONTENT_TYPE, kind);
     let response = headers.iter().fold(response, |response, (name, value)| response.header(*name, value));
-    response.body(body(document.to_string())).map_err(|error| Refusal::new(Code::Unavailable, error.to_string()))
+    response
+        .body(body(document.to_string()))
+        .map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// One part of a list, and where the next one is.
+/// Responds with one page of a list and a link to the next.
 fn listed(
     all: Vec<String>,
     query: &str,
     path: &str,
     form: impl Fn(Vec<String>) -> Value,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, RegistryError> {
     let page = page(all, query);
     let next = page.next.map(|next| (LINK.as_str(), format!("<{path}?{next}>; rel=\"next\"")));
-    answered(&form(page.items), next.as_slice(), "application/json")
+    json_response(&form(page.items), next.as_slice(), "application/json")
 }
 
-impl<N: Names> Registry<N> {
-    pub(crate) async fn tags(&self, repository: &Repository, query: &str) -> Result<Response<Body>, Refusal> {
+impl<N: NameStore> Registry<N> {
+    pub(crate) async fn tags(&self, repository: &Repository, query: &str) -> Result<Response<Body>, RegistryError> {
         let entries = self.entries(&repository.family).await?;
         if entries.is_empty() {
-            return Err(Refusal::new(Code::NameUnknown, format!("there is no repository {}", repository.path)));
+            return Err(RegistryError::new(
+                ErrorCode::NameUnknown,
+                format!("there is no repository {}", repository.path),
+            ));
         }
         let tags = entries.into_iter().filter_map(|entry| entry.name.tag).collect();
         let path = format!("/v2/{}/tags/list", repository.path);
         listed(tags, query, &path, |tags| json!({"name": repository.path, "tags": tags}))
     }
 
-    /// Every repository that has something, as clients name them.
-    pub(crate) async fn repositories(&self) -> Result<Vec<Repository>, Refusal> {
+    /// Lists all non-empty repositories by their client-facing names.
+    pub(crate) async fn repositories(&self) -> Result<Vec<Repository>, RegistryError> {
         let mut families: Vec<String> = self.entries("").await?.iter().map(|entry| entry.name.family()).collect();
         families.sort();
         families.dedup();
-        let home = format!("{HOME}/");
+        let home = format!("{LOCAL_REGISTRY}/");
         Ok(families
             .iter()
             .filter_map(|family| Repository::read(family.strip_prefix(&home).unwrap_or(family)))
             .collect())
     }
 
-    pub(crate) fn catalogue(&self, seen: Vec<Repository>, query: &str) -> Result<Response<Body>, Refusal> {
+    pub(crate) fn catalog(&self, seen: Vec<Repository>, query: &str) -> Result<Response<Body>, RegistryError> {
         let paths = seen.into_iter().map(|repository| repository.path).collect();
         listed(paths, query, "/v2/_catalog", |paths| json!({"repositories": paths}))
     }
 
-    /// The manifests that are about this one: signatures, lists of what is inside.
+    /// Lists the manifests whose subject is this one, such as signatures and SBOMs.
     pub(crate) async fn referrers(
         &self,
         repository: &Repository,
         subject: &Digest,
         query: &str,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         let kind = value(query, "artifactType");
         let entries = self.entries(&repository.family).await?;
         let (store, subject, wanted) = (self.store.clone(), subject.clone(), kind.clone());
@@ -83,21 +88,21 @@ impl<N: Names> Registry<N> {
         });
         let document = json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": found.await?});
         let filtered = kind.map(|_| ("oci-filters-applied", "artifactType".to_owned()));
-        answered(&document, filtered.as_slice(), INDEX_TYPE)
+        json_response(&document, filtered.as_slice(), INDEX_TYPE)
     }
 }
 
-fn descriptor(digest: &Digest, size: u64, content: Content) -> Value {
+fn descriptor(digest: &Digest, size: u64, content: ManifestContent) -> Value {
     let mut entry = Map::new();
-    let mut say = |name: &str, value: Value| entry.insert(name.to_owned(), value);
-    say("mediaType", content.media_type.into());
-    say("digest", digest.as_str().into());
-    say("size", size.into());
+    let mut set = |name: &str, value: Value| entry.insert(name.to_owned(), value);
+    set("mediaType", content.media_type.into());
+    set("digest", digest.as_str().into());
+    set("size", size.into());
     if !content.artifact_type.is_empty() {
-        say("artifactType", content.artifact_type.into());
+        set("artifactType", content.artifact_type.into());
     }
     if !content.annotations.is_empty() {
-        say("annotations", json!(content.annotations));
+        set("annotations", json!(content.annotations));
     }
     Value::Object(entry)
 }

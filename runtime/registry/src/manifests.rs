@@ -1,6 +1,7 @@
-//! Manifests and indexes, by tag and by digest. Nothing gets a name that is not here as a whole.
+//! Manifest and index endpoints, by tag and by digest. A manifest gets a name only if everything that it references is
+//! stored.
 //!
-//! What an index names belongs to it: the manifests that were sent for it go with it, and not before.
+//! Manifests referenced by an index belong to it and are deleted only with it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,23 +9,24 @@ use std::time::{Duration, Instant};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
-use skiff_runtime::image::{Content, Digest, ImageName};
+use skiff_runtime::image::{Digest, ImageName, ManifestContent};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::names::{Entry, Names};
-use crate::pull::{DIGEST, pieces};
-use crate::refusal::{Body, Code, Refusal, body};
+use crate::error::{Body, ErrorCode, RegistryError, body};
+use crate::names::{NameEntry, NameStore};
+use crate::pull::{DIGEST, file_body};
 use crate::registry::{Registry, blocking};
 use crate::request::{Reference, Repository};
-use crate::uploads::room;
+use crate::uploads::check_free_space;
 
-/// Bytes of a manifest: what the specification asks every registry to take.
+/// Maximum manifest size, which the specification expects every registry to accept.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
-/// Bytes of a manifest that need no place: nearly every one is shorter.
+/// Manifests up to this size, which is nearly all, need no permit.
 const SHORT_BYTES: usize = 64 << 10;
-/// How long a manifest may be on its way.
-const SENT_MAX: Duration = Duration::from_secs(60);
-/// Says that an answer knows what the manifest is about (OCI distribution specification, "Pushing Manifests with Subject").
+/// Timeout for receiving a manifest.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The response header that acknowledges a manifest's subject (OCI distribution specification, "Pushing Manifests with
+/// Subject").
 const SUBJECT: &str = "oci-subject";
 
 fn essence(headers: &HeaderMap) -> &str {
@@ -32,43 +34,51 @@ fn essence(headers: &HeaderMap) -> &str {
     value.split(';').next().unwrap_or_default().trim()
 }
 
-fn answered(response: http::response::Builder, content: Body) -> Result<Response<Body>, Refusal> {
-    response.body(content).map_err(|error| Refusal::new(Code::Unavailable, error.to_string()))
+fn finish_response(response: http::response::Builder, content: Body) -> Result<Response<Body>, RegistryError> {
+    response.body(content).map_err(|error| RegistryError::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// The whole body, within its bound. A long one has one of the places while it is in memory.
-async fn read(mut body: Body, places: &Semaphore) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), Refusal> {
-    let (mut text, mut place) = (Vec::new(), None);
+/// Reads a size-limited body. A large one holds a permit while it is in memory.
+async fn read(mut body: Body, permits: &Semaphore) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), RegistryError> {
+    let (mut text, mut permit) = (Vec::new(), None);
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|error| Refusal::new(Code::ManifestInvalid, format!("the body broke off: {error}")))?;
+        let frame = frame.map_err(|error| {
+            RegistryError::new(ErrorCode::ManifestInvalid, format!("the body was interrupted: {error}"))
+        })?;
         text.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
         if text.len() > MANIFEST_BYTES_MAX {
-            return Err(Refusal::new(Code::SizeInvalid, format!("a manifest has at most {MANIFEST_BYTES_MAX} bytes")));
+            return Err(RegistryError::new(
+                ErrorCode::SizeInvalid,
+                format!("a manifest has at most {MANIFEST_BYTES_MAX} bytes"),
+            ));
         }
-        if text.len() > SHORT_BYTES && place.is_none() {
-            place = places.acquire().await.ok();
+        if text.len() > SHORT_BYTES && permit.is_none() {
+            permit = permits.acquire().await.ok();
         }
     }
-    Ok((text, place))
+    Ok((text, permit))
 }
 
-impl<N: Names> Registry<N> {
+impl<N: NameStore> Registry<N> {
     pub(crate) async fn manifest(
         &self,
         repository: &Repository,
         reference: &Reference,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         match *request.method() {
             Method::GET | Method::HEAD => self.get_manifest(repository, reference).await,
             Method::PUT => self.put_manifest(repository, reference, request).await,
             Method::DELETE => self.delete_manifest(repository, reference).await,
-            _ => Err(Refusal::new(Code::Unsupported, "a manifest takes GET, HEAD, PUT and DELETE")),
+            _ => Err(RegistryError::new(ErrorCode::Unsupported, "a manifest supports GET, HEAD, PUT and DELETE")),
         }
     }
 
-    async fn get_manifest(&self, repository: &Repository, reference: &Reference) -> Result<Response<Body>, Refusal> {
+    async fn get_manifest(
+        &self,
+        repository: &Repository,
+        reference: &Reference,
+    ) -> Result<Response<Body>, RegistryError> {
         let unknown = || unknown(repository, reference);
         let digest = match reference {
             Reference::Digest(digest) => {
@@ -84,19 +94,19 @@ impl<N: Names> Registry<N> {
         let (store, wanted) = (self.store.clone(), digest.clone());
         let found = self.decoding(move || {
             let Some(bytes) = store.blob_bytes(&wanted) else {
-                let text = "this server is still fetching it from another; come again";
-                return Err(Refusal::new(Code::Unavailable, text));
+                let text = "this server is still fetching it from another; try again";
+                return Err(RegistryError::new(ErrorCode::Unavailable, text));
             };
-            let content = Content::read(&store.document_text(&wanted)?).ok();
+            let content = ManifestContent::read(&store.document_text(&wanted)?).ok();
             Ok(content.map(|content| (content.media_type, bytes)).zip(store.open_blob(&wanted).ok()))
         });
-        // A blob is no manifest, whoever asks for it as one.
+        // A blob that is not a manifest is never served as one.
         let ((media_type, bytes), file) = found.await??.ok_or_else(unknown)?;
         let response = Response::builder()
             .header(CONTENT_TYPE, media_type)
             .header(CONTENT_LENGTH, bytes)
             .header(DIGEST, digest.as_str());
-        answered(response, pieces(file, bytes))
+        finish_response(response, file_body(file, bytes))
     }
 
     async fn put_manifest(
@@ -104,37 +114,41 @@ impl<N: Names> Registry<N> {
         repository: &Repository,
         reference: &Reference,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
-        let invalid = |why: String| Refusal::new(Code::ManifestInvalid, why);
-        let said = essence(request.headers()).to_owned();
-        let late = |_| Refusal::new(Code::TooManyRequests, "the manifest was not here within a minute; send it again");
-        let sent = tokio::time::timeout(SENT_MAX, read(request.into_body(), &self.long)).await;
-        let (text, _place) = sent.map_err(late)??;
-        let decoded = self.decoding(move || Ok::<_, Refusal>((Digest::of(&text), Content::read(&text)?, text)));
+    ) -> Result<Response<Body>, RegistryError> {
+        let invalid = |reason: String| RegistryError::new(ErrorCode::ManifestInvalid, reason);
+        let content_type = essence(request.headers()).to_owned();
+        let late = |_| {
+            RegistryError::new(ErrorCode::TooManyRequests, "the manifest did not arrive within a minute; send it again")
+        };
+        let sent = tokio::time::timeout(RECEIVE_TIMEOUT, read(request.into_body(), &self.long)).await;
+        let (text, _permit) = sent.map_err(late)??;
+        let decoded =
+            self.decoding(move || Ok::<_, RegistryError>((Digest::of(&text), ManifestContent::read(&text)?, text)));
         let (digest, content, text) = decoded.await??;
         if let Reference::Digest(announced) = reference
             && *announced != digest
         {
-            return Err(Refusal::new(Code::DigestInvalid, format!("the manifest's digest is {digest}")));
+            return Err(RegistryError::new(ErrorCode::DigestInvalid, format!("the manifest's digest is {digest}")));
         }
-        if !said.is_empty() && said != content.media_type {
-            return Err(invalid(format!("it was sent as {said}, and is {}", content.media_type)));
+        if !content_type.is_empty() && content_type != content.media_type {
+            return Err(invalid(format!("it was sent as {content_type}, and is {}", content.media_type)));
         }
         let name = repository.name(reference).ok_or_else(|| {
             let rule = "a tag is 1 to 128 letters, digits and _ . - and begins with a letter, a digit or _";
             invalid(format!("{reference:?} names no image: {rule}"))
         })?;
         self.must_have(repository, content.blobs.iter().chain(&content.manifests).cloned().collect()).await?;
-        self.keep(repository, &digest, text).await?;
+        self.store_manifest(repository, &digest, text).await?;
         if !content.manifests.is_empty() {
-            // A name opens all that it leads to, and a manifest may have come as a blob, of which nobody asked what it names.
+            // A name grants access to everything it references, and a child manifest may have been uploaded as an
+            // unchecked blob.
             let (store, root) = (self.store.clone(), digest.clone());
-            let below = self.decoding(move || store.all_below(&root)).await?;
+            let below = self.decoding(move || store.closure(&root)).await?;
             let below = below.map_err(|error| invalid(error.to_string()))?;
             self.must_have(repository, (*below).clone()).await?;
         }
-        let entry = Entry { name, manifest: digest.clone() };
-        self.names.put(entry).await.map_err(|why| Refusal::new(Code::Unavailable, why))?;
+        let entry = NameEntry { name, manifest: digest.clone() };
+        self.names.put(entry).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))?;
         self.adopt(repository, &content.manifests).await?;
         let location = format!("/v2/{}/manifests/{digest}", repository.path);
         let mut response = Response::builder()
@@ -145,26 +159,31 @@ impl<N: Names> Registry<N> {
         if let Some(subject) = content.subject {
             response = response.header(SUBJECT, subject.as_str());
         }
-        answered(response, body(""))
+        finish_response(response, body(""))
     }
 
-    /// Refuses a manifest where the repository does not have what it names.
-    async fn must_have(&self, repository: &Repository, named: BTreeSet<Digest>) -> Result<(), Refusal> {
+    /// Rejects a manifest that references content missing from the repository.
+    async fn must_have(&self, repository: &Repository, named: BTreeSet<Digest>) -> Result<(), RegistryError> {
         match self.missing(&repository.family, named).await? {
             None => Ok(()),
             Some(missing) => {
                 let text = format!("{} has no {missing}, which the manifest names: push that first", repository.path);
-                Err(Refusal::new(Code::ManifestBlobUnknown, text))
+                Err(RegistryError::new(ErrorCode::ManifestBlobUnknown, text))
             }
         }
     }
 
-    /// Keeps a manifest until a name stands for it. All of it is on the disk then.
-    async fn keep(&self, repository: &Repository, digest: &Digest, text: Vec<u8>) -> Result<(), Refusal> {
+    /// Durably stores a manifest and holds it until it has a name.
+    async fn store_manifest(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        text: Vec<u8>,
+    ) -> Result<(), RegistryError> {
         let (store, held, family, manifest) =
             (self.store.clone(), self.held.clone(), repository.family.clone(), digest.clone());
         blocking(move || {
-            room(&store, text.len())?;
+            check_free_space(&store, text.len())?;
             let _writing = store.writing();
             store.put_blob(&text[..], Some(&manifest))?;
             held.hold(&family, &manifest, Instant::now());
@@ -173,8 +192,8 @@ impl<N: Names> Registry<N> {
         .await?
     }
 
-    /// Manifests that an index names need no name of their own any more.
-    async fn adopt(&self, repository: &Repository, manifests: &[Digest]) -> Result<(), Refusal> {
+    /// Removes the digest names of manifests that an index now references.
+    async fn adopt(&self, repository: &Repository, manifests: &[Digest]) -> Result<(), RegistryError> {
         if manifests.is_empty() {
             return Ok(());
         }
@@ -186,14 +205,18 @@ impl<N: Names> Registry<N> {
         Ok(())
     }
 
-    async fn forget(&self, name: &ImageName) -> Result<(), Refusal> {
-        self.names.remove(name).await.map_err(|why| Refusal::new(Code::Unavailable, why))
+    async fn forget(&self, name: &ImageName) -> Result<(), RegistryError> {
+        self.names.remove(name).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))
     }
 
-    /// A tag goes alone; a manifest with all its tags.
-    async fn delete_manifest(&self, repository: &Repository, reference: &Reference) -> Result<Response<Body>, Refusal> {
+    /// Deletes a tag, or a manifest with all of its tags.
+    async fn delete_manifest(
+        &self,
+        repository: &Repository,
+        reference: &Reference,
+    ) -> Result<Response<Body>, RegistryError> {
         let contents = self.contents(&repository.family).await?;
-        let is_meant = |entry: &&Entry| match reference {
+        let is_meant = |entry: &&NameEntry| match reference {
             Reference::Tag(tag) => entry.name.tag.as_ref() == Some(tag),
             Reference::Digest(digest) => entry.manifest == *digest,
         };
@@ -201,7 +224,7 @@ impl<N: Names> Registry<N> {
         if names.is_empty() {
             return match reference {
                 Reference::Digest(digest) if contents.has(digest) => {
-                    Err(Refusal::new(Code::Unsupported, format!("an index names {digest}: delete that")))
+                    Err(RegistryError::new(ErrorCode::Unsupported, format!("an index names {digest}: delete that")))
                 }
                 _ => Err(unknown(repository, reference)),
             };
@@ -209,16 +232,16 @@ impl<N: Names> Registry<N> {
         for name in names {
             self.forget(name).await?;
         }
-        answered(Response::builder().status(StatusCode::ACCEPTED).header(CONTENT_LENGTH, "0"), body(""))
+        finish_response(Response::builder().status(StatusCode::ACCEPTED).header(CONTENT_LENGTH, "0"), body(""))
     }
 }
 
-fn unknown(repository: &Repository, reference: &Reference) -> Refusal {
+fn unknown(repository: &Repository, reference: &Reference) -> RegistryError {
     let what = match reference {
         Reference::Tag(tag) => format!("tag {tag}"),
         Reference::Digest(digest) => format!("manifest {digest}"),
     };
-    Refusal::new(Code::ManifestUnknown, format!("{} has no {what}", repository.path))
+    RegistryError::new(ErrorCode::ManifestUnknown, format!("{} has no {what}", repository.path))
 }
 
 #[cfg(test)]
@@ -227,13 +250,13 @@ mod tests {
     use futures_util::FutureExt as _;
 
     #[test]
-    fn long_manifests_wait_for_a_place() {
-        let places = Semaphore::new(1);
+    fn large_manifests_wait_for_permit() {
+        let permits = Semaphore::new(1);
         let sent = |bytes: usize| {
-            read(body(vec![b' '; bytes]), &places).now_or_never().map(|read| read.map(|(text, _)| text.len()))
+            read(body(vec![b' '; bytes]), &permits).now_or_never().map(|read| read.map(|(text, _)| text.len()))
         };
         assert_eq!(sent(SHORT_BYTES + 1), Some(Ok(SHORT_BYTES + 1)));
-        let taken = places.try_acquire();
+        let taken = permits.try_acquire();
         assert_eq!((sent(SHORT_BYTES + 1), sent(SHORT_BYTES)), (None, Some(Ok(SHORT_BYTES))));
         drop(taken);
         assert_eq!(sent(SHORT_BYTES + 1), Some(Ok(SHORT_BYTES + 1)));

@@ -1,22 +1,24 @@
-//! Which name stands for which manifest: kept by whoever runs the registry.
+//! The `NameStore` trait: maps the image registry's repository names and tags to manifests, implemented by the
+//! embedding server.
 
 use skiff_runtime::image::{Digest, ImageName};
 
-/// A name with a tag, or one with a digest for what has none.
+/// A name with a tag, or with a digest if it is untagged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct NameEntry {
     pub name: ImageName,
     pub manifest: Digest,
 }
 
-/// The names of a registry. An error is said to the client, who may come again.
-pub trait Names: Send + Sync + 'static {
-    /// Those of one repository, by its full name (`skiff.local/shop/web`), in order; of all of them, where it is empty.
-    fn list(&self, family: &str) -> impl Future<Output = Result<Vec<Entry>, String>> + Send;
+/// The name store of a registry. Errors are returned to the client as retryable.
+pub trait NameStore: Send + Sync + 'static {
+    /// Lists the names of one repository by its full name (`skiff.local/shop/web`) in order, or all names if it is
+    /// empty.
+    fn list(&self, family: &str) -> impl Future<Output = Result<Vec<NameEntry>, String>> + Send;
 
-    /// Lets a name stand for a manifest, which is here with all that belongs to it.
-    fn put(&self, entry: Entry) -> impl Future<Output = Result<(), String>> + Send;
+    /// Maps a name to a manifest that is stored completely.
+    fn put(&self, entry: NameEntry) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Takes a name away, if it is there.
+    /// Removes a name if it exists.
     fn remove(&self, name: &ImageName) -> impl Future<Output = Result<(), String>> + Send;
 }

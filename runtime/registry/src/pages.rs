@@ -1,25 +1,26 @@
-//! Long lists in parts: `n` and `last` in the query, and a `Link` to the next part (OCI distribution specification, "Listing Tags").
+//! List pagination with the `n` and `last` query parameters and the `Link` header (OCI distribution specification,
+//! "Listing Tags").
 
-/// One part of a sorted list.
+/// One page of a sorted list.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
     pub items: Vec<String>,
-    /// The query of the next part, where there is one.
+    /// The query of the next page, if any.
     pub next: Option<String>,
 }
 
-/// One value of a query.
+/// Returns a query parameter.
 pub fn value(query: &str, key: &str) -> Option<String> {
     let found = query.split('&').find_map(|pair| pair.split_once('=').filter(|(name, _)| *name == key));
     found.map(|(_, value)| decode(value))
 }
 
-/// Reads `%2F` and `+`.
+/// Decodes percent escapes and `+`.
 fn decode(text: &str) -> String {
     percent_encoding::percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
-/// The part of a list that a query asks for.
+/// Returns the page that a query selects.
 pub fn page(mut all: Vec<String>, query: &str) -> Page {
     all.sort();
     all.dedup();
@@ -40,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_of_lists() {
+    fn paginates_lists() {
         let check = |query: &str, items: &[&str], next: Option<&str>| {
             let all = ["b", "a", "d", "c"].map(String::from).to_vec();
             let expect = Page { items: items.iter().map(|i| (*i).to_owned()).collect(), next: next.map(String::from) };

@@ -1,13 +1,14 @@
-//! Parts of a blob, as headers say them: `Range` of what is pulled (RFC 9110, 14.2), `Content-Range` of what is pushed (the distribution specification's own form,
-//! `START-END`).
+//! Byte range headers: `Range` for pulls (RFC 9110, 14.2) and `Content-Range` for pushes (the distribution
+//! specification's `START-END` form).
 
 use std::ops::Range;
 
-/// The part of `length` bytes that a `Range` header asks for. None: all of it, also where several parts are asked for, which no server must give.
+/// Parses a `Range` header for a blob of `length` bytes. `None` means the entire blob, also for multiple ranges, which
+/// servers may ignore.
 ///
 /// # Errors
-/// There is no such part.
-pub fn wanted(header: Option<&str>, length: u64) -> Result<Option<Range<u64>>, ()> {
+/// Fails if the range is unsatisfiable.
+pub fn parse_range(header: Option<&str>, length: u64) -> Result<Option<Range<u64>>, ()> {
     let Some((first, last)) = header.and_then(|text| text.trim().strip_prefix("bytes=")?.split_once('-')) else {
         return Ok(None);
     };
@@ -22,16 +23,17 @@ pub fn wanted(header: Option<&str>, length: u64) -> Result<Option<Range<u64>>, (
     if range.is_empty() { Err(()) } else { Ok(Some(range)) }
 }
 
-/// Where a part of an upload begins, and how many bytes it has.
-pub fn sent(header: &str) -> Option<(u64, u64)> {
+/// Parses `Content-Range` into a chunk's offset and length.
+pub fn parse_content_range(header: &str) -> Option<(u64, u64)> {
     let text = header.trim().trim_start_matches("bytes").trim_start_matches(['=', ' ']);
     let (first, last) = text.split('/').next()?.split_once('-')?;
     let (first, last): (u64, u64) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
     Some((first, last.checked_sub(first)?.checked_add(1)?))
 }
 
-/// What has come of an upload, for a `Range` header. Of nothing there is no form; `0-0` is what other registries say.
-pub fn come(bytes: u64) -> String {
+/// Formats an upload's progress for the `Range` header. An empty range cannot be expressed, so it is `0-0`, as in other
+/// registries.
+pub fn received_range(bytes: u64) -> String {
     format!("0-{}", bytes.saturating_sub(1))
 }
 
@@ -40,9 +42,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_that_are_wanted() {
+    fn parses_range_header() {
         let check = |header: Option<&str>, expect: Result<Option<Range<u64>>, ()>| {
-            assert_eq!(wanted(header, 10), expect, "{header:?}");
+            assert_eq!(parse_range(header, 10), expect, "{header:?}");
         };
         check(None, Ok(None));
         check(Some("bytes=0-3"), Ok(Some(0..4)));
@@ -57,18 +59,22 @@ mod tests {
         check(Some("bytes=+1-2"), Ok(None));
         check(Some("lines=0-3"), Ok(None));
         check(Some("bytes=0-18446744073709551615"), Ok(Some(0..10)));
-        assert_eq!(wanted(Some("bytes=0-"), 0), Err(()));
+        assert_eq!(parse_range(Some("bytes=0-"), 0), Err(()));
     }
 
     #[test]
-    fn parts_that_are_sent() {
-        let check = |header: &str, expect: Option<(u64, u64)>| assert_eq!(sent(header), expect, "{header}");
+    fn parses_content_range_header() {
+        let check =
+            |header: &str, expect: Option<(u64, u64)>| assert_eq!(parse_content_range(header), expect, "{header}");
         check("0-9", Some((0, 10)));
         check("bytes 10-19/20", Some((10, 10)));
         check("bytes=10-19", Some((10, 10)));
         check("9-0", None);
         check("x", None);
         check("0-18446744073709551615", None);
-        assert_eq!((come(0), come(1), come(10)), ("0-0".into(), "0-0".into(), "0-9".into()));
+        assert_eq!(
+            (received_range(0), received_range(1), received_range(10)),
+            ("0-0".into(), "0-0".into(), "0-9".into())
+        );
     }
 }

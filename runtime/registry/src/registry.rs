@@ -1,80 +1,81 @@
-//! The registry itself: a store of blobs, names, and what is between the two.
+//! The registry's state: the blob store, the name store, uploads and pending blobs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use skiff_runtime::ImageStore;
-use skiff_runtime::image::{Below, Digest};
+use skiff_runtime::image::{Digest, ManifestClosure};
 use tokio::sync::Semaphore;
 
-use crate::held::Held;
-use crate::names::{Entry, Names};
-use crate::refusal::{Code, Refusal};
+use crate::error::{ErrorCode, RegistryError};
+use crate::held::PendingBlobs;
+use crate::names::{NameEntry, NameStore};
 use crate::uploads::Uploads;
 
-/// Requests that decode manifests at the same time. Each may take some 40 MB of memory for that.
+/// Maximum concurrent manifest decodings. Each may use about 40 MB.
 const DECODING_MAX: usize = 2;
-/// Long manifests that are sent at the same time, of 4 MiB each.
+/// Maximum concurrent uploads of large manifests, at up to 4 MiB each.
 const LONG_MAX: usize = 8;
 
 /// A registry of images over a store.
 pub struct Registry<N> {
     pub(crate) store: ImageStore,
     pub(crate) names: N,
-    pub(crate) held: Held,
+    pub(crate) held: PendingBlobs,
     pub(crate) uploads: Uploads,
-    /// Places for long manifests that come in.
+    /// Permits for large incoming manifests.
     pub(crate) long: Semaphore,
     decoding: Arc<Semaphore>,
 }
 
-/// What belongs to a repository: its names, and all that these lead to.
-pub(crate) struct Contents {
-    pub entries: Vec<Entry>,
-    below: Vec<Below>,
+/// A repository's names and everything that they reference.
+pub(crate) struct RepositoryContents {
+    pub entries: Vec<NameEntry>,
+    below: Vec<ManifestClosure>,
 }
 
-impl Contents {
+impl RepositoryContents {
     pub fn has(&self, digest: &Digest) -> bool {
         self.below.iter().any(|below| below.contains(digest))
     }
 }
 
-impl<N: Names> Registry<N> {
-    /// `held`: what whoever collects the store must spare.
-    pub fn new(store: ImageStore, names: N, held: Held) -> Registry<N> {
+impl<N: NameStore> Registry<N> {
+    /// `held` tracks the blobs that garbage collection must skip.
+    pub fn new(store: ImageStore, names: N, held: PendingBlobs) -> Registry<N> {
         let (long, decoding) = (Semaphore::new(LONG_MAX), Arc::new(Semaphore::new(DECODING_MAX)));
         Registry { store, names, held, uploads: Uploads::default(), long, decoding }
     }
 
-    /// Ends uploads that have stood still for too long, and forgets blobs that no manifest came for. To be called now and then.
-    pub fn tidy(&self, now: Instant) {
-        self.uploads.tidy(now);
-        self.held.tidy(now);
+    /// Removes idle uploads and expired pending blobs. Call it periodically.
+    pub fn prune(&self, now: Instant) {
+        self.uploads.prune(now);
+        self.held.prune(now);
     }
 
     /// The names of a repository (by its full name), or all of them.
-    pub(crate) async fn entries(&self, family: &str) -> Result<Vec<Entry>, Refusal> {
-        self.names.list(family).await.map_err(|why| Refusal::new(Code::Unavailable, why))
+    pub(crate) async fn entries(&self, family: &str) -> Result<Vec<NameEntry>, RegistryError> {
+        self.names.list(family).await.map_err(|reason| RegistryError::new(ErrorCode::Unavailable, reason))
     }
 
-    pub(crate) async fn contents(&self, family: &str) -> Result<Contents, Refusal> {
+    pub(crate) async fn contents(&self, family: &str) -> Result<RepositoryContents, RegistryError> {
         let entries = self.entries(family).await?;
         let store = self.store.clone();
         let manifests: Vec<Digest> = entries.iter().map(|entry| entry.manifest.clone()).collect();
-        // What this server has not fetched yet leads nowhere.
-        let find = move || manifests.iter().filter_map(|manifest| store.all_below(manifest).ok()).collect();
-        Ok(Contents { entries, below: self.decoding(find).await? })
+        // Manifests that this server has not fetched yet are skipped.
+        let find = move || manifests.iter().filter_map(|manifest| store.closure(manifest).ok()).collect();
+        Ok(RepositoryContents { entries, below: self.decoding(find).await? })
     }
 
-    /// The first of these blobs that does not belong to a repository, or is not here. Who asks for them may go on to name them, so they wait for that.
-    pub(crate) async fn missing(&self, family: &str, blobs: BTreeSet<Digest>) -> Result<Option<Digest>, Refusal> {
+    /// Returns the first blob that is not stored or not in the repository. The others are held, because a manifest may
+    /// reference them next.
+    pub(crate) async fn missing(&self, family: &str, blobs: BTreeSet<Digest>) -> Result<Option<Digest>, RegistryError> {
         let is_new = |blob: &Digest| !self.held.has(family, blob) && self.store.blob_bytes(blob).is_some();
         let contents = if blobs.iter().any(is_new) { Some(self.contents(family).await?) } else { None };
         let (store, held, family) = (self.store.clone(), self.held.clone(), family.to_owned());
         blocking(move || {
-            // Nothing is removed while this lives, and after that it is known to wait.
+            // The guard blocks collection until the blobs are held.
             let _writing = store.writing();
             blobs.into_iter().find(|blob| {
                 let belongs = held.has(&family, blob) || contents.as_ref().is_some_and(|contents| contents.has(blob));
@@ -87,28 +88,28 @@ impl<N: Names> Registry<N> {
         .await
     }
 
-    /// Whether a blob belongs to a repository and is here.
-    pub(crate) async fn has(&self, family: &str, blob: &Digest) -> Result<bool, Refusal> {
+    /// Whether a blob is stored and belongs to a repository.
+    pub(crate) async fn has(&self, family: &str, blob: &Digest) -> Result<bool, RegistryError> {
         Ok(self.missing(family, BTreeSet::from([blob.clone()])).await?.is_none())
     }
 
-    /// Does what decodes manifests, on a thread of its own, when there is a place for it.
+    /// Runs manifest decoding on a blocking thread, with limited concurrency.
     pub(crate) async fn decoding<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let place = self.decoding.clone().acquire_owned().await;
+    ) -> Result<T, RegistryError> {
+        let permit = self.decoding.clone().acquire_owned().await;
         blocking(move || {
-            // The work goes on when who asked for it is gone, and so it has the place.
-            let _place = place;
+            // The work continues after cancellation, so it owns the permit.
+            let _permit = permit;
             work()
         })
         .await
     }
 }
 
-/// Does on a thread of its own what waits for the disk.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
+/// Runs disk I/O on a blocking thread.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, RegistryError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Refusal::new(Code::Unavailable, format!("work on the store ended: {error}")))
+    done.map_err(|error| RegistryError::new(ErrorCode::Unavailable, format!("a store task failed: {error}")))
 }

@@ -1,53 +1,53 @@
-//! What a request is about, from its method and path (OCI distribution specification, "Endpoints").
+//! Parses an image registry request's method and path into a route (OCI distribution specification, "Endpoints").
 
 use http::Method;
 use skiff_runtime::image::{Digest, ImageName};
 
-use crate::refusal::{Code, Refusal};
+use crate::error::{ErrorCode, RegistryError};
 
-/// The registry that repositories without one in their name belong to: `HOST/v2/shop/web` is `skiff.local/shop/web`, whatever this host is called.
-pub const HOME: &str = "skiff.local";
+/// The registry name of repositories without one: `HOST/v2/shop/web` is `skiff.local/shop/web` for any host.
+pub const LOCAL_REGISTRY: &str = "skiff.local";
 
 /// A repository of images.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repository {
-    /// As clients write it: `shop/web`, `docker.io/library/nginx`.
+    /// The name in request paths: `shop/web`, `docker.io/library/nginx`.
     pub path: String,
-    /// As images are named: `skiff.local/shop/web`.
+    /// The full name in image references: `skiff.local/shop/web`.
     pub family: String,
 }
 
-/// How a manifest is asked for.
+/// A manifest reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reference {
     Tag(String),
     Digest(Digest),
 }
 
-/// What a path leads to.
+/// A registry endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
-    /// Whether this is a registry, and who asks is known here.
+pub enum Route {
+    /// The API version and authentication check.
     Version,
-    Catalogue,
+    Catalog,
     Tags(Repository),
     Manifest(Repository, Reference),
     Blob(Repository, Digest),
-    /// Where uploads begin.
+    /// The endpoint that starts uploads.
     Uploads(Repository),
     Upload(Repository, String),
     Referrers(Repository, Digest),
 }
 
-/// What one must be allowed to do in a repository.
+/// A permission on a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Right {
+pub enum Permission {
     Pull,
     Push,
     Delete,
 }
 
-/// One part of a repository's name: letters and digits, with `.`, `_`, `__` or any number of `-` between them.
+/// Whether this is a valid name component: letters and digits, separated by `.`, `_`, `__` or any number of `-`.
 fn is_part(part: &str) -> bool {
     let between: Vec<&str> = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit()).collect();
     let [first, inner @ .., last] = between.as_slice() else { return false };
@@ -56,17 +56,17 @@ fn is_part(part: &str) -> bool {
 }
 
 impl Repository {
-    /// By the name that a client gives. One whose first part is a host's name is that of another registry, of which images are kept here.
+    /// Parses a repository name. If its first component is a host name, it refers to stored images of that registry.
     pub fn read(path: &str) -> Option<Repository> {
         if path.len() > 255 || !path.split('/').all(is_part) {
             return None;
         }
         let of_another = path.split_once('/').is_some_and(|(first, _)| first.contains('.') || first == "localhost");
-        let family = if of_another { path.to_owned() } else { format!("{HOME}/{path}") };
-        Some(Repository { path: path.strip_prefix(&format!("{HOME}/")).unwrap_or(path).to_owned(), family })
+        let family = if of_another { path.to_owned() } else { format!("{LOCAL_REGISTRY}/{path}") };
+        Some(Repository { path: path.strip_prefix(&format!("{LOCAL_REGISTRY}/")).unwrap_or(path).to_owned(), family })
     }
 
-    /// The name of an image in it.
+    /// Returns the name of an image in this repository.
     pub fn name(&self, reference: &Reference) -> Option<ImageName> {
         let text = match reference {
             Reference::Tag(tag) => format!("{}:{tag}", self.family),
@@ -77,7 +77,7 @@ impl Repository {
 }
 
 impl Reference {
-    fn read(text: &str) -> Result<Reference, Refusal> {
+    fn read(text: &str) -> Result<Reference, RegistryError> {
         match text.contains(':') {
             true => digest(text).map(Reference::Digest),
             false => Ok(Reference::Tag(text.to_owned())),
@@ -86,55 +86,55 @@ impl Reference {
 }
 
 /// # Errors
-/// It is no digest, or one of an algorithm that nothing here computes.
-pub fn digest(text: &str) -> Result<Digest, Refusal> {
-    Digest::parse(text).map_err(|error| Refusal::new(Code::DigestInvalid, error.to_string()))
+/// Fails if the digest is malformed or its algorithm is unsupported.
+pub fn digest(text: &str) -> Result<Digest, RegistryError> {
+    Digest::parse(text).map_err(|error| RegistryError::new(ErrorCode::DigestInvalid, error.to_string()))
 }
 
-impl Asked {
-    /// Reads the path of a request, which begins with `/v2`.
+impl Route {
+    /// Parses a request path that starts with `/v2`.
     ///
     /// # Errors
-    /// There is no such path, or a name or digest in it is none.
-    pub fn read(path: &str) -> Result<Asked, Refusal> {
+    /// Fails on an unknown path or an invalid name or digest.
+    pub fn read(path: &str) -> Result<Route, RegistryError> {
         let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
         let repository = |parts: &[&str]| {
             let name = parts.join("/");
             Repository::read(&name).ok_or_else(|| {
                 let rule =
                     "it is made of lower-case letters and digits with . _ - between them, in parts separated by /";
-                Refusal::new(Code::NameInvalid, format!("{name:?} is no name of a repository: {rule}"))
+                RegistryError::new(ErrorCode::NameInvalid, format!("{name:?} is not a repository name: {rule}"))
             })
         };
         match parts.as_slice() {
-            ["v2"] | ["v2", ""] => Ok(Asked::Version),
-            ["v2", "_catalog"] => Ok(Asked::Catalogue),
-            ["v2", name @ .., "tags", "list"] => Ok(Asked::Tags(repository(name)?)),
+            ["v2"] | ["v2", ""] => Ok(Route::Version),
+            ["v2", "_catalog"] => Ok(Route::Catalog),
+            ["v2", name @ .., "tags", "list"] => Ok(Route::Tags(repository(name)?)),
             ["v2", name @ .., "blobs", "uploads"] | ["v2", name @ .., "blobs", "uploads", ""] => {
-                Ok(Asked::Uploads(repository(name)?))
+                Ok(Route::Uploads(repository(name)?))
             }
-            ["v2", name @ .., "blobs", "uploads", id] => Ok(Asked::Upload(repository(name)?, (*id).to_owned())),
-            ["v2", name @ .., "blobs", text] => Ok(Asked::Blob(repository(name)?, digest(text)?)),
-            ["v2", name @ .., "manifests", text] => Ok(Asked::Manifest(repository(name)?, Reference::read(text)?)),
-            ["v2", name @ .., "referrers", text] => Ok(Asked::Referrers(repository(name)?, digest(text)?)),
-            _ => Err(Refusal::new(Code::NameUnknown, format!("a registry has no path {path}"))),
+            ["v2", name @ .., "blobs", "uploads", id] => Ok(Route::Upload(repository(name)?, (*id).to_owned())),
+            ["v2", name @ .., "blobs", text] => Ok(Route::Blob(repository(name)?, digest(text)?)),
+            ["v2", name @ .., "manifests", text] => Ok(Route::Manifest(repository(name)?, Reference::read(text)?)),
+            ["v2", name @ .., "referrers", text] => Ok(Route::Referrers(repository(name)?, digest(text)?)),
+            _ => Err(RegistryError::new(ErrorCode::NameUnknown, format!("a registry has no path {path}"))),
         }
     }
 
-    /// The right that it takes, and where; none is needed by who is only known.
-    pub fn right(&self, method: &Method) -> Option<(Right, &Repository)> {
+    /// Returns the required permission and its repository, or `None` if authentication suffices.
+    pub fn right(&self, method: &Method) -> Option<(Permission, &Repository)> {
         let reads = matches!(*method, Method::GET | Method::HEAD);
         match self {
-            Asked::Version | Asked::Catalogue => None,
-            Asked::Uploads(repository) | Asked::Upload(repository, _) => Some((Right::Push, repository)),
-            Asked::Tags(repository)
-            | Asked::Manifest(repository, _)
-            | Asked::Blob(repository, _)
-            | Asked::Referrers(repository, _) => {
+            Route::Version | Route::Catalog => None,
+            Route::Uploads(repository) | Route::Upload(repository, _) => Some((Permission::Push, repository)),
+            Route::Tags(repository)
+            | Route::Manifest(repository, _)
+            | Route::Blob(repository, _)
+            | Route::Referrers(repository, _) => {
                 let right = match *method {
-                    _ if reads => Right::Pull,
-                    Method::DELETE => Right::Delete,
-                    _ => Right::Push,
+                    _ if reads => Permission::Pull,
+                    Method::DELETE => Permission::Delete,
+                    _ => Permission::Push,
                 };
                 Some((right, repository))
             }
@@ -169,7 +169,7 @@ mod tests {
     fn paths() {
         let hex = "a".repeat(64);
         let check = |method: Method, path: &str, expect: &str| {
-            let asked = Asked::read(&path.replace("@", &format!("sha256:{hex}")));
+            let asked = Route::read(&path.replace("@", &format!("sha256:{hex}")));
             let got = match &asked {
                 Ok(asked) => format!("{:?}", asked.right(&method).map(|(right, of)| format!("{right:?} {}", of.path))),
                 Err(refusal) => format!("{:?}", refusal.code),
@@ -187,7 +187,7 @@ mod tests {
         check(Method::POST, "/v2/a/blobs/uploads/", "Push a");
         check(Method::GET, "/v2/a/blobs/uploads/7", "Push a");
         check(Method::GET, "/v2/a/referrers/@", "Pull a");
-        // Names may be words of the protocol.
+        // Name components may equal protocol keywords.
         check(Method::GET, "/v2/blobs/tags/list", "Pull blobs");
         check(Method::GET, "/v2/manifests/manifests/1", "Pull manifests");
         check(Method::GET, "/v2/a/blobs/sha256:1", "DigestInvalid");

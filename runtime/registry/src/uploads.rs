@@ -1,5 +1,5 @@
-//! Uploads under way: each belongs to a repository, is written by one request at a time, and ends with its last byte, with an error of the disk, or when it has stood
-//! still for long.
+//! Blob upload sessions. Each belongs to a repository, accepts one request at a time, and is removed on completion, a
+//! disk error or an idle timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,24 +11,25 @@ use skiff_runtime::ImageStore;
 use skiff_runtime::image::Upload;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::refusal::{Body, Code, Refusal};
-use crate::request::HOME;
+use crate::error::{Body, ErrorCode, RegistryError};
+use crate::request::LOCAL_REGISTRY;
 
-/// How long an upload may stand still: its client may come back after a while, and goes on where it was.
-pub const STILL_MAX: Duration = Duration::from_secs(3600);
-/// Uploads under way at once.
+/// How long an idle upload can be resumed.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Maximum concurrent uploads.
 const UPLOADS_MAX: usize = 1000;
-/// One namespace's share of them.
+/// Maximum concurrent uploads per namespace.
 const NAMESPACE_UPLOADS_MAX: usize = 100;
-/// What is gathered before it is written. Times [`UPLOADS_MAX`], it is what uploads hold of memory: so little that none needs to wait for others, which may be slow.
+/// Write buffer size. Multiplied by [`UPLOADS_MAX`] it is small enough that uploads never wait for memory held by slow
+/// ones.
 const PIECE_BYTES: usize = 64 << 10;
-/// How long a client may be silent within a body.
-const SILENT_MAX: Duration = Duration::from_secs(60);
-/// Bytes of a blob.
+/// Read timeout within a body.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum blob size.
 const BLOB_BYTES_MAX: u64 = 64 << 30;
 
-/// An upload that this request alone works on. It is empty when it can be of no more use.
-pub type Open = OwnedMutexGuard<Option<Upload>>;
+/// An upload locked by one request. It is `None` once the upload is unusable.
+pub type LockedUpload = OwnedMutexGuard<Option<Upload>>;
 
 struct Session {
     family: String,
@@ -42,19 +43,22 @@ pub struct Uploads {
     sessions: Arc<Mutex<BTreeMap<String, Session>>>,
 }
 
-/// Refuses so many bytes more where the disk would have too little left for the cluster's own state.
-pub fn room(store: &ImageStore, bytes: usize) -> Result<(), Refusal> {
-    let text = "the disk of this server is nearly full, and the cluster needs the rest for itself: remove images (skiff image rm), or give it a larger one";
-    if store.has_room(bytes as u64) { Ok(()) } else { Err(Refusal::new(Code::Denied, text)) }
+/// Rejects a write that would leave too little disk space for the cluster's state.
+pub fn check_free_space(store: &ImageStore, bytes: usize) -> Result<(), RegistryError> {
+    let text = "the disk of this server is nearly full, and the rest is reserved for the cluster: remove images (skiff image rm), or use a larger disk";
+    if store.has_space(bytes as u64) { Ok(()) } else { Err(RegistryError::new(ErrorCode::Denied, text)) }
 }
 
-/// The namespace that owns a repository; none for the cluster's own.
+/// Returns a repository's namespace, or `None` if it is cluster-scoped.
 fn namespace(family: &str) -> Option<&str> {
-    Some(family.strip_prefix(HOME)?.strip_prefix('/')?.split_once('/')?.0)
+    Some(family.strip_prefix(LOCAL_REGISTRY)?.strip_prefix('/')?.split_once('/')?.0)
 }
 
-fn unknown(id: &str) -> Refusal {
-    Refusal::new(Code::BlobUploadUnknown, format!("there is no upload {id:?} here (any more); begin it again"))
+fn unknown(id: &str) -> RegistryError {
+    RegistryError::new(
+        ErrorCode::BlobUploadUnknown,
+        format!("there is no upload {id:?} here (any more); start it again"),
+    )
 }
 
 impl Uploads {
@@ -62,18 +66,18 @@ impl Uploads {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes an upload up, for a repository (its full name); its id, which nobody can guess.
-    pub fn begin(&self, family: &str, upload: Upload, now: Instant) -> Result<String, Refusal> {
+    /// Registers an upload for a repository's full name, and returns its unguessable ID.
+    pub fn begin(&self, family: &str, upload: Upload, now: Instant) -> Result<String, RegistryError> {
         let mut sessions = self.sessions();
         if sessions.len() >= UPLOADS_MAX {
-            let text = format!("{UPLOADS_MAX} uploads are under way; come again later");
-            return Err(Refusal::new(Code::TooManyRequests, text));
+            let text = format!("{UPLOADS_MAX} uploads are in progress; try again later");
+            return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
         }
         let own = sessions.values().filter(|session| namespace(&session.family) == namespace(family));
         if own.count() >= NAMESPACE_UPLOADS_MAX {
             let text =
                 format!("{NAMESPACE_UPLOADS_MAX} uploads are in progress in this namespace; finish or cancel some");
-            return Err(Refusal::new(Code::TooManyRequests, text));
+            return Err(RegistryError::new(ErrorCode::TooManyRequests, text));
         }
         let id = format!("{:032x}", rand::random::<u128>());
         let upload = Arc::new(tokio::sync::Mutex::new(Some(upload)));
@@ -81,16 +85,18 @@ impl Uploads {
         Ok(id)
     }
 
-    /// The upload of this id, when no other request works on it any more.
-    pub async fn open(&self, family: &str, id: &str) -> Result<Open, Refusal> {
+    /// Locks an upload, waiting for any other request on it.
+    pub async fn open(&self, family: &str, id: &str) -> Result<LockedUpload, RegistryError> {
         let upload = {
             let sessions = self.sessions();
             let session = sessions.get(id).filter(|session| session.family == family).ok_or_else(|| unknown(id))?;
             session.upload.clone()
         };
-        // The connection of the last request may be dead without anybody knowing it yet.
-        let open = tokio::time::timeout(SILENT_MAX, upload.lock_owned()).await;
-        let open = open.map_err(|_| Refusal::new(Code::TooManyRequests, "another request still sends this upload"))?;
+        // The previous request's connection may be dead without having timed out yet.
+        let open = tokio::time::timeout(READ_TIMEOUT, upload.lock_owned()).await;
+        let open = open.map_err(|_| {
+            RegistryError::new(ErrorCode::TooManyRequests, "another request is still sending this upload")
+        })?;
         if open.is_none() { Err(unknown(id)) } else { Ok(open) }
     }
 
@@ -98,33 +104,36 @@ impl Uploads {
         self.sessions().remove(id);
     }
 
-    /// Ends what has stood still for too long.
-    pub fn tidy(&self, now: Instant) {
+    /// Removes idle uploads.
+    pub fn prune(&self, now: Instant) {
         self.sessions().retain(|_, session| {
-            let is_still = now.saturating_duration_since(session.touched) >= STILL_MAX;
-            !is_still || session.upload.try_lock().is_err()
+            let is_idle = now.saturating_duration_since(session.touched) >= IDLE_TIMEOUT;
+            !is_idle || session.upload.try_lock().is_err()
         });
     }
 
-    /// Takes a body in. What has come counts, also when the client goes in the midst of it.
-    pub async fn receive(&self, id: &str, open: Open, body: Body) -> Result<Open, Refusal> {
+    /// Appends a body. Received bytes are retained even if the client disconnects.
+    pub async fn receive(&self, id: &str, open: LockedUpload, body: Body) -> Result<LockedUpload, RegistryError> {
         let (uploads, id) = (self.clone(), id.to_owned());
-        // A task of its own: the request ends with its connection.
+        // Use a separate task, because the request is cancelled with its connection.
         let received = tokio::spawn(async move { uploads.take(&id, open, body).await });
-        received.await.map_err(|error| Refusal::new(Code::Unavailable, format!("the upload ended: {error}")))?
+        received
+            .await
+            .map_err(|error| RegistryError::new(ErrorCode::Unavailable, format!("the upload task failed: {error}")))?
     }
 
-    async fn take(&self, id: &str, mut open: Open, mut body: Body) -> Result<Open, Refusal> {
+    async fn take(&self, id: &str, mut open: LockedUpload, mut body: Body) -> Result<LockedUpload, RegistryError> {
         let (mut pieces, mut bytes) = (Vec::<Bytes>::new(), 0);
         loop {
-            let broken = |why: String| Some(Refusal::new(Code::BlobUploadInvalid, why));
-            let (piece, ended) = match tokio::time::timeout(SILENT_MAX, body.frame()).await {
+            let broken = |reason: String| Some(RegistryError::new(ErrorCode::BlobUploadInvalid, reason));
+            let (piece, ended) = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(frame))) => (frame.into_data().ok(), None),
                 Ok(None) => (None, Some(None)),
-                Ok(Some(Err(error))) => (None, Some(broken(format!("the body broke off: {error}")))),
-                Err(_) => {
-                    (None, Some(broken("nothing came for long; ask how much is here, and go on from there".into())))
-                }
+                Ok(Some(Err(error))) => (None, Some(broken(format!("the body was interrupted: {error}")))),
+                Err(_) => (
+                    None,
+                    Some(broken("timed out waiting for data; query the upload's offset and resume from there".into())),
+                ),
             };
             bytes += piece.as_ref().map_or(0, Bytes::len);
             pieces.extend(piece);
@@ -133,34 +142,39 @@ impl Uploads {
                 bytes = 0;
             }
             match ended {
-                Some(Some(refusal)) => return Err(refusal),
+                Some(Some(failure)) => return Err(failure),
                 Some(None) => return Ok(open),
                 None => {}
             }
         }
     }
 
-    async fn write(&self, id: &str, mut open: Open, pieces: Vec<Bytes>) -> Result<Open, Refusal> {
+    async fn write(&self, id: &str, mut open: LockedUpload, pieces: Vec<Bytes>) -> Result<LockedUpload, RegistryError> {
         let mut upload = open.take().ok_or_else(|| unknown(id))?;
         let more: usize = pieces.iter().map(Bytes::len).sum();
         if upload.bytes() + more as u64 > BLOB_BYTES_MAX {
             self.end(id);
-            return Err(Refusal::new(Code::SizeInvalid, format!("a blob has at most {BLOB_BYTES_MAX} bytes")));
+            return Err(RegistryError::new(
+                ErrorCode::SizeInvalid,
+                format!("a blob has at most {BLOB_BYTES_MAX} bytes"),
+            ));
         }
         let written = tokio::task::spawn_blocking(move || {
             if more > 0 {
-                room(upload.store(), more)?;
+                check_free_space(upload.store(), more)?;
             }
             pieces.iter().try_for_each(|piece| upload.write(piece))?;
-            Ok::<_, Refusal>(upload)
+            Ok::<_, RegistryError>(upload)
         });
         match written.await {
             Ok(Ok(upload)) => *open = Some(upload),
-            Ok(Err(refusal)) => {
+            Ok(Err(failure)) => {
                 self.end(id);
-                return Err(refusal);
+                return Err(failure);
             }
-            Err(error) => return Err(Refusal::new(Code::Unavailable, format!("writing ended: {error}"))),
+            Err(error) => {
+                return Err(RegistryError::new(ErrorCode::Unavailable, format!("the write task failed: {error}")));
+            }
         }
         if let Some(session) = self.sessions().get_mut(id) {
             session.touched = Instant::now();
@@ -177,7 +191,9 @@ mod tests {
     fn one_namespace_cannot_take_all_uploads() {
         let dir = std::env::temp_dir().join(format!("skiff-upload-shares-{}", std::process::id()));
         let (store, uploads) = (ImageStore::open(&dir, &[]).unwrap(), Uploads::default());
-        let begin = |path: &str| uploads.begin(&format!("{HOME}/{path}"), store.upload().unwrap(), Instant::now()).ok();
+        let begin = |path: &str| {
+            uploads.begin(&format!("{LOCAL_REGISTRY}/{path}"), store.upload().unwrap(), Instant::now()).ok()
+        };
         let ids: Vec<_> = (0..=NAMESPACE_UPLOADS_MAX).filter_map(|number| begin(&format!("a/{number}"))).collect();
         assert_eq!(ids.len(), NAMESPACE_UPLOADS_MAX);
         assert!(begin("b/web").is_some() && begin("web").is_some());

@@ -1,13 +1,14 @@
-//! The rules of the OCI distribution specification, table by table, over the registry's own functions: no network, a store in a folder.
+//! Table tests of the OCI distribution specification against the registry's handlers, with a temporary store and no
+//! network.
 //!
-//! In rows, `{x}` is the digest of the text x, and `{upload}` the place that the last answer named.
+//! In rows, `{x}` is the digest of the text x, and `{upload}` is the location from the last response.
 
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
-use skiff_registry::{Asked, Body, Entry, Held, Names, Registry, Repository};
+use skiff_registry::{Body, NameEntry, NameStore, PendingBlobs, Registry, Repository, Route};
 use skiff_runtime::ImageStore;
 use skiff_runtime::image::{Digest, ImageName};
 use std::collections::BTreeMap;
@@ -16,16 +17,16 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<BTreeMap<String, Digest>>>);
+struct MemoryNames(Arc<Mutex<BTreeMap<String, Digest>>>);
 
-impl Names for Kept {
-    async fn list(&self, family: &str) -> Result<Vec<Entry>, String> {
+impl NameStore for MemoryNames {
+    async fn list(&self, family: &str) -> Result<Vec<NameEntry>, String> {
         let names = self.0.lock().unwrap().clone();
         let entries =
-            names.into_iter().map(|(name, manifest)| Entry { name: ImageName::parse(&name).unwrap(), manifest });
+            names.into_iter().map(|(name, manifest)| NameEntry { name: ImageName::parse(&name).unwrap(), manifest });
         Ok(entries.filter(|entry| family.is_empty() || entry.name.family() == family).collect())
     }
-    async fn put(&self, entry: Entry) -> Result<(), String> {
+    async fn put(&self, entry: NameEntry) -> Result<(), String> {
         self.0.lock().unwrap().insert(entry.name.to_string(), entry.manifest);
         Ok(())
     }
@@ -35,41 +36,41 @@ impl Names for Kept {
     }
 }
 
-struct World {
+struct TestRegistry {
     dir: PathBuf,
     store: ImageStore,
-    names: Kept,
-    held: Held,
-    registry: Registry<Kept>,
+    names: MemoryNames,
+    held: PendingBlobs,
+    registry: Registry<MemoryNames>,
     upload: String,
 }
 
-impl Drop for World {
+impl Drop for TestRegistry {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-/// What a request came to.
-struct Answer {
+/// A received response.
+struct TestResponse {
     status: u16,
     headers: HeaderMap,
     body: Vec<u8>,
 }
 
-/// A request, its headers, its body, and what is expected.
+/// A request line, its headers, its body and the expected response.
 type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, &'a str);
 
-impl World {
-    fn new(name: &str) -> World {
+impl TestRegistry {
+    fn new(name: &str) -> TestRegistry {
         let dir = std::env::temp_dir().join(format!("skiff-distribution-{name}-{}", std::process::id()));
         let store = ImageStore::open(&dir, &[]).unwrap();
-        let (names, held) = (Kept::default(), Held::default());
+        let (names, held) = (MemoryNames::default(), PendingBlobs::default());
         let registry = Registry::new(store.clone(), names.clone(), held.clone());
-        World { dir, store, names, held, registry, upload: String::new() }
+        TestRegistry { dir, store, names, held, registry, upload: String::new() }
     }
 
-    /// Reads `{x}`.
+    /// Expands `{x}` placeholders.
     fn fill(&self, text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
@@ -87,17 +88,17 @@ impl World {
         out + rest
     }
 
-    async fn send(&mut self, line: &str, headers: &[(&str, &str)], body: Body) -> Answer {
+    async fn send(&mut self, line: &str, headers: &[(&str, &str)], body: Body) -> TestResponse {
         let line = self.fill(line);
         let (method, uri) = line.split_once(' ').unwrap();
         let request = Request::builder().method(method).uri(uri);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, self.fill(value)));
         let request = request.body(body).unwrap();
-        // The repository `secret` is not for this client.
+        // This client may not read the repository `secret`.
         let may_read =
             |repository: Repository| -> BoxFuture<'_, bool> { async move { repository.path != "secret" }.boxed() };
-        let response = match Asked::read(request.uri().path()) {
-            Ok(asked) => self.registry.answer(asked, request, &may_read).await,
+        let response = match Route::read(request.uri().path()) {
+            Ok(asked) => self.registry.handle(asked, request, &may_read).await,
             Err(refusal) => refusal.response(),
         };
         let (head, body) = response.into_parts();
@@ -105,14 +106,14 @@ impl World {
             self.upload = location.to_str().unwrap().to_owned();
         }
         let body = body.collect().await.unwrap().to_bytes().to_vec();
-        Answer { status: head.status.as_u16(), headers: head.headers, body }
+        TestResponse { status: head.status.as_u16(), headers: head.headers, body }
     }
 
-    /// `expect`: the status, then `name: value` of headers; what begins with `~` is in the body.
+    /// `expect` is the status, then `name: value` headers. Items that start with `~` must occur in the body.
     async fn check(&mut self, line: &str, headers: &[(&str, &str)], body: &str, expect: &str) {
         let sent = self.fill(body);
         let place = self.upload.clone();
-        let answer = self.send(line, headers, whole(&sent)).await;
+        let answer = self.send(line, headers, full_body(&sent)).await;
         let text = String::from_utf8_lossy(&answer.body).into_owned();
         let mut wanted = expect.split(" | ");
         let status = wanted.next().unwrap().trim();
@@ -120,7 +121,7 @@ impl World {
         for part in wanted {
             let part = self.fill(part.trim());
             if let Some(words) = part.strip_prefix('~') {
-                assert!(text.contains(words), "{line}: {words:?} is not in {text}");
+                assert!(text.contains(words), "{line}: {words:?} not found in {text}");
                 continue;
             }
             let (name, value) = part.split_once(": ").unwrap();
@@ -135,18 +136,18 @@ impl World {
         }
     }
 
-    /// Sends a blob at once.
+    /// Uploads a blob in one request.
     async fn blob(&mut self, repository: &str, text: &str) {
         let line = format!("POST /v2/{repository}/blobs/uploads/?digest={}", Digest::of(text.as_bytes()));
         self.check(&line, &[], text, "201").await;
     }
 }
 
-fn whole(text: &str) -> Body {
+fn full_body(text: &str) -> Body {
     http_body_util::Full::new(text.to_owned().into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A body whose connection ends after this.
+/// A body that fails after this text.
 fn broken(text: &'static str) -> Body {
     let pieces = [Ok(Frame::data(text.into())), Err("the connection was reset".into())];
     StreamBody::new(futures_util::stream::iter(pieces)).boxed_unsync()
@@ -170,11 +171,11 @@ fn manifest(config: &str, layer: &str, more: &str) -> String {
 
 #[tokio::test]
 async fn blobs_are_pushed_and_pulled() {
-    let mut world = World::new("blobs");
+    let mut world = TestRegistry::new("blobs");
     world
         .rows(&[
             ("GET /v2/", NONE, "", "200"),
-            // In one request; in two; in parts.
+            // In one request, in two, and in chunks.
             (
                 "POST /v2/a/blobs/uploads/?digest={one}",
                 NONE,
@@ -200,11 +201,11 @@ async fn blobs_are_pushed_and_pulled() {
                 "206 | content-range: bytes 1-2/5 | content-length: 2 | ~hr",
             ),
             ("GET /v2/a/blobs/{three}", &[("range", "bytes=9-")], "", "416"),
-            // A digest opens nothing in another repository.
+            // A digest grants no access in another repository.
             ("HEAD /v2/b/blobs/{three}", NONE, "", "404"),
             ("GET /v2/b/blobs/{three}", NONE, "", "404 | ~BLOB_UNKNOWN"),
             ("GET /v2/a/blobs/{never}", NONE, "", "404 | ~BLOB_UNKNOWN"),
-            // It is there already, in a repository that the client may read.
+            // Mount from a repository that the client may read.
             ("POST /v2/b/blobs/uploads/?mount={three}&from=a", NONE, "", "201 | location: /v2/b/blobs/{three}"),
             ("GET /v2/b/blobs/{three}", NONE, "", "200 | ~three"),
             ("POST /v2/secret/blobs/uploads/?digest={hidden}", NONE, "hidden", "201"),
@@ -212,7 +213,7 @@ async fn blobs_are_pushed_and_pulled() {
             ("POST /v2/b/blobs/uploads/?mount={never}&from=a", NONE, "", "202"),
             ("DELETE {upload}", NONE, "", "204"),
             ("GET {upload}", NONE, "", "404 | ~BLOB_UPLOAD_UNKNOWN"),
-            // Other bytes than were announced.
+            // The content does not match the digest.
             ("POST /v2/a/blobs/uploads/?digest={four}", NONE, "five", "400 | ~DIGEST_INVALID"),
             ("GET /v2/a/blobs/{five}", NONE, "", "404"),
             ("POST /v2/a/blobs/uploads/?digest=sha512:12", NONE, "x", "400 | ~DIGEST_INVALID"),
@@ -229,8 +230,8 @@ async fn blobs_are_pushed_and_pulled() {
 }
 
 #[tokio::test]
-async fn an_upload_that_broke_off_goes_on() {
-    let mut world = World::new("broken");
+async fn resumes_interrupted_upload() {
+    let mut world = TestRegistry::new("broken");
     world.check("POST /v2/a/blobs/uploads/", NONE, "", "202").await;
     let place = world.upload.clone();
     assert_eq!(world.send(&format!("PATCH {place}"), NONE, broken("first ")).await.status, 400);
@@ -241,9 +242,9 @@ async fn an_upload_that_broke_off_goes_on() {
 }
 
 #[tokio::test]
-async fn what_is_never_finished_goes() {
-    let mut world = World::new("half");
-    let files = |world: &World| {
+async fn removes_abandoned_uploads() {
+    let mut world = TestRegistry::new("half");
+    let files = |world: &TestRegistry| {
         let own = std::fs::read_dir(world.dir.join("tmp")).unwrap().flatten();
         let under_way: usize = own.map(|dir| std::fs::read_dir(dir.path()).unwrap().count()).sum();
         (under_way, std::fs::read_dir(world.dir.join("blobs/sha256")).unwrap().count())
@@ -254,23 +255,23 @@ async fn what_is_never_finished_goes() {
     assert_eq!(files(&world), (1, 1));
     let (soon, later) = (Instant::now() + Duration::from_secs(60), Instant::now() + Duration::from_secs(7200));
     for (now, expect) in [(soon, (1, 1)), (later, (0, 0))] {
-        world.registry.tidy(now);
-        world.store.keep_only(|blob| world.held.waits(blob, now)).unwrap();
+        world.registry.prune(now);
+        world.store.keep_only(|blob| world.held.is_held(blob, now)).unwrap();
         assert_eq!(files(&world), expect);
     }
     world.check("GET /v2/a/blobs/{whole}", NONE, "", "404").await;
 }
 
 #[tokio::test]
-async fn manifests_have_names_when_they_are_whole() {
-    let mut world = World::new("manifests");
+async fn accepts_only_complete_manifests() {
+    let mut world = TestRegistry::new("manifests");
     let one = manifest("c1", "l1", "");
     let digest = Digest::of(one.as_bytes()).to_string();
     let kind: &[(&str, &str)] = &[("content-type", MANIFEST)];
     world.check("PUT /v2/a/manifests/1", kind, &one, "404 | ~MANIFEST_BLOB_UNKNOWN").await;
     world.blob("b", "c1").await;
     world.blob("b", "l1").await;
-    // They are here, in another repository.
+    // The blobs exist only in another repository.
     world.check("PUT /v2/a/manifests/1", kind, &one, "404 | ~MANIFEST_BLOB_UNKNOWN").await;
     world.blob("a", "c1").await;
     world.blob("a", "l1").await;
@@ -286,7 +287,7 @@ async fn manifests_have_names_when_they_are_whole() {
     for line in ["HEAD /v2/a/manifests/1", "GET /v2/a/manifests/1", &format!("GET /v2/a/manifests/{digest}")] {
         world.check(line, NONE, "", &there).await;
     }
-    assert_eq!(world.send("GET /v2/a/manifests/1", NONE, whole("")).await.body, one.as_bytes());
+    assert_eq!(world.send("GET /v2/a/manifests/1", NONE, full_body("")).await.body, one.as_bytes());
     let hidden = format!("GET /v2/b/manifests/{digest}");
     world
         .rows(&[
@@ -299,7 +300,7 @@ async fn manifests_have_names_when_they_are_whole() {
             ("DELETE /v2/a/manifests/1", NONE, "", "404 | ~MANIFEST_UNKNOWN"),
         ])
         .await;
-    // By its digest, it goes with all its tags.
+    // Deleting by digest removes all of its tags.
     for tag in ["1", "2"] {
         world.check(&format!("PUT /v2/a/manifests/{tag}"), kind, &one, "201").await;
     }
@@ -308,8 +309,8 @@ async fn manifests_have_names_when_they_are_whole() {
 }
 
 #[tokio::test]
-async fn an_index_owns_what_it_names() {
-    let mut world = World::new("index");
+async fn index_owns_its_manifests() {
+    let mut world = TestRegistry::new("index");
     let one = manifest("c", "l", "");
     let digest = Digest::of(one.as_bytes()).to_string();
     let index = format!(
@@ -322,22 +323,22 @@ async fn an_index_owns_what_it_names() {
     world.blob("a", "l").await;
     world.check(&format!("PUT /v2/a/manifests/{digest}"), &[("content-type", MANIFEST)], &one, "201").await;
     world.check("PUT /v2/a/manifests/1", kind, &index, "201").await;
-    assert_eq!(world.names.0.lock().unwrap().len(), 1, "the manifest needs no name of its own");
+    assert_eq!(world.names.0.lock().unwrap().len(), 1, "the manifest needs no separate name");
     world.check("GET /v2/a/manifests/1", NONE, "", &format!("200 | content-type: {INDEX}")).await;
     world.check(&format!("GET /v2/a/manifests/{digest}"), NONE, "", "200").await;
     world.check(&format!("DELETE /v2/a/manifests/{digest}"), NONE, "", "405 | ~UNSUPPORTED").await;
-    // What belongs to a name stays when everything else is collected.
+    // Referenced content survives garbage collection.
     let later = Instant::now() + Duration::from_secs(7200);
     let roots: Vec<Digest> = world.names.0.lock().unwrap().values().cloned().collect();
-    let is_named = |blob: &Digest| roots.iter().any(|root| world.store.all_below(root).unwrap().contains(blob));
-    world.store.keep_only(|blob| is_named(blob) || world.held.waits(blob, later)).unwrap();
+    let is_named = |blob: &Digest| roots.iter().any(|root| world.store.closure(root).unwrap().contains(blob));
+    world.store.keep_only(|blob| is_named(blob) || world.held.is_held(blob, later)).unwrap();
     world.check("GET /v2/a/blobs/{l}", NONE, "", "200 | ~l").await;
 }
 
-/// A manifest that was sent as a blob names what it likes: what another repository has, or what is nowhere.
+/// A manifest uploaded as a blob may reference another repository's content or missing content.
 #[tokio::test]
-async fn an_index_opens_nothing_of_others() {
-    let mut world = World::new("opens");
+async fn index_grants_no_access_to_other_repositories() {
+    let mut world = TestRegistry::new("opens");
     world.blob("secret", "hidden").await;
     world.blob("a", "c").await;
     for layer in ["hidden", "never"] {
@@ -349,15 +350,15 @@ async fn an_index_opens_nothing_of_others() {
     world.check("GET /v2/a/blobs/{hidden}", NONE, "", "404").await;
 }
 
-/// The cluster's own state is on the same disk.
+/// The cluster's state is on the same disk.
 #[tokio::test]
-async fn nothing_comes_in_when_the_disk_is_nearly_full() {
-    let mut world = World::new("full");
+async fn rejects_uploads_on_nearly_full_disk() {
+    let mut world = TestRegistry::new("full");
     let one = manifest("c", "l", "");
     world.blob("a", "c").await;
     world.blob("a", "l").await;
     world.check("POST /v2/a/blobs/uploads/", NONE, "", "202").await;
-    world.store.leave(u64::MAX);
+    world.store.reserve_space(u64::MAX);
     world
         .rows(&[
             ("PATCH {upload}", NONE, "more", "403 | ~DENIED | ~nearly full"),
@@ -366,14 +367,14 @@ async fn nothing_comes_in_when_the_disk_is_nearly_full() {
             ("GET /v2/a/blobs/{l}", NONE, "", "200"),
         ])
         .await;
-    world.store.leave(0);
+    world.store.reserve_space(0);
     world.check("PUT /v2/a/manifests/1", NONE, &one, "201").await;
 }
 
-/// Clients that begin to send and say nothing more, all at once.
+/// Many clients start uploads and then stall.
 #[tokio::test]
-async fn slow_uploads_hold_nobody_up() {
-    let mut world = World::new("slow");
+async fn slow_uploads_do_not_block_others() {
+    let mut world = TestRegistry::new("slow");
     for _ in 0..40 {
         world.check("POST /v2/a/blobs/uploads/", NONE, "", "202").await;
         let begun = futures_util::stream::iter([Ok(Frame::data("x".into()))]);
@@ -383,10 +384,10 @@ async fn slow_uploads_hold_nobody_up() {
     tokio::time::timeout(Duration::from_secs(20), world.blob("a", "quick")).await.expect("it waits for the slow ones");
 }
 
-/// A server has few threads for everything that need not wait: who asks for a blob while others are removed must not take one of them for that.
+/// A blob request during garbage collection must not block one of the server's few async threads.
 #[tokio::test]
-async fn collecting_holds_up_no_other_work() {
-    let mut world = World::new("collecting");
+async fn gc_does_not_block_async_threads() {
+    let mut world = TestRegistry::new("collecting");
     world.blob("a", "x").await;
     let ((inside, began), (go_on, other_work)) = (mpsc::channel(), mpsc::channel());
     let store = world.store.clone();
@@ -407,8 +408,8 @@ async fn collecting_holds_up_no_other_work() {
 }
 
 #[tokio::test]
-async fn lists_come_in_parts() {
-    let mut world = World::new("lists");
+async fn paginates_lists() {
+    let mut world = TestRegistry::new("lists");
     let kind: &[(&str, &str)] = &[("content-type", MANIFEST)];
     for repository in ["shop/web", "secret", "docker.io/library/nginx"] {
         world.blob(repository, "c").await;
@@ -443,8 +444,8 @@ async fn lists_come_in_parts() {
 }
 
 #[tokio::test]
-async fn referrers_say_what_is_about_a_manifest() {
-    let mut world = World::new("referrers");
+async fn lists_referrers() {
+    let mut world = TestRegistry::new("referrers");
     let kind: &[(&str, &str)] = &[("content-type", MANIFEST)];
     world.blob("a", "c").await;
     world.blob("a", "l").await;
@@ -455,11 +456,11 @@ async fn referrers_say_what_is_about_a_manifest() {
     for (document, digest) in
         [(&signature, Digest::of(signature.as_bytes())), (&contents, Digest::of(contents.as_bytes()))]
     {
-        // What it is about need not be here yet.
+        // The subject need not exist yet.
         world.check(&format!("PUT /v2/a/manifests/{digest}"), kind, document, "201 | oci-subject: {image}").await;
     }
-    let of = async |world: &mut World, query: &str| {
-        let answer = world.send(&format!("GET /v2/a/referrers/{{image}}{query}"), NONE, whole("")).await;
+    let of = async |world: &mut TestRegistry, query: &str| {
+        let answer = world.send(&format!("GET /v2/a/referrers/{{image}}{query}"), NONE, full_body("")).await;
         let list: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
         let entries = list["manifests"].as_array().unwrap().clone();
         (answer.status, entries, answer.headers.contains_key("oci-filters-applied"))
@@ -472,14 +473,14 @@ async fn referrers_say_what_is_about_a_manifest() {
     world.check("GET /v2/a/referrers/{nothing}", NONE, "", r#"200 | ~"manifests":[]"#).await;
 }
 
-/// A body that is long is written while it comes, and its end is checked all the same.
+/// A large body is streamed to disk and its digest is still verified.
 #[tokio::test]
-async fn long_bodies_are_taken_in_pieces() {
-    let mut world = World::new("long");
+async fn streams_large_bodies() {
+    let mut world = TestRegistry::new("long");
     let piece = bytes::Bytes::from(vec![7u8; 1 << 16]);
     let digest = Digest::of(&piece.repeat(100));
     let pieces = futures_util::stream::iter(std::iter::repeat_n(piece, 100)).map(|piece| Ok(Frame::data(piece)));
     let line = format!("POST /v2/a/blobs/uploads/?digest={digest}");
     assert_eq!(world.send(&line, NONE, StreamBody::new(pieces).boxed_unsync()).await.status, 201);
-    assert_eq!(world.send(&format!("GET /v2/a/blobs/{digest}"), NONE, whole("")).await.body.len(), 6_553_600);
+    assert_eq!(world.send(&format!("GET /v2/a/blobs/{digest}"), NONE, full_body("")).await.body.len(), 6_553_600);
 }

@@ -1,12 +1,14 @@
-//! Lets systemd restart a unit whose cgroup still holds pods that a release before 0.2 started.
+//! cgroup upgrade workaround: lets systemd restart a unit whose cgroup still holds pods started by a release before
+//! 0.2.
 //!
-//! Those releases created pods below the unit's cgroup and enabled controllers in it. Version 2 then rejects any new process
-//! in that cgroup, the restarted service included. The pods cannot be moved: a cgroup cannot be renamed, and their helpers
-//! and device filters are bound to the old directories.
+//! Those releases created pods below the unit's cgroup and enabled controllers in it. cgroup v2 then rejects any new
+//! process in that cgroup, including the restarted service. The pods cannot be moved: a cgroup cannot be renamed, and
+//! their helpers and device filters are bound to the old directories.
 //!
-//! So the unit calls [`release`] when it has stopped, which saves the pods' limits and disables the controllers. The new process
-//! calls [`restore`], which moves to a leaf, enables them again and writes the limits back. No pod process is signalled or moved.
-//! The saved file outlives both steps until the second is complete, so either can be interrupted and repeated.
+//! The unit therefore calls [`release`] after it stops, which saves the pods' limits and disables the controllers. The
+//! new process calls [`restore`], which moves to a leaf, enables them again and writes the limits back. No pod process
+//! is signalled or moved. The saved file remains until the second step is complete, so either can be interrupted and
+//! repeated.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{LEAF, own_unified};
-use super::{Cgroup, keyed, write};
+use super::{Cgroup, read_keyed, write};
 use crate::error::{Context, Result, on};
 use crate::private;
 
@@ -53,7 +55,7 @@ pub fn release() -> Result<()> {
     for dir in subdirectories(unit).iter().filter(|dir| !dir.ends_with(CONTROL) && !dir.ends_with(LEAF)) {
         read_tree(dir, &mut tree);
     }
-    let has_processes = tree.keys().any(|dir| keyed(&dir.join("cgroup.events"), "populated") == 1);
+    let has_processes = tree.keys().any(|dir| read_keyed(&dir.join("cgroup.events"), "populated") == 1);
     tree.insert(unit.to_owned(), Settings { controllers: read_settings(unit).controllers, ..Settings::default() });
     if has_processes {
         save(unit, &tree)?;
@@ -61,7 +63,7 @@ pub fn release() -> Result<()> {
     tree.iter().rev().try_for_each(|(dir, settings)| switch(dir, '-', &settings.controllers))
 }
 
-/// Puts back the limits that [`release`] lifted in the caller's unit. Returns whether there were any.
+/// Restores the limits that [`release`] removed in the caller's unit. Returns whether there were any.
 ///
 /// # Errors
 /// The kernel rejects a controller or a limit; the next call tries again.
@@ -71,7 +73,8 @@ pub fn restore() -> Result<bool> {
     let Some(tree) = load(&file) else { return Ok(false) };
     Cgroup { unified: true, dirs: vec![(String::new(), unit)] }.vacate()?;
     for (dir, settings) in &tree {
-        // systemd removes the empty cgroups of a stopped unit, such as that of a pod between two starts of its container.
+        // systemd removes the empty cgroups of a stopped unit, such as that of a pod between two starts of its
+        // container.
         fs::create_dir_all(dir).context(on("create cgroup", dir))?;
         settings.limits.iter().try_for_each(|(name, value)| write(&dir.join(name), value))?;
         switch(dir, '+', &settings.controllers)?;

@@ -1,9 +1,10 @@
-//! Chooses where in the cgroup hierarchies the pods' tree is created.
+//! Chooses the parent cgroup of all pods in the host's cgroup v1 or v2 hierarchies.
 //!
 //! The tree is not below the caller's service or login session. On version 2 a cgroup that enables controllers for its
 //! children cannot hold processes, so systemd could not start the service again; a session may also lack controllers.
 //! The tree therefore starts at the root of the mounted hierarchy, which in a container is the container's own cgroup.
-//! Version 1 has no such rule: there the tree leaves systemd's units, and stays within any other cgroup that confines the caller.
+//! Version 1 has no such rule: there the tree leaves systemd's units, and stays within any other cgroup that confines
+//! the caller.
 
 use std::fs;
 use std::io;
@@ -24,13 +25,13 @@ pub(super) const LEAF: &str = "skiff.leaf";
 /// The mounted hierarchies as seen by one process.
 #[derive(Debug, Default)]
 pub(super) struct Layout {
-    /// The top of what the process may change.
+    /// The topmost cgroup that the process may change.
     pub root: Cgroup,
     /// The parent of the pods' tree.
     pub base: Cgroup,
 }
 
-/// What the layout depends on at the mount point of version 2.
+/// The properties of the v2 mount point that determine the layout.
 struct UnifiedRoot {
     controllers: String,
     writable: bool,
@@ -96,7 +97,7 @@ fn outside_units(mut path: PathBuf) -> PathBuf {
 
 /// The error for a host without usable cgroups. `missing` lists the controllers that its version 2 hierarchy lacks.
 fn unusable(missing: &[&str]) -> Error {
-    let why = match missing {
+    let reason = match missing {
         [] => "no cgroup file system is mounted; mount one at /sys/fs/cgroup".to_owned(),
         _ => {
             let flags: Vec<String> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
@@ -108,7 +109,7 @@ fn unusable(missing: &[&str]) -> Error {
             )
         }
     };
-    Error::Io { what: "set up cgroups for containers".into(), source: io::Error::other(why) }
+    Error::Io { what: "set up cgroups for containers".into(), source: io::Error::other(reason) }
 }
 
 struct CgroupMount {
@@ -119,7 +120,7 @@ struct CgroupMount {
 }
 
 impl CgroupMount {
-    /// A line of /proc/self/mountinfo (proc_pid_mountinfo(5)), when it is a control group's.
+    /// Parses a line of /proc/self/mountinfo (proc_pid_mountinfo(5)) if it is a cgroup mount.
     fn parse(line: &str) -> Option<CgroupMount> {
         let (left, right) = line.split_once(" - ")?;
         let left: Vec<&str> = left.split(' ').collect();
@@ -136,7 +137,7 @@ impl CgroupMount {
         })
     }
 
-    /// The caller's cgroup relative to the mount point, from /proc/self/cgroup. Empty if it lies outside the mount.
+    /// The caller's cgroup relative to the mount point, from /proc/self/cgroup. Empty if it is outside the mount.
     fn own(&self, proc_cgroup: &str, controller: &str) -> PathBuf {
         let path = proc_cgroup.lines().find_map(|line| {
             let (names, path) = line.split_once(':')?.1.split_once(':')?;

@@ -1,10 +1,10 @@
-//! Control groups, version 1 (hybrid included) and version 2, behind one value.
+//! cgroup management, with one interface for v1 (including hybrid) and v2.
 //!
-//! A [`Cgroup`] is only a list of directories, so that it can be written into a record and removed by a later
-//! process, even one that itself lives elsewhere in the hierarchy. Version 2 is used when it holds the cpu, memory and
-//! pids controllers; otherwise each controller has its own version 1 hierarchy and gets a directory of the same name.
+//! A [`Cgroup`] is only a list of directories, so it can be stored in a record and removed by a later process, even one
+//! elsewhere in the hierarchy. v2 is used if it has the cpu, memory and pids controllers; otherwise each controller's
+//! v1 hierarchy gets a directory of the same name.
 //!
-//! `layout` decides where the tree is. `handover` keeps a systemd unit restartable while it holds pods of an older release.
+//! `layout` decides where the tree is. `handover` lets a systemd unit restart while it holds pods of an older release.
 
 pub mod handover;
 mod layout;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use self::layout::{LEAF, Layout, V2_CONTROLLERS};
 use crate::error::{Context, Result, on};
-use crate::spec::{Details, Resources, Stats};
+use crate::spec::{DetailedStats, Resources, Stats};
 
-/// A group: one directory in version 2, one a controller in version 1.
+/// A cgroup: one directory on v2, one per controller on v1.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroup {
     /// Version 2.
@@ -31,8 +31,8 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// Creates the cgroup `parent` outside the caller's service or session, ready for children. A leading `/` selects the
-    /// root of the hierarchy on version 1 too.
+    /// Creates the cgroup `parent` outside the caller's service or session, ready for children. A leading `/` selects
+    /// the root of the hierarchy on version 1 too.
     pub fn parent(parent: &str) -> Result<Cgroup> {
         let layout = Layout::of_self()?;
         let mut group = match parent.strip_prefix('/') {
@@ -44,13 +44,13 @@ impl Cgroup {
         }
         for part in parent.split('/').filter(|part| !part.is_empty()) {
             if group.unified {
-                group.hand_down()?;
+                group.enable_controllers()?;
             }
             group = group.child(part);
-            group.make()?;
+            group.create()?;
         }
         if group.unified {
-            group.hand_down()?;
+            group.enable_controllers()?;
         }
         Ok(group)
     }
@@ -60,18 +60,18 @@ impl Cgroup {
         Ok(Layout::of_self()?.base)
     }
 
-    /// The group of that name below this one; nothing is made.
+    /// The child cgroup of that name. Does not create it.
     pub fn child(&self, name: &str) -> Cgroup {
         let dirs = self.dirs.iter().map(|(controller, dir)| (controller.clone(), dir.join(name))).collect();
         Cgroup { unified: self.unified, dirs }
     }
 
-    /// Makes the directories.
-    pub fn make(&self) -> Result<()> {
+    /// Creates the directories.
+    pub fn create(&self) -> Result<()> {
         for (_, dir) in &self.dirs {
             match fs::create_dir(dir) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                    return Err(error).context(on("make control group", dir));
+                    return Err(error).context(on("create cgroup", dir));
                 }
                 _ => {}
             }
@@ -79,8 +79,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Version 2: gives the controllers to the children to come.
-    pub fn hand_down(&self) -> Result<()> {
+    /// On v2, enables the controllers for child cgroups.
+    pub fn enable_controllers(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|_| self.unified) {
             let have = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
             let wanted = V2_CONTROLLERS.iter().chain(&["hugetlb"]);
@@ -91,7 +91,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Version 2: moves the group's processes to a leaf. The root group may keep its own.
+    /// On v2, moves the cgroup's processes to a leaf. The root cgroup is exempt.
     fn vacate(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|(_, dir)| dir.join("cgroup.type").exists()) {
             let leaf = dir.join(LEAF);
@@ -100,9 +100,9 @@ impl Cgroup {
                 if procs.trim().is_empty() {
                     break;
                 }
-                fs::create_dir_all(&leaf).context(on("make control group", &leaf))?;
+                fs::create_dir_all(&leaf).context(on("create cgroup", &leaf))?;
                 for pid in procs.lines() {
-                    // A process that ended meanwhile is no failure.
+                    // The process may have exited meanwhile.
                     let _ = write(&leaf.join("cgroup.procs"), pid);
                 }
             }
@@ -110,7 +110,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Puts limits in place.
+    /// Applies resource limits.
     pub fn limit(&self, wanted: &Resources) -> Result<()> {
         let period = if wanted.cpu_period_us == 0 { 100_000 } else { wanted.cpu_period_us };
         for (controller, dir) in &self.dirs {
@@ -131,7 +131,7 @@ impl Cgroup {
             if wanted.memory_bytes > 0 && controller.is_empty() {
                 set("memory.max", wanted.memory_bytes.to_string())?;
                 write_if_present(&dir.join("memory.swap.max"), "0")?;
-                // One victim takes its container along: half a container serves nobody.
+                // An OOM kill takes down the entire container, because a partial one is useless.
                 let _ = set("memory.oom.group", "1".into());
             }
             if wanted.memory_bytes > 0 && controller == "memory" {
@@ -141,10 +141,10 @@ impl Cgroup {
                 set("memory.high", wanted.memory_high_bytes.to_string())?;
             }
             for (page_bytes, bytes) in wanted.huge_pages.iter().filter(|_| controller.is_empty()) {
-                // By the second a program learns of its limit when it maps pages, not by a signal when it touches them.
+                // With `rsvd.max`, a program fails when it maps pages instead of getting a signal when it touches them.
                 for file in ["max", "rsvd.max"] {
                     let written = set(&format!("hugetlb.{}.{file}", page_name(*page_bytes)), bytes.to_string());
-                    // A pod of an earlier version has no such files, and was promised nothing.
+                    // Pods created by an earlier version lack these files and were allocated no huge pages.
                     if *bytes > 0 {
                         written?;
                     }
@@ -157,7 +157,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Puts other limits of CPU and memory in place of those that are there: also none, where there was one.
+    /// Replaces the CPU and memory limits, removing those that are now unset.
     pub fn resize(&self, wanted: &Resources) -> Result<()> {
         self.limit(&Resources { pids: 0, ..wanted.clone() })?;
         for (controller, dir) in &self.dirs {
@@ -184,19 +184,21 @@ impl Cgroup {
 
     /// Moves the calling process, which has one thread, into the group.
     pub fn enter(&self) -> Result<()> {
-        // To move a whole process the kernel stops all forks of the machine, and waits milliseconds for that; a thread that moves itself needs none of it.
+        // Moving a process blocks all forks on the machine and takes milliseconds; a thread that moves itself avoids
+        // that lock.
         let file = if self.unified { "cgroup.procs" } else { "tasks" };
         self.dirs.iter().try_for_each(|(_, dir)| write(&dir.join(file), "0"))
     }
 
-    /// Processes of the group itself, as numbers of the caller's PID namespace (others show as 0 and are left out).
+    /// PIDs directly in this cgroup, in the caller's PID namespace (others show as 0 and are omitted).
     pub fn pids(&self) -> Vec<i32> {
         let mut lists = self.dirs.iter().filter_map(|(_, dir)| fs::read_to_string(dir.join("cgroup.procs")).ok());
         let text = lists.next().unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }
 
-    /// Kills every process of the group, at once where the kernel can (`cgroup.kill`, Linux 5.14), else frozen so that none escapes by forking.
+    /// Kills every process in the cgroup with `cgroup.kill` (Linux 5.14), or else while frozen so that none escapes by
+    /// forking.
     pub fn kill(&self) {
         if self.unified && self.dirs.iter().all(|(_, dir)| write(&dir.join("cgroup.kill"), "1").is_ok()) {
             return;
@@ -252,7 +254,7 @@ impl Cgroup {
         result
     }
 
-    /// Kills what is left and removes the group with its children, waiting up to two seconds for the last process to vanish.
+    /// Kills remaining processes and removes the cgroup and its children, waiting up to two seconds for them to exit.
     pub fn destroy(&self) -> Result<()> {
         self.children().iter().try_for_each(Cgroup::destroy)?;
         let deadline = Instant::now() + Duration::from_secs(2);
@@ -263,7 +265,7 @@ impl Cgroup {
                     Ok(()) => break,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                     Err(error) if Instant::now() > deadline => {
-                        return Err(error).context(on("remove control group", dir));
+                        return Err(error).context(on("remove cgroup", dir));
                     }
                     Err(_) => {
                         self.kill();
@@ -276,62 +278,64 @@ impl Cgroup {
         Ok(())
     }
 
-    /// How many processes the kernel has killed here for lack of memory.
+    /// Number of OOM kills in this cgroup.
     pub fn oom_kills(&self) -> u64 {
         self.find("memory").map_or(0, |dir| {
             let file = if self.unified { "memory.events" } else { "memory.oom_control" };
-            keyed(&dir.join(file), "oom_kill")
+            read_keyed(&dir.join(file), "oom_kill")
         })
     }
 
-    /// CPU time that the group has used since it was made, in microseconds; 0 where the kernel does not say.
+    /// Cumulative CPU time in microseconds; 0 if unavailable.
     pub fn cpu_usage_us(&self) -> u64 {
         match self.unified {
-            true => self.find("").map_or(0, |dir| keyed(&dir.join("cpu.stat"), "usage_usec")),
-            false => self.find("cpuacct").map_or(0, |dir| number(&dir.join("cpuacct.usage")) / 1000),
+            true => self.find("").map_or(0, |dir| read_keyed(&dir.join("cpu.stat"), "usage_usec")),
+            false => self.find("cpuacct").map_or(0, |dir| read_number(&dir.join("cpuacct.usage")) / 1000),
         }
     }
 
-    /// What the group uses now; zeros where the kernel does not say.
+    /// Current usage; unavailable values are 0.
     pub fn stats(&self) -> Stats {
         let mut stats = Stats { cpu_usage_us: self.cpu_usage_us(), ..Stats::default() };
         if self.unified {
             let Some(dir) = self.find("") else { return stats };
-            stats.memory_bytes = number(&dir.join("memory.current"));
-            let inactive = keyed(&dir.join("memory.stat"), "inactive_file");
+            stats.memory_bytes = read_number(&dir.join("memory.current"));
+            let inactive = read_keyed(&dir.join("memory.stat"), "inactive_file");
             stats.working_set_bytes = stats.memory_bytes.saturating_sub(inactive);
-            stats.pids = number(&dir.join("pids.current"));
+            stats.pids = read_number(&dir.join("pids.current"));
             return stats;
         }
         if let Some(dir) = self.find("memory") {
-            stats.memory_bytes = number(&dir.join("memory.usage_in_bytes"));
-            let inactive = keyed(&dir.join("memory.stat"), "total_inactive_file");
+            stats.memory_bytes = read_number(&dir.join("memory.usage_in_bytes"));
+            let inactive = read_keyed(&dir.join("memory.stat"), "total_inactive_file");
             stats.working_set_bytes = stats.memory_bytes.saturating_sub(inactive);
         }
         if let Some(dir) = self.find("pids") {
-            stats.pids = number(&dir.join("pids.current"));
+            stats.pids = read_number(&dir.join("pids.current"));
         }
         stats
     }
 
-    /// How often a process was refused another one. Kernels count that where the limit is, or where the process is.
-    pub fn refused_forks(&self) -> u64 {
-        self.find("pids").map_or(0, |dir| keyed(&dir.join("pids.events"), "max"))
+    /// Number of forks denied by the PID limit. Depending on the kernel, they are counted in the cgroup of the limit or
+    /// of the process.
+    pub fn denied_forks(&self) -> u64 {
+        self.find("pids").map_or(0, |dir| read_keyed(&dir.join("pids.events"), "max"))
     }
 
-    /// Zeros where the kernel does not say.
-    pub fn details(&self) -> Details {
-        let stat = |of: &str, key: &str| self.find(of).map_or(0, |dir| keyed(&dir.join(format!("{of}.stat")), key));
+    /// Detailed statistics; unavailable values are 0.
+    pub fn details(&self) -> DetailedStats {
+        let stat =
+            |of: &str, key: &str| self.find(of).map_or(0, |dir| read_keyed(&dir.join(format!("{of}.stat")), key));
         let [rss, cache, limit] = if self.unified {
             ["anon", "file", "memory.max"]
         } else {
             ["total_rss", "total_cache", "memory.limit_in_bytes"]
         };
-        let limit = self.find("memory").map(|dir| number(&dir.join(limit)));
-        Details {
+        let limit = self.find("memory").map(|dir| read_number(&dir.join(limit)));
+        DetailedStats {
             rss_bytes: stat("memory", rss),
             cache_bytes: stat("memory", cache),
-            // Version 1 says "none" with its largest number.
+            // v1 reports "unlimited" as its maximum value.
             memory_limit_bytes: limit.filter(|bytes| *bytes < 1 << 62).unwrap_or(0),
             oom_kills: self.oom_kills(),
             periods: stat("cpu", "nr_periods"),
@@ -344,12 +348,12 @@ impl Cgroup {
         }
     }
 
-    /// By their size, how many bytes of huge pages the machine has set aside, as far as groups below this one can be held to a limit of them.
+    /// The machine's preallocated huge pages as (page size, bytes), for the sizes that child cgroups can limit.
     pub fn huge_pages(&self) -> Vec<(u64, u64)> {
         let pools = fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
         let pool = |pool: fs::DirEntry| {
             let kib: u64 = pool.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
-            let (page_bytes, count) = (kib << 10, number(&pool.path().join("nr_hugepages")));
+            let (page_bytes, count) = (kib << 10, read_number(&pool.path().join("nr_hugepages")));
             let limit = self.find("")?.join(format!("hugetlb.{}.max", page_name(page_bytes)));
             (count > 0 && limit.exists()).then_some((page_bytes, count * page_bytes))
         };
@@ -373,7 +377,7 @@ fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
         return write(&memory, &value);
     }
     // The kernel rejects a memory limit above the combined one, even between two writes.
-    let grows = bytes.is_none_or(|bytes| bytes > number(&with_swap));
+    let grows = bytes.is_none_or(|bytes| bytes > read_number(&with_swap));
     let order = if grows { [with_swap, memory] } else { [memory, with_swap] };
     order.iter().try_for_each(|file| write(file, &value))
 }
@@ -383,7 +387,7 @@ fn weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
 }
 
-/// A size of huge pages as the names of files have it.
+/// Formats a huge page size as in cgroup file names.
 fn page_name(bytes: u64) -> String {
     match bytes {
         0x4000_0000.. => format!("{}GB", bytes >> 30),
@@ -403,11 +407,11 @@ fn write_if_present(file: &Path, value: &str) -> Result<()> {
     if file.exists() { write(file, value) } else { Ok(()) }
 }
 
-fn number(file: &Path) -> u64 {
+fn read_number(file: &Path) -> u64 {
     fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-fn keyed(file: &Path, key: &str) -> u64 {
+fn read_keyed(file: &Path, key: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
     value.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
@@ -427,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn other_limits_take_the_place_of_those_before() {
+    fn resize_replaces_previous_limits() {
         let dir = std::env::temp_dir().join(format!("skiff-cgroup-{}", std::process::id()));
         let files = [
             ("", &["cpu.weight", "cpu.max", "memory.max", "memory.high", "memory.oom.group", "memory.swap.max"][..]),

@@ -1,4 +1,4 @@
-//! One request to a helper, and its answers.
+//! Client connection to a pod's helper (its shim process), carrying one request and its replies.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -18,7 +18,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and sends. Descriptors are copied to the helper; the caller keeps its own.
+    /// Connects and sends the request. Descriptors are duplicated to the helper and stay open in the caller.
     pub async fn request(pod: &str, dir: &Path, request: &Request, fds: &[RawFd]) -> Result<Connection> {
         let gone = |cause: io::Error| Error::HelperGone { pod: pod.to_owned(), cause: cause.to_string() };
         let stream = wire::connect(dir).and_then(|stream| {
@@ -36,7 +36,7 @@ impl Connection {
         Ok(Connection { pod: pod.to_owned(), stream, decoder: Decoder::default() })
     }
 
-    /// The next answer and the descriptors that came with it.
+    /// The next reply and the descriptors passed with it.
     pub async fn reply(&mut self) -> Result<(Reply, Vec<OwnedFd>)> {
         let pod = self.pod.clone();
         let gone = move |cause: io::Error| Error::HelperGone { pod: pod.clone(), cause: cause.to_string() };
@@ -44,7 +44,7 @@ impl Connection {
             if let Some(reply) = self.decoder.take::<Reply>().map_err(&gone)? {
                 let fds = std::mem::take(&mut self.decoder.fds);
                 return match reply {
-                    Reply::Failed(why) => Err(Error::Helper(why)),
+                    Reply::Failed(reason) => Err(Error::Helper(reason)),
                     reply => Ok((reply, fds)),
                 };
             }

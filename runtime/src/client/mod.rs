@@ -1,14 +1,14 @@
-//! The agent's side: a handle on the runtime, one on each pod, and the streams of programs in it.
+//! Runtime client used by the agent: handles for the runtime, its pods and their I/O streams.
 
-mod classes;
 mod connection;
+mod limiter;
 mod pod;
+mod qos_classes;
 mod runtime;
 mod shared;
 mod streams;
-mod turns;
 
-pub use pod::{Hold, Pod};
-pub use runtime::{Recovered, Runtime};
+pub use pod::{Pod, PodGuard};
+pub use runtime::{RecoveredPod, Runtime};
 pub use shared::RuntimeConfig;
-pub use streams::{Attached, ExecIo, ExecSession, Terminal};
+pub use streams::{AttachSession, ExecIo, ExecSession, Terminal};

@@ -1,4 +1,4 @@
-//! The handle on one pod.
+//! Pod handle: starts, inspects and removes containers through the pod's helper (its shim process).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,13 +12,13 @@ use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::shared::{Inner, SPEC_FILE, kill_pod};
-use super::streams::{self, Attached, ExecIo, ExecSession};
+use super::streams::{self, AttachSession, ExecIo, ExecSession};
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::image::Pin;
 use crate::private;
-use crate::spec::{ContainerSpec, ContainerState, Details, ExecSpec, Phase, PodSpec, PodState, Resources, Stats};
+use crate::spec::{ContainerSpec, ContainerState, DetailedStats, ExecSpec, Phase, PodSpec, PodState, Resources, Stats};
 use crate::wire::{Reply, Request, StartRequest};
 
 /// A pod on this host. Cheap to clone; dropping it leaves the pod running.
@@ -33,7 +33,7 @@ struct Shared {
     config: HelperConfig,
     /// The helper, when it is our own child, so that it can be reaped.
     child: Mutex<Option<Child>>,
-    /// The images of its containers and of their volumes, kept from being collected.
+    /// Protects the images of its containers and image volumes from garbage collection.
     pins: Mutex<BTreeMap<String, Vec<Pin>>>,
     state: watch::Sender<PodState>,
 }
@@ -50,7 +50,7 @@ impl Pod {
         let shared = Shared { runtime, dir, config, child: Mutex::new(child), pins: Mutex::default(), state };
         let pod = Pod { shared: Arc::new(shared) };
         if alive {
-            tokio::spawn(follow(Arc::downgrade(&pod.shared)));
+            tokio::spawn(watch_helper(Arc::downgrade(&pod.shared)));
         }
         pod
     }
@@ -60,12 +60,12 @@ impl Pod {
         &self.shared.config.spec
     }
 
-    /// Its directory: the caller may keep files of its own there (`own-*`); they go with the pod.
+    /// The pod's directory. The caller may store files named `own-*` there; they are removed with the pod.
     pub fn dir(&self) -> &Path {
         &self.shared.dir
     }
 
-    /// Process id of the helper, which lives in the pod's namespaces.
+    /// PID of the helper, which runs in the pod's namespaces.
     pub fn helper_pid(&self) -> Result<i32> {
         let file = self.shared.dir.join(RECORD_FILE);
         let text = fs::read(&file).context(on("read", &file))?;
@@ -73,18 +73,18 @@ impl Pod {
         Ok(record.pid)
     }
 
-    /// The pod's network namespace, for whoever wires it or enters it.
+    /// Path of the pod's network namespace.
     pub fn netns_path(&self) -> Result<PathBuf> {
         Ok(PathBuf::from(format!("/proc/{}/ns/net", self.helper_pid()?)))
     }
 
-    /// A directory of the helper's mount namespace (a memory volume, say) as this process can reach it.
+    /// Maps a path in the helper's mount namespace (such as a memory volume) to one that this process can open.
     pub fn through_helper(&self, path: &Path) -> Result<PathBuf> {
         let below = path.strip_prefix("/").unwrap_or(path);
         Ok(PathBuf::from(format!("/proc/{}/root", self.helper_pid()?)).join(below))
     }
 
-    /// The state as last told by the helper.
+    /// The state last reported by the helper.
     pub fn state(&self) -> PodState {
         self.shared.state.borrow().clone()
     }
@@ -94,11 +94,11 @@ impl Pod {
         self.shared.state.subscribe()
     }
 
-    /// Waits for the helper's first word after a recovery.
+    /// Waits for the helper's first state report after a recovery.
     pub(super) async fn synced(&self) {
         let mut states = self.watch();
-        let told = states.wait_for(|state| state.synced || state.gone);
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(5), told).await;
+        let reported = states.wait_for(|state| state.synced || state.gone);
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(5), reported).await;
     }
 
     /// One container's state.
@@ -106,7 +106,7 @@ impl Pod {
         self.shared.state.borrow().containers.iter().find(|container| container.id == id).cloned()
     }
 
-    /// Waits until a container has ended (or the helper is gone, which is an error).
+    /// Waits until a container exits. Fails if the helper exits first.
     pub async fn wait_exit(&self, id: &str) -> Result<ContainerState> {
         let mut states = self.watch();
         let ended =
@@ -114,11 +114,11 @@ impl Pod {
         let _ = states.wait_for(ended).await;
         match self.container(id) {
             Some(state) if state.phase == Phase::Exited => Ok(state),
-            _ => Err(Error::HelperGone { pod: self.spec().id.clone(), cause: "the connection ended".into() }),
+            _ => Err(Error::HelperGone { pod: self.spec().id.clone(), cause: "the connection was closed".into() }),
         }
     }
 
-    async fn ask(&self, request: &Request, fds: &[RawFd]) -> Result<Connection> {
+    async fn send_request(&self, request: &Request, fds: &[RawFd]) -> Result<Connection> {
         Connection::request(&self.spec().id, &self.shared.dir, request, fds).await
     }
 
@@ -130,49 +130,52 @@ impl Pod {
         self.shared.config.cgroup.child(id)
     }
 
-    /// Makes a container and runs its program; returns its pid once the program runs. After a failure the container is there,
-    /// ended, and wants to be removed like any other.
+    /// Creates and starts a container, and returns its PID once the program runs. After a failure the container exists
+    /// as exited and must be removed like any other.
     pub async fn start_container(&self, spec: ContainerSpec) -> Result<i32> {
         self.start(spec, &[]).await
     }
 
-    /// The same, joined to the container's output and errors from their first byte on. Both end with the container.
-    pub async fn start_attached(&self, spec: ContainerSpec) -> Result<Attached> {
-        let made = || "make pipes".to_owned();
-        let (stdout_end, stdout) = streams::output().context(made)?;
-        let (stderr_end, stderr) = streams::output().context(made)?;
+    /// Like [`Pod::start_container`], but attached to stdout and stderr from the first byte. Both close when the
+    /// container exits.
+    pub async fn start_attached(&self, spec: ContainerSpec) -> Result<AttachSession> {
+        let context = || "create pipes".to_owned();
+        let (stdout_end, stdout) = streams::output().context(context)?;
+        let (stderr_end, stderr) = streams::output().context(context)?;
         self.start(spec, &[stdout_end.as_raw_fd(), stderr_end.as_raw_fd()]).await?;
-        Ok(Attached { io: ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None } })
+        Ok(AttachSession { io: ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None } })
     }
 
     async fn start(&self, spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
         check_name("container id", &spec.id)?;
         if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
-            let why = "an earlier version made this pod, which knew no seccomp profiles; delete it and make it anew";
-            return Err(Error::Helper(why.into()));
+            let reason =
+                "this pod was created by an earlier version without seccomp profile support; delete and recreate it";
+            return Err(Error::Helper(reason.into()));
         }
-        if (spec.security.apparmor_profile.is_some() || !spec.devices.is_empty()) && !self.knows_apparmor() {
-            let why =
-                "an earlier version made this pod, which knew neither AppArmor nor devices; delete it and make it anew";
-            return Err(Error::Helper(why.into()));
+        if (spec.security.apparmor_profile.is_some() || !spec.devices.is_empty()) && !self.supports_apparmor() {
+            let reason = "this pod was created by an earlier version without AppArmor and device support; delete and recreate it";
+            return Err(Error::Helper(reason.into()));
         }
         let _ = self.watch().wait_for(|state| !state.is_frozen() || state.gone).await;
         let request = self.prepare(spec)?;
         let id = request.spec.id.clone();
-        let _turn = self.shared.runtime.turns.take().await;
-        let mut connection = self.ask(&Request::Start(Box::new(request)), output).await?;
+        let _permit = self.shared.runtime.limiter.acquire().await;
+        let mut connection = self.send_request(&Request::Start(Box::new(request)), output).await?;
         let pid = match connection.reply().await? {
             (Reply::Started { pid }, _) => pid,
-            (other, _) => return Err(Error::Helper(format!("the helper answered {other:?} to a start"))),
+            (other, _) => {
+                return Err(Error::Helper(format!("unexpected reply from the helper to a start request: {other:?}")));
+            }
         };
-        // The caller finds the container in the state that it sees next.
+        // Ensures that the next state the caller reads includes the container.
         let known =
             |state: &PodState| state.gone || state.containers.iter().any(|c| c.id == id && c.phase != Phase::Starting);
         let _ = self.watch().wait_for(known).await;
         Ok(pid)
     }
 
-    /// A container's directory and control group, with its image kept from being collected.
+    /// Creates a container's directory and cgroup, and pins its images against garbage collection.
     fn prepare(&self, mut spec: ContainerSpec) -> Result<StartRequest> {
         let images = &self.shared.runtime.images;
         let mut pins = Vec::new();
@@ -193,13 +196,13 @@ impl Pod {
         let dir = self.container_dir(&spec.id);
         fs::create_dir_all(&dir).context(on("make", &dir))?;
         let file = dir.join(SPEC_FILE);
-        // Who makes images finds no container again, and may have put secrets there.
+        // Build containers are never recovered, and their environment may contain secrets.
         let env = if spec.layers.is_empty() { spec.env.clone() } else { Vec::new() };
-        let kept = ContainerSpec { env, ..spec.clone() };
-        let text = serde_json::to_vec(&kept).map_err(io::Error::from).context(on("write", &file))?;
+        let stored = ContainerSpec { env, ..spec.clone() };
+        let text = serde_json::to_vec(&stored).map_err(io::Error::from).context(on("write", &file))?;
         private::write(&file, &text).context(on("write", &file))?;
         let cgroup = self.container_cgroup(&spec.id);
-        cgroup.make()?;
+        cgroup.create()?;
         cgroup.limit(&spec.resources)?;
         self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).insert(spec.id.clone(), pins);
         Ok(StartRequest {
@@ -212,45 +215,45 @@ impl Pod {
         })
     }
 
-    /// What a container wrote to its root file system, as overlayfs keeps it, when it was started of [`ContainerSpec::layers`]. Complete once the container has
-    /// ended; gone with [`Pod::remove_container`].
-    pub fn written(&self, id: &str) -> PathBuf {
+    /// The overlayfs upper directory of a container started from [`ContainerSpec::layers`]. Complete once the container
+    /// has exited; deleted by [`Pod::remove_container`].
+    pub fn upper_dir(&self, id: &str) -> PathBuf {
         self.container_dir(id).join("upper")
     }
 
-    /// Runs a program in a container. `stdin`: whether it gets an input. Dropping the session kills it.
+    /// Runs a program in a container, with an input stream if `stdin` is set. Dropping the session kills it.
     pub async fn exec(&self, spec: ExecSpec, stdin: bool) -> Result<ExecSession> {
-        let made = || "make pipes".to_owned();
+        let context = || "create pipes".to_owned();
         if spec.tty {
-            let mut connection = self.ask(&Request::Exec(spec), &[]).await?;
+            let mut connection = self.send_request(&Request::Exec(spec), &[]).await?;
             let (_, fds) = connection.reply().await?;
             let master = fds.into_iter().next().ok_or_else(|| Error::Helper("the helper sent no terminal".into()))?;
             let io = ExecIo::of_terminal(master).context(|| "open a terminal".into())?;
             return Ok(ExecSession { io, connection });
         }
         let (stdin_end, stdin_ours) = if stdin {
-            let (end, writer) = streams::input().context(made)?;
+            let (end, writer) = streams::input().context(context)?;
             (end, Some(writer))
         } else {
             (fs::File::open("/dev/null").context(|| "open /dev/null".into())?.into(), None)
         };
-        let (stdout_end, stdout) = streams::output().context(made)?;
-        let (stderr_end, stderr) = streams::output().context(made)?;
+        let (stdout_end, stdout) = streams::output().context(context)?;
+        let (stderr_end, stderr) = streams::output().context(context)?;
         let fds = [stdin_end.as_raw_fd(), stdout_end.as_raw_fd(), stderr_end.as_raw_fd()];
-        let mut connection = self.ask(&Request::Exec(spec), &fds).await?;
+        let mut connection = self.send_request(&Request::Exec(spec), &fds).await?;
         drop((stdin_end, stdout_end, stderr_end));
         connection.reply().await?;
         let io = ExecIo { stdin: stdin_ours, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
         Ok(ExecSession { io, connection })
     }
 
-    /// Joins a container's own streams from now on. A client that does not read fast enough is cut off.
-    pub async fn attach(&self, id: &str) -> Result<Attached> {
-        let made = || "make pipes".to_owned();
-        let (stdout_end, stdout) = streams::output().context(made)?;
-        let (stderr_end, stderr) = streams::output().context(made)?;
+    /// Attaches to a container's streams. A client that reads too slowly is disconnected.
+    pub async fn attach(&self, id: &str) -> Result<AttachSession> {
+        let context = || "create pipes".to_owned();
+        let (stdout_end, stdout) = streams::output().context(context)?;
+        let (stderr_end, stderr) = streams::output().context(context)?;
         let request = Request::Attach { container: id.to_owned() };
-        let mut connection = self.ask(&request, &[stdout_end.as_raw_fd(), stderr_end.as_raw_fd()]).await?;
+        let mut connection = self.send_request(&request, &[stdout_end.as_raw_fd(), stderr_end.as_raw_fd()]).await?;
         drop((stdout_end, stderr_end));
         let (_, fds) = connection.reply().await?;
         let mut io = ExecIo { stdin: None, stdout: Some(stdout), stderr: Some(stderr), terminal: None };
@@ -261,29 +264,30 @@ impl Pod {
                 io.stdin = Some(Box::new(terminal.clone()));
                 io.terminal = Some(terminal);
             }
-            Some(input) => io.stdin = Some(streams::writer(input).context(made)?),
+            Some(input) => io.stdin = Some(streams::writer(input).context(context)?),
             None => {}
         }
-        Ok(Attached { io })
+        Ok(AttachSession { io })
     }
 
     /// Sends a signal to a container's first process, or to all of its processes.
     pub async fn signal(&self, id: &str, signal: i32, all: bool) -> Result<()> {
         let request = Request::Signal { container: id.to_owned(), signal, all };
-        self.ask(&request, &[]).await?.reply().await.map(drop)
+        self.send_request(&request, &[]).await?.reply().await.map(drop)
     }
 
-    /// From now on the pod ends with the result, and so with this process, however that ends.
-    pub async fn hold(&self) -> Result<Hold> {
-        let mut connection = self.ask(&Request::Hold, &[]).await?;
+    /// Ties the pod's lifetime to the returned guard, and so to this process, however it exits.
+    pub async fn hold(&self) -> Result<PodGuard> {
+        let mut connection = self.send_request(&Request::Hold, &[]).await?;
         connection.reply().await?;
-        Ok(Hold(connection))
+        Ok(PodGuard(connection))
     }
 
-    /// Lets the containers run until CLOCK_BOOTTIME reaches the deadline, or a later one set before; no agent is needed to enforce it. With `freeze` they are
-    /// frozen then, and resume on the next call with `freeze`. Otherwise they are killed for good.
+    /// Lets the containers run until CLOCK_BOOTTIME reaches the deadline, or a later one set earlier. The helper
+    /// enforces this without the agent. With `freeze` they are then frozen, and resume on the next call with `freeze`.
+    /// Otherwise they are killed permanently.
     pub async fn set_lease(&self, deadline_boottime_ms: u64, freeze: bool) -> Result<()> {
-        self.ask(&Request::Lease { deadline_boottime_ms, freeze }, &[]).await?.reply().await.map(drop)
+        self.send_request(&Request::Lease { deadline_boottime_ms, freeze }, &[]).await?.reply().await.map(drop)
     }
 
     /// Lets the containers run without a lease. A helper from before 0.2.0 cannot be given one again.
@@ -292,14 +296,14 @@ impl Pod {
         self.synced().await;
         match self.state() {
             PodState { lease: None, synced: true, .. } => self.set_lease(A_CENTURY_MS, false).await,
-            _ => self.ask(&Request::Release, &[]).await?.reply().await.map(drop),
+            _ => self.send_request(&Request::Release, &[]).await?.reply().await.map(drop),
         }
     }
 
-    /// Forgets an ended container: its files, control group and state. Its log stays.
+    /// Removes an exited container's files, cgroup and state, but not its log.
     pub async fn remove_container(&self, id: &str) -> Result<()> {
         let request = Request::Remove { container: id.to_owned() };
-        match self.ask(&request, &[]).await {
+        match self.send_request(&request, &[]).await {
             Ok(mut connection) => connection.reply().await.map(drop)?,
             Err(Error::HelperGone { .. }) => {}
             Err(error) => return Err(error),
@@ -313,35 +317,37 @@ impl Pod {
         .await
     }
 
-    /// Gives a running container other limits of CPU and memory. One of memory below what is used makes the kernel kill: look before.
+    /// Changes a running container's CPU and memory limits. A memory limit below current usage causes an OOM kill, so
+    /// check usage first.
     pub fn resize_container(&self, id: &str, resources: &Resources) -> Result<()> {
         self.container_cgroup(id).resize(resources)
     }
 
-    /// The same for the whole pod.
+    /// Changes the pod-level CPU and memory limits.
     pub fn resize(&self, resources: &Resources) -> Result<()> {
-        self.weigh(resources.cpu_shares)?;
+        self.set_cpu_shares(resources.cpu_shares)?;
         self.shared.config.cgroup.resize(resources)
     }
 
-    /// Tells its class what it weighs. Who has found it again must: the record knows of no resize.
-    pub fn weigh(&self, cpu_shares: u64) -> Result<()> {
+    /// Reports the pod's CPU shares to its QoS class. Must be called after recovery, because the record does not
+    /// include resizes.
+    pub fn set_cpu_shares(&self, cpu_shares: u64) -> Result<()> {
         let runtime = &self.shared.runtime;
-        runtime.classes.weigh(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
+        runtime.classes.set_cpu_shares(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
     }
 
-    /// False where its helper is of a version that gives containers no AppArmor profile.
-    pub fn knows_apparmor(&self) -> bool {
+    /// False if the helper is too old to apply AppArmor profiles.
+    pub fn supports_apparmor(&self) -> bool {
         self.shared.config.knows_apparmor
     }
 
-    /// Grows when a container, or another of its pod, is refused a process.
-    pub fn refused_forks(&self, id: &str) -> u64 {
-        self.container_cgroup(id).refused_forks().max(self.shared.config.cgroup.refused_forks())
+    /// Number of forks denied by the PID limit of the container or its pod.
+    pub fn denied_forks(&self, id: &str) -> u64 {
+        self.container_cgroup(id).denied_forks().max(self.shared.config.cgroup.denied_forks())
     }
 
-    /// More of one container than [`Pod::container_stats`] tells.
-    pub fn container_details(&self, id: &str) -> Details {
+    /// Statistics of one container beyond [`Pod::container_stats`].
+    pub fn container_details(&self, id: &str) -> DetailedStats {
         self.container_cgroup(id).details()
     }
 
@@ -350,19 +356,19 @@ impl Pod {
         self.container_cgroup(id).stats()
     }
 
-    /// CPU time that the pod has used since it was made, in microseconds: as long as it stays the same, none of its programs did anything.
+    /// Cumulative CPU time of the pod in microseconds. It is constant while the pod is idle.
     pub fn cpu_usage_us(&self) -> u64 {
         self.shared.config.cgroup.cpu_usage_us()
     }
 
-    /// CPU and memory of the whole pod.
+    /// CPU and memory usage of the pod.
     pub fn stats(&self) -> Stats {
         self.shared.config.cgroup.stats()
     }
 
-    /// Kills every process of the pod and ends its helper; the directory stays.
+    /// Kills every process of the pod and stops its helper; the directory remains.
     pub async fn stop(&self) -> Result<()> {
-        match self.ask(&Request::Stop, &[]).await {
+        match self.send_request(&Request::Stop, &[]).await {
             Ok(mut connection) => match connection.reply().await {
                 Ok(_) | Err(Error::HelperGone { .. }) => {}
                 Err(error) => return Err(error),
@@ -381,12 +387,12 @@ impl Pod {
         .await
     }
 
-    /// Ends the pod and removes every trace of it but its logs.
+    /// Stops the pod and removes everything except its logs.
     pub async fn delete(&self) -> Result<()> {
-        let _turn = self.shared.runtime.turns.take().await;
+        let _permit = self.shared.runtime.limiter.acquire().await;
         self.stop().await?;
-        // A weight that stays too high is no reason to keep a pod.
-        let _ = self.weigh(0);
+        // Failing to lower the class's weight must not block the deletion.
+        let _ = self.set_cpu_shares(0);
         self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).clear();
         let shared = self.shared.clone();
         blocking(move || {
@@ -407,11 +413,11 @@ impl Pod {
     }
 }
 
-/// Keeps a pod from ending, see [`Pod::hold`].
-pub struct Hold(#[expect(dead_code, reason = "it is open, which is all that counts")] Connection);
+/// Guard that stops the pod when dropped; see [`Pod::hold`].
+pub struct PodGuard(#[expect(dead_code, reason = "only needs to stay open")] Connection);
 
 /// Copies the helper's state into the pod's until either is gone.
-async fn follow(pod: std::sync::Weak<Shared>) {
+async fn watch_helper(pod: std::sync::Weak<Shared>) {
     let Some(shared) = pod.upgrade() else { return };
     let connection = Connection::request(&shared.config.spec.id, &shared.dir, &Request::Watch, &[]).await;
     drop(shared);
@@ -426,7 +432,7 @@ async fn follow(pod: std::sync::Weak<Shared>) {
     }
     let Some(shared) = pod.upgrade() else { return };
     shared.state.send_modify(|state| state.gone = true);
-    // A helper that ended by itself is reaped here; a deliberate stop has taken the child already.
+    // Reaps a helper that exited unexpectedly; `stop` has already taken the child otherwise.
     let child = shared.child.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(mut child) = child {
         let _ = tokio::task::spawn_blocking(move || child.wait()).await;
@@ -435,7 +441,7 @@ async fn follow(pod: std::sync::Weak<Shared>) {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::Helper(format!("a task of the runtime ended: {error}")))?
+    done.map_err(|error| Error::Helper(format!("a runtime task failed: {error}")))?
 }
 
 fn remove(dir: &Path) -> Result<()> {

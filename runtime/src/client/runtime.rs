@@ -1,4 +1,5 @@
-//! The handle on the runtime: makes pods, finds them again, sweeps what a dead owner left.
+//! Container runtime handle: creates pods, recovers them after a restart, and cleans up those left by a process that
+//! died.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,10 +13,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::classes::Classes;
+use super::limiter::ConcurrencyLimiter;
 use super::pod::Pod;
+use super::qos_classes::QosClasses;
 use super::shared::{Inner, RuntimeConfig, SPEC_FILE, kill_pod, read_json};
-use super::turns::Turns;
 use crate::cgroup::Cgroup;
 use crate::error::{Context, Error, Result, check_name, on};
 use crate::helper::{CONFIG_FILE, HelperConfig, PROGRAM};
@@ -24,9 +25,9 @@ use crate::private;
 use crate::spec::{ContainerSpec, PodSpec};
 use crate::sys;
 
-/// How long a new helper may take to make its namespaces.
+/// Time limit for a new helper to create its namespaces.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Where the runtime's control groups are, for a later sweep.
+/// Records the runtime's cgroups for a later sweep.
 const CGROUP_FILE: &str = "cgroup.json";
 /// Containers and images of one owner on one host. Cheap to clone.
 #[derive(Clone)]
@@ -34,21 +35,21 @@ pub struct Runtime {
     inner: Arc<Inner>,
 }
 
-/// A pod that an earlier process left.
-pub struct Recovered {
-    /// The pod; when it is not alive, only good for `delete`.
+/// A pod left by an earlier process.
+pub struct RecoveredPod {
+    /// The pod. If it is not alive, only `delete` is valid.
     pub pod: Pod,
-    /// Its helper answers and its containers are as they were.
+    /// Its helper is reachable and its containers are untouched.
     pub alive: bool,
-    /// The containers that it was given.
+    /// Its container specifications by id.
     pub containers: BTreeMap<String, ContainerSpec>,
 }
 
-/// A pod's directory, what its helper was told, and its containers.
-type Found = (PathBuf, HelperConfig, BTreeMap<String, ContainerSpec>);
+/// A pod's directory, helper configuration and containers.
+type StoredPod = (PathBuf, HelperConfig, BTreeMap<String, ContainerSpec>);
 
 impl Runtime {
-    /// Opens the directories (made when absent) and the control group. Needs root.
+    /// Opens the directories (created if missing) and the cgroup. Needs root.
     pub fn open(config: RuntimeConfig) -> Result<Runtime> {
         let pods = config.state_dir.join("pods");
         for dir in [&config.state_dir, &pods] {
@@ -56,26 +57,25 @@ impl Runtime {
         }
         let cgroup = Cgroup::parent(&config.cgroup_parent)?;
         let record = config.state_dir.join(CGROUP_FILE);
-        // Earlier ones stay listed: an owner that comes back elsewhere in the hierarchy leaves the old place to the sweep.
-        let mut places: Vec<Cgroup> = read_json(&record).unwrap_or_default();
-        if !places.contains(&cgroup) {
-            places.push(cgroup.clone());
+        // Earlier cgroups stay listed, so that the sweep removes them if the owner restarts elsewhere in the hierarchy.
+        let mut cgroups: Vec<Cgroup> = read_json(&record).unwrap_or_default();
+        if !cgroups.contains(&cgroup) {
+            cgroups.push(cgroup.clone());
         }
-        let text =
-            serde_json::to_vec(&places).map_err(io::Error::from).context(|| "write down the control group".into())?;
+        let text = serde_json::to_vec(&cgroups).map_err(io::Error::from).context(|| "record the cgroup".into())?;
         private::write(&record, &text).context(on("write", &record))?;
-        cgroup.child("helpers").make()?;
+        cgroup.child("helpers").create()?;
         let images = ImageStore::open(&config.image_dir, &config.insecure_registries)?;
-        let (turns, classes, huge_pages) = (Turns::default(), Classes::default(), cgroup.huge_pages());
-        Ok(Runtime { inner: Arc::new(Inner { config, images, cgroup, turns, classes, huge_pages }) })
+        let (turns, classes, huge_pages) = (ConcurrencyLimiter::default(), QosClasses::default(), cgroup.huge_pages());
+        Ok(Runtime { inner: Arc::new(Inner { config, images, cgroup, limiter: turns, classes, huge_pages }) })
     }
 
-    /// By their size, how many bytes of huge pages there are to give, as it was when this was opened. None without control groups of version 2.
+    /// Allocatable huge pages as (page size, bytes), read when the runtime was opened. Empty without cgroup v2.
     pub fn huge_pages(&self) -> &[(u64, u64)] {
         &self.inner.huge_pages
     }
 
-    /// Whether its control groups are of version 2.
+    /// Whether it uses cgroup v2.
     pub fn is_unified(&self) -> bool {
         self.inner.cgroup.unified
     }
@@ -95,21 +95,21 @@ impl Runtime {
         &self.inner.images
     }
 
-    /// Directory of a pod; nothing of it need exist.
+    /// Directory of a pod, which need not exist.
     pub fn pod_dir(&self, id: &str) -> PathBuf {
         self.inner.config.state_dir.join("pods").join(id)
     }
 
-    /// Makes a pod: its helper, namespaces and control group. A failure leaves nothing behind.
+    /// Creates a pod's helper, namespaces and cgroup. A failure leaves nothing behind.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<Pod> {
         check_name("pod id", &spec.id)?;
         if !spec.class.is_empty() {
             check_name("class", &spec.class)?;
         }
         let runtime = self.clone();
-        let _turn = self.inner.turns.take().await;
-        let made = tokio::task::spawn_blocking(move || runtime.create_pod_blocking(spec)).await;
-        let (config, child) = made.map_err(|error| Error::Helper(format!("make a pod: {error}")))??;
+        let _permit = self.inner.limiter.acquire().await;
+        let created = tokio::task::spawn_blocking(move || runtime.create_pod_blocking(spec)).await;
+        let (config, child) = created.map_err(|error| Error::Helper(format!("create a pod: {error}")))??;
         let dir = self.pod_dir(&config.spec.id);
         Ok(Pod::new(self.inner.clone(), dir, config, Some(child), true))
     }
@@ -121,13 +121,13 @@ impl Runtime {
                 return Err(Error::Invalid {
                     what: "pod id",
                     value: spec.id,
-                    why: "there is such a pod; recover or delete it first".into(),
+                    reason: "the pod already exists; recover or delete it first".into(),
                 });
             }
             result => result.context(on("make", &dir))?,
         }
-        let weigh = |spec: &PodSpec, shares| self.inner.classes.weigh(&self.inner.cgroup, spec, shares);
-        let class = weigh(&spec, spec.resources.cpu_shares).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
+        let set_shares = |spec: &PodSpec, shares| self.inner.classes.set_cpu_shares(&self.inner.cgroup, spec, shares);
+        let class = set_shares(&spec, spec.resources.cpu_shares).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
         let cgroup = class.child(&format!("pod-{}", spec.id));
         let config = HelperConfig {
             spec,
@@ -136,27 +136,27 @@ impl Runtime {
             knows_profiles: true,
             knows_apparmor: true,
         };
-        let made = self.launch(&dir, &config);
-        if made.is_err() {
-            let _ = weigh(&config.spec, 0);
+        let created = self.launch(&dir, &config);
+        if created.is_err() {
+            let _ = set_shares(&config.spec, 0);
             let _ = config.cgroup.destroy();
             let _ = fs::remove_dir_all(&dir);
         }
-        made.map(|child| (config, child))
+        created.map(|child| (config, child))
     }
 
     fn launch(&self, dir: &Path, config: &HelperConfig) -> Result<Child> {
-        // The record first: whoever follows an owner that was killed removes what it names.
+        // The record is written first, so that a successor can clean up if this process is killed.
         let file = dir.join(CONFIG_FILE);
         let text = serde_json::to_vec(config).map_err(io::Error::from).context(on("write", &file))?;
         private::write(&file, &text).context(on("write", &file))?;
-        config.cgroup.make()?;
+        config.cgroup.create()?;
         config.cgroup.limit(&config.spec.resources)?;
-        config.cgroup.hand_down()?;
+        config.cgroup.enable_controllers()?;
         let log_path = dir.join("helper.log");
         let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
         let log_too = log.try_clone().context(on("open", &log_path))?;
-        let (ours, theirs) = UnixStream::pair().context(|| "make a socket pair".into())?;
+        let (ours, theirs) = UnixStream::pair().context(|| "create a socket pair".into())?;
         let program = program()?;
         let mut child = Command::new(sys::fd_path(program))
             .arg0(PROGRAM)
@@ -168,41 +168,41 @@ impl Runtime {
             .stderr(Stdio::from(log_too))
             .spawn()
             .context(|| format!("start the helper of pod {}", config.spec.id))?;
-        let answer = ready(ours);
-        if answer.is_err() {
+        let readiness = wait_ready(ours);
+        if readiness.is_err() {
             let _ = child.kill();
             let _ = child.wait();
         }
-        answer.map(|()| child)
+        readiness.map(|()| child)
     }
 
-    /// Every pod in the state directory, alive or not. Containers of dead ones are killed here and now.
-    pub async fn recover(&self) -> Result<Vec<Recovered>> {
+    /// Recovers every pod in the state directory, alive or not. Containers of dead pods are killed immediately.
+    pub async fn recover(&self) -> Result<Vec<RecoveredPod>> {
         let runtime = self.clone();
         let found = tokio::task::spawn_blocking(move || runtime.find_pods()).await;
-        let found = found.map_err(|error| Error::Helper(format!("look for pods: {error}")))??;
-        // At the same time: the lease of one pod does not wait for another's helper that is stopped.
+        let found = found.map_err(|error| Error::Helper(format!("list pods: {error}")))??;
+        // Runs concurrently, so that a stopped helper does not delay another pod's lease renewal.
         let revive = |one| {
             let runtime = self.clone();
             tokio::spawn(async move { runtime.revive(one).await })
         };
         let mut pods = Vec::new();
         for one in found.into_iter().map(revive).collect::<Vec<_>>() {
-            pods.push(one.await.map_err(|error| Error::Helper(format!("look at a pod: {error}")))?);
+            pods.push(one.await.map_err(|error| Error::Helper(format!("recover a pod: {error}")))?);
         }
         Ok(pods)
     }
 
-    /// The pod with this id, if this runtime's directory knows it: for a caller that lost its handle. Nothing else is looked at.
-    pub async fn recover_pod(&self, id: &str) -> Option<Recovered> {
+    /// Recovers only the pod with this id, if it is in the state directory. For a caller that lost its handle.
+    pub async fn recover_pod(&self, id: &str) -> Option<RecoveredPod> {
         let dir = self.pod_dir(id);
         let config = read_json::<HelperConfig>(&dir.join(CONFIG_FILE))?;
         let containers = containers_in(&dir);
         Some(self.revive((dir, config, containers)).await)
     }
 
-    /// A handle on a pod that was found; what is left of a dead one is ended first.
-    async fn revive(&self, (dir, config, containers): Found) -> Recovered {
+    /// Creates the handle for a stored pod, first killing what is left of a dead one.
+    async fn revive(&self, (dir, config, containers): StoredPod) -> RecoveredPod {
         let alive = crate::wire::connect(&dir).is_ok();
         if !alive {
             kill_pod(&dir, &config);
@@ -212,14 +212,14 @@ impl Runtime {
         if alive {
             pod.synced().await;
         }
-        Recovered { pod, alive, containers }
+        RecoveredPod { pod, alive, containers }
     }
 
-    fn find_pods(&self) -> Result<Vec<Found>> {
+    fn find_pods(&self) -> Result<Vec<StoredPod>> {
         let mut found = Vec::new();
         for dir in directories(&self.inner.config.state_dir.join("pods"))? {
             let Some(config) = read_json::<HelperConfig>(&dir.join(CONFIG_FILE)) else {
-                // Made, but nothing started in it yet.
+                // The directory was created, but nothing was started.
                 let _ = fs::remove_dir_all(&dir);
                 continue;
             };
@@ -229,7 +229,7 @@ impl Runtime {
         Ok(found)
     }
 
-    /// Removes what a runtime that is gone left of its pods: processes, control groups, the whole state directory. Images stay.
+    /// Removes the processes, cgroups and state directory left by a runtime that has exited. Images remain.
     pub fn sweep(state_dir: &Path) -> Result<()> {
         for dir in directories(&state_dir.join("pods")).unwrap_or_default() {
             if let Some(config) = read_json::<HelperConfig>(&dir.join(CONFIG_FILE)) {
@@ -255,7 +255,7 @@ fn containers_in(pod_dir: &Path) -> BTreeMap<String, ContainerSpec> {
     specs.map(|spec| (spec.id.clone(), spec)).collect()
 }
 
-/// The sealed copy of this program that helpers run; made once a process.
+/// The sealed copy of this program that helpers run; created once per process.
 fn program() -> Result<&'static OwnedFd> {
     static PROGRAM_FILE: OnceLock<OwnedFd> = OnceLock::new();
     if let Some(file) = PROGRAM_FILE.get() {
@@ -265,8 +265,8 @@ fn program() -> Result<&'static OwnedFd> {
     Ok(PROGRAM_FILE.get_or_init(|| file))
 }
 
-/// Waits for the helper's `R`, or its reason.
-fn ready(channel: UnixStream) -> Result<()> {
+/// Waits for the helper to report `R` (ready) or an error.
+fn wait_ready(channel: UnixStream) -> Result<()> {
     channel.set_read_timeout(Some(READY_TIMEOUT)).context(|| "wait for the helper".into())?;
     let mut text = Vec::new();
     let mut chunk = [0u8; 1024];
@@ -283,8 +283,8 @@ fn ready(channel: UnixStream) -> Result<()> {
         }
     }
     match text.split_first() {
-        Some((b'E', why)) => Err(Error::Helper(String::from_utf8_lossy(why).into_owned())),
-        _ => Err(Error::Helper("the helper ended at once; does main call maybe_run_helper first?".into())),
+        Some((b'E', reason)) => Err(Error::Helper(String::from_utf8_lossy(reason).into_owned())),
+        _ => Err(Error::Helper("the helper exited immediately; does main call maybe_run_helper first?".into())),
     }
 }
 

@@ -1,10 +1,11 @@
-//! What the handles of one runtime share: where it keeps things, and how a pod is read and ended by what is on record.
+//! Container runtime configuration and state shared by all handles, and functions that read or kill a pod from its
+//! on-disk records.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::classes::Classes;
-use super::turns::Turns;
+use super::limiter::ConcurrencyLimiter;
+use super::qos_classes::QosClasses;
 use crate::cgroup::Cgroup;
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::image::ImageStore;
@@ -12,16 +13,16 @@ use crate::image::ImageStore;
 /// A container's specification in its directory.
 pub(super) const SPEC_FILE: &str = "spec.json";
 
-/// Where a runtime keeps things.
+/// Directories, cgroup and registry settings of a runtime.
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
-    /// Records, sockets and writable layers of pods; may be lost with a reboot. One runtime a directory.
+    /// Records, sockets and writable layers of pods; need not survive a reboot. One runtime per directory.
     pub state_dir: PathBuf,
-    /// Images and their layers. On the same or another disk, but one that can carry overlays.
+    /// Images and their layers, on any file system that supports overlayfs.
     pub image_dir: PathBuf,
     /// Name of the cgroup that holds everything created here; see [`Cgroup::parent`].
     pub cgroup_parent: String,
-    /// Registries (`host:port`) that are spoken to without TLS, beside localhost.
+    /// Registries (`host:port`) accessed without TLS, in addition to localhost.
     pub insecure_registries: Vec<String>,
 }
 
@@ -29,17 +30,17 @@ pub(super) struct Inner {
     pub config: RuntimeConfig,
     pub images: ImageStore,
     pub cgroup: Cgroup,
-    pub turns: Turns,
-    pub classes: Classes,
+    pub limiter: ConcurrencyLimiter,
+    pub classes: QosClasses,
     pub huge_pages: Vec<(u64, u64)>,
 }
 
-/// Ends a pod without its helper's help.
+/// Kills a pod without involving its helper.
 pub(super) fn kill_pod(dir: &Path, config: &HelperConfig) {
     if let Some(record) = read_json::<HelperRecord>(&dir.join(RECORD_FILE))
         && record.alive()
     {
-        // SAFETY: kill takes no pointers; boot id and start time say that the process is the one that we started.
+        // SAFETY: kill takes no pointers; boot id and start time confirm that this is the process we started.
         unsafe { libc::kill(record.pid, libc::SIGKILL) };
     }
     config.cgroup.kill_children();

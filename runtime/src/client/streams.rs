@@ -1,4 +1,5 @@
-//! Input and output of programs in containers: pipes or a terminal, straight from the kernel, past the helper.
+//! Client-side I/O streams of exec and attach sessions: pipes or a terminal, connected directly to the container and
+//! bypassing the pod's shim process.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -15,24 +16,24 @@ use crate::error::{Error, Result};
 use crate::sys;
 use crate::wire::Reply;
 
-/// Bytes out of a program.
+/// A program's output stream.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
-/// Bytes into a program.
+/// A program's input stream.
 pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// The streams of one program. Dropping `stdin` is the end of its input.
+/// The streams of one program. Dropping `stdin` sends EOF.
 pub struct ExecIo {
     /// None when the program has no input.
     pub stdin: Option<Writer>,
-    /// Output; with a terminal, errors too.
+    /// Standard output; includes standard error with a terminal.
     pub stdout: Option<Reader>,
-    /// Errors; none with a terminal.
+    /// Standard error; `None` with a terminal.
     pub stderr: Option<Reader>,
     /// Changes the size of the terminal, if there is one.
     pub terminal: Option<Terminal>,
 }
 
-/// A program that joined a container. Dropping it kills the program, if it still runs, and everything in its session.
+/// An exec session in a container. Dropping it kills the program, if it still runs, and every process in its session.
 pub struct ExecSession {
     /// Its streams, to be taken.
     pub io: ExecIo,
@@ -40,12 +41,12 @@ pub struct ExecSession {
 }
 
 impl ExecSession {
-    /// Its streams; none are left.
+    /// Moves the streams out of the session.
     pub fn take_io(&mut self) -> ExecIo {
         std::mem::replace(&mut self.io, ExecIo { stdin: None, stdout: None, stderr: None, terminal: None })
     }
 
-    /// Its exit code: 0 to 255, or 128 + the number of the signal that ended it.
+    /// Waits for the exit code: 0 to 255, or 128 + the signal number.
     pub async fn wait(&mut self) -> Result<i32> {
         loop {
             if let (Reply::Exited { code }, _) = self.connection.reply().await? {
@@ -55,9 +56,9 @@ impl ExecSession {
     }
 }
 
-/// A container's own streams, from the moment of attaching on.
-pub struct Attached {
-    /// As for a joined program.
+/// The streams of a container's main process, from the time of attaching.
+pub struct AttachSession {
+    /// As for an exec session.
     pub io: ExecIo,
 }
 
@@ -68,13 +69,13 @@ pub struct Terminal(Arc<AsyncFd<OwnedFd>>);
 impl Terminal {
     pub(super) fn new(master: OwnedFd) -> io::Result<Terminal> {
         sys::set_nonblocking(master.as_raw_fd())?;
-        // SAFETY: the descriptor is owned by the registration and always answers with the same number, so it cannot be closed
-        // or exchanged while it is registered.
+        // SAFETY: the registration owns the descriptor, whose number never changes, so it cannot be closed or replaced
+        // while registered.
         let registered = unsafe { AsyncFd::register(master) }?;
         Ok(Terminal(Arc::new(registered)))
     }
 
-    /// Tells the program how many characters its window has.
+    /// Sets the terminal's window size.
     pub fn resize(&self, columns: u16, rows: u16) -> Result<()> {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the size outlives the call and has the type that TIOCSWINSZ takes.
@@ -99,7 +100,7 @@ impl AsyncRead for Terminal {
                     buffer.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                // What a terminal says when its last user went away.
+                // A terminal returns EIO once its slave side is closed.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) => return Poll::Ready(Err(error)),
                 Err(_) => {}
@@ -139,7 +140,7 @@ impl ExecIo {
     }
 }
 
-/// A pipe out of which the agent reads; the other end is for the helper.
+/// A pipe that the agent reads; the write end is for the helper.
 pub(super) fn output() -> io::Result<(OwnedFd, Reader)> {
     let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
     Ok((write, Box::new(pipe::Receiver::from_owned_fd(read)?)))

@@ -1,60 +1,63 @@
-//! Who is attached to a container, and what each is still owed.
+//! Clients attached to a container's output, with buffering and backpressure.
 //!
-//! A client reads at its own speed and loses nothing: while one is owed bytes of a stream, that stream is not read, and the container waits as it does on any pipe that
-//! is full. A client that takes nothing at all for [`STALL`] is no longer there for the container's sake, and is let go.
+//! A client reads at its own pace and loses nothing: while it has pending bytes of a stream, that stream is not read,
+//! and the container blocks as on any full pipe. A client that reads nothing for [`STALL`] is disconnected so that the
+//! container can continue.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
-/// How long a client may take nothing while it is owed something.
+/// How long a client with pending output may read nothing.
 pub const STALL: Duration = Duration::from_secs(30);
 
 /// One attached client.
-pub struct Attached {
-    /// Copies of the container's output and errors go in here.
+pub struct AttachedClient {
+    /// Write ends of the client's stdout and stderr pipes.
     ends: [OwnedFd; 2],
-    owed: [Vec<u8>; 2],
-    /// When it last took something, or was owed nothing.
-    moved: Instant,
+    pending: [Vec<u8>; 2],
+    /// When it last read something or had nothing pending.
+    last_progress: Instant,
 }
 
-impl Attached {
-    /// `ends` do not block.
-    pub fn new(ends: [OwnedFd; 2]) -> Attached {
-        Attached { ends, owed: Default::default(), moved: Instant::now() }
+impl AttachedClient {
+    /// `ends` must be non-blocking.
+    pub fn new(ends: [OwnedFd; 2]) -> AttachedClient {
+        AttachedClient { ends, pending: Default::default(), last_progress: Instant::now() }
     }
 
-    /// Whether bytes of this side (0 output, 1 errors) wait for the client.
-    pub fn is_owed(&self, side: usize) -> bool {
-        !self.owed[side].is_empty()
+    /// Whether this side (0 stdout, 1 stderr) has pending bytes.
+    pub fn has_pending(&self, side: usize) -> bool {
+        !self.pending[side].is_empty()
     }
 
-    /// The descriptors that should be waited for until they take more.
+    /// The descriptors to poll for writability.
     pub fn waiting(&self) -> impl Iterator<Item = RawFd> {
-        (0..2).filter(|side| self.is_owed(*side)).map(|side| self.ends[side].as_raw_fd())
+        (0..2).filter(|side| self.has_pending(*side)).map(|side| self.ends[side].as_raw_fd())
     }
 
-    /// Gives bytes of a side. False: the client is gone.
-    pub fn give(&mut self, side: usize, bytes: &[u8]) -> bool {
-        if self.owed.iter().all(Vec::is_empty) {
-            self.moved = Instant::now();
+    /// Queues and writes bytes for one side. Returns false if the client has disconnected.
+    pub fn send(&mut self, side: usize, bytes: &[u8]) -> bool {
+        if self.pending.iter().all(Vec::is_empty) {
+            self.last_progress = Instant::now();
         }
-        self.owed[side].extend_from_slice(bytes);
-        self.pay(side)
+        self.pending[side].extend_from_slice(bytes);
+        self.flush(side)
     }
 
-    /// Gives what is owed, as far as the client takes it. False: the client is gone, or has taken nothing for too long.
-    pub fn pay_all(&mut self) -> bool {
-        self.pay(0) && self.pay(1) && (self.owed.iter().all(Vec::is_empty) || self.moved.elapsed() < STALL)
+    /// Writes as many pending bytes as possible. Returns false if the client has disconnected or stalled.
+    pub fn flush_all(&mut self) -> bool {
+        self.flush(0)
+            && self.flush(1)
+            && (self.pending.iter().all(Vec::is_empty) || self.last_progress.elapsed() < STALL)
     }
 
-    fn pay(&mut self, side: usize) -> bool {
-        while self.is_owed(side) {
-            match nix::unistd::write(&self.ends[side], &self.owed[side]) {
+    fn flush(&mut self, side: usize) -> bool {
+        while self.has_pending(side) {
+            match nix::unistd::write(&self.ends[side], &self.pending[side]) {
                 Ok(0) => return false,
                 Ok(count) => {
-                    self.owed[side].drain(..count);
-                    self.moved = Instant::now();
+                    self.pending[side].drain(..count);
+                    self.last_progress = Instant::now();
                 }
                 Err(nix::errno::Errno::EAGAIN) => return true,
                 Err(nix::errno::Errno::EINTR) => {}
@@ -77,29 +80,29 @@ mod tests {
         (read.into(), write)
     }
 
-    /// More than a pipe holds, to a client that reads late: all of it arrives, in order.
+    /// A client that reads late gets more than a pipe holds, complete and in order.
     #[test]
     fn a_slow_client_loses_nothing() {
         let ((mut out, a), (_err, b)) = (pair(), pair());
-        let mut client = Attached::new([a, b]);
+        let mut client = AttachedClient::new([a, b]);
         let sent: Vec<u8> = (0..300_000u32).map(|n| (n % 251) as u8).collect();
-        assert!(client.give(0, &sent) && client.is_owed(0) && !client.is_owed(1));
+        assert!(client.send(0, &sent) && client.has_pending(0) && !client.has_pending(1));
         assert_eq!(client.waiting().count(), 1);
         let mut got = vec![0; sent.len()];
         let mut at = 0;
         while at < got.len() {
             at += out.read(&mut got[at..]).unwrap();
-            assert!(client.pay_all());
+            assert!(client.flush_all());
         }
-        assert!(got == sent && !client.is_owed(0));
+        assert!(got == sent && !client.has_pending(0));
     }
 
     #[test]
-    fn a_client_that_is_gone_is_let_go() {
+    fn drops_disconnected_client() {
         let ((out, a), (_err, b)) = (pair(), pair());
-        let mut client = Attached::new([a, b]);
-        assert!(client.give(0, b"x"));
+        let mut client = AttachedClient::new([a, b]);
+        assert!(client.send(0, b"x"));
         drop(out);
-        assert!(!client.give(0, b"x"));
+        assert!(!client.send(0, b"x"));
     }
 }

@@ -1,4 +1,5 @@
-//! Children before they run their program: how they are forked, and how they speak with the helper.
+//! Process forking in the helper (the per-pod shim): the fork itself, the socket on which a child reports its status
+//! until `exec`, and the pause process.
 
 use std::fs;
 use std::io::{self, Write};
@@ -31,17 +32,17 @@ pub fn fork_into(pid_namespace: Option<i32>, flags: libc::c_int) -> io::Result<l
     result
 }
 
-/// What a child said on its channel.
+/// A message from a child on its channel.
 #[derive(Default)]
 pub struct Packet {
     /// A terminal's master.
     pub fd: Option<OwnedFd>,
-    /// Why the program does not run.
+    /// The reason the program failed to start.
     pub error: Option<String>,
 }
 
 impl Packet {
-    /// False when nothing is there yet. The end of the channel is an empty packet.
+    /// Returns false if no packet is available yet. EOF counts as an empty packet.
     pub fn read(&mut self, channel: &OwnedFd) -> bool {
         let mut bytes = [0u8; 4096];
         let mut space = nix::cmsg_space!([RawFd; 1]);
@@ -55,7 +56,7 @@ impl Packet {
         let count = message.bytes;
         for control in message.cmsgs().into_iter().flatten() {
             if let ControlMessageOwned::ScmRights(fds) = control {
-                // SAFETY: the kernel just made the descriptor for us.
+                // SAFETY: the kernel just created the descriptor for this process.
                 self.fd = fds.first().map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) });
             }
         }
@@ -66,9 +67,9 @@ impl Packet {
     }
 }
 
-/// The first process of a shared PID namespace: it adopts and reaps, and does nothing else.
+/// Starts PID 1 of a shared PID namespace, which only reaps orphans.
 ///
-/// Containers see it in `/proc`, so it gives up the host's files and privileges before any of them starts.
+/// Containers see it in `/proc`, so it drops access to the host's files and its privileges before any of them starts.
 pub fn pause(pod_dir: &Path) -> io::Result<i32> {
     let empty = pod_dir.join("empty");
     fs::create_dir_all(&empty)?;
@@ -77,7 +78,7 @@ pub fn pause(pod_dir: &Path) -> io::Result<i32> {
     if pid == 0 {
         if let Err(error) = confine_pause(&empty, theirs.as_raw_fd()) {
             let _ = write!(&theirs, "{error}");
-            // SAFETY: ends this process at once; destructors and buffers belong to the parent.
+            // SAFETY: exits immediately; destructors and buffers belong to the parent.
             unsafe { libc::_exit(1) }
         }
         drop(theirs);

@@ -1,11 +1,11 @@
-//! A container as its helper sees it: the process, its pipes, its log and who is attached.
+//! A container's state inside the helper (the per-pod shim process): its process, pipes, log and attached clients.
 
 use std::fs;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
-use super::attached::Attached;
+use super::attached::AttachedClient;
 use super::channel::{channel, fork_into};
 use super::init::{self, Stdio};
 use super::logs::{LINE_BYTES_MAX, Log, Stream};
@@ -14,32 +14,31 @@ use crate::spec::{ContainerState, Phase, PodSpec};
 use crate::sys;
 use crate::wire::StartRequest;
 
-/// One container.
 pub struct Container {
     pub request: StartRequest,
     pub state: ContainerState,
-    /// Where the child reports until its program runs.
+    /// The child's status channel, open until its program runs.
     pub channel: Option<OwnedFd>,
     /// The connection that waits for the start.
     pub waiter: Option<u64>,
     pub outputs: Vec<Output>,
-    /// What keeps the container's input open.
+    /// Holds the container's stdin open.
     pub stdin: Option<OwnedFd>,
     pub master: Option<OwnedFd>,
     log: Option<Log>,
-    attached: Vec<Attached>,
+    attached: Vec<AttachedClient>,
 }
 
-/// One stream that comes out of a container.
+/// One output stream of a container.
 pub struct Output {
-    /// None once the stream ended; the place stays, so that indices hold.
+    /// `None` after EOF; the entry remains so that indices stay valid.
     fd: Option<fs::File>,
     stream: Stream,
     pending: Vec<u8>,
 }
 
 impl Output {
-    /// The descriptor to wait for, while the stream lasts.
+    /// The descriptor to poll, until EOF.
     pub fn raw(&self) -> Option<RawFd> {
         self.fd.as_ref().map(AsRawFd::as_raw_fd)
     }
@@ -109,7 +108,7 @@ impl Container {
         })
     }
 
-    /// The terminal's master arrived: it is input and output at once.
+    /// Stores the terminal's master, which serves as both input and output.
     pub fn set_master(&mut self, master: OwnedFd) -> io::Result<()> {
         sys::set_nonblocking(master.as_raw_fd())?;
         let copy = master.try_clone()?;
@@ -118,32 +117,33 @@ impl Container {
         Ok(())
     }
 
-    /// Whether an output must wait until attached clients have taken what they are owed of it.
-    pub fn is_held(&self, index: usize) -> bool {
+    /// Whether an output is paused until attached clients have read its pending bytes.
+    pub fn is_backpressured(&self, index: usize) -> bool {
         let side = self.outputs.get(index).map(|output| usize::from(output.stream == Stream::Stderr));
-        side.is_some_and(|side| self.attached.iter().any(|client| client.is_owed(side)))
+        side.is_some_and(|side| self.attached.iter().any(|client| client.has_pending(side)))
     }
 
-    /// Descriptors of attached clients that are owed something.
-    pub fn owing(&self) -> impl Iterator<Item = RawFd> {
-        self.attached.iter().flat_map(Attached::waiting)
+    /// Descriptors of attached clients with pending output.
+    pub fn pending_fds(&self) -> impl Iterator<Item = RawFd> {
+        self.attached.iter().flat_map(AttachedClient::waiting)
     }
 
-    /// Gives attached clients what they are owed; those that are gone, or take nothing, are let go.
-    pub fn pay(&mut self) {
-        self.attached.retain_mut(Attached::pay_all);
+    /// Flushes pending output to attached clients, and drops disconnected or stalled ones.
+    pub fn flush_clients(&mut self) {
+        self.attached.retain_mut(AttachedClient::flush_all);
         let over = self.outputs.iter().all(|output| output.fd.is_none());
         if over && self.channel.is_none() {
             self.attached.retain(|client| client.waiting().next().is_some());
         }
     }
 
-    /// Reads what is there, logs and copies it. An output that is held waits, unless the container has ended (`last`): then a pipe holds no more than a little.
+    /// Reads available output, logs it and copies it to clients. Backpressure is ignored once the container has exited
+    /// (`last`), because a pipe holds only a bounded amount.
     pub fn pump(&mut self, index: usize, last: bool) {
         let mut buffer = [0u8; LINE_BYTES_MAX];
-        // Bounded, so that one talkative container does not starve the others.
+        // Bounded, so that one noisy container does not starve the others.
         for _ in 0..16 {
-            if !last && self.is_held(index) {
+            if !last && self.is_backpressured(index) {
                 return;
             }
             let Some(output) = self.outputs.get_mut(index) else { return };
@@ -153,12 +153,12 @@ impl Container {
                 Ok(count) => (count, false),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // A terminal whose last user went away answers EIO.
+                // A terminal returns EIO once its slave side is closed.
                 Err(_) => (0, true),
             };
             let bytes = &buffer[..count];
             let side = usize::from(output.stream == Stream::Stderr);
-            self.attached.retain_mut(|client| client.give(side, bytes));
+            self.attached.retain_mut(|client| client.send(side, bytes));
             if let Some(log) = &mut self.log {
                 output.pending.extend_from_slice(bytes);
                 if let Err(error) = log.drain(output.stream, &mut output.pending, end) {
@@ -169,7 +169,7 @@ impl Container {
             if end {
                 output.fd = None;
                 if self.outputs.iter().all(|output| output.fd.is_none()) {
-                    // Who is owed nothing has heard everything.
+                    // Clients with nothing pending have received everything.
                     self.attached.retain(|client| client.waiting().next().is_some());
                 }
                 return;
@@ -177,23 +177,23 @@ impl Container {
         }
     }
 
-    /// Everything that the ended process left in its pipes.
+    /// Reads what the exited process left in its pipes.
     pub fn drain_outputs(&mut self) {
         (0..self.outputs.len()).for_each(|index| self.pump(index, true));
     }
 
-    /// Adds the ends of a client that only hears.
-    pub fn tell(&mut self, ends: [OwnedFd; 2]) -> io::Result<()> {
+    /// Attaches an output-only client.
+    pub fn attach_output(&mut self, ends: [OwnedFd; 2]) -> io::Result<()> {
         for end in &ends {
             sys::set_nonblocking(end.as_raw_fd())?;
         }
-        self.attached.push(Attached::new(ends));
+        self.attached.push(AttachedClient::new(ends));
         Ok(())
     }
 
-    /// Adds a client's ends; gives what the client writes to.
+    /// Attaches a client and returns the descriptor for its input.
     pub fn attach(&mut self, ends: [OwnedFd; 2]) -> io::Result<Option<OwnedFd>> {
-        self.tell(ends)?;
+        self.attach_output(ends)?;
         if let Some(master) = &self.master {
             return master.try_clone().map(Some);
         }
@@ -203,7 +203,7 @@ impl Container {
         self.stdin.as_ref().map(OwnedFd::try_clone).transpose()
     }
 
-    /// Forgets input, and attached clients that are owed nothing, once the container ended.
+    /// After the container exits, closes its stdin and drops clients with nothing pending.
     pub fn close(&mut self) {
         self.attached.retain(|client| client.waiting().next().is_some());
         self.stdin = None;

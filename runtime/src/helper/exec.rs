@@ -1,4 +1,4 @@
-//! A program that joins a running container, and the connection that asked for it.
+//! Exec: a process started in a running container, tied to the connection that requested it.
 
 use std::fs;
 use std::io;
@@ -7,22 +7,22 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use super::channel::{channel, fork_into};
 use super::container::Container;
 use super::init;
-use super::users::Users;
+use super::user_namespace::UserNamespace;
 use crate::spec::{ExecSpec, PodSpec};
 use crate::sys;
 
-/// How often a session is looked through for processes that were forked meanwhile.
+/// Maximum number of scans of a session for newly forked processes.
 const KILL_ROUNDS_MAX: usize = 16;
 
-/// One joined program.
+/// One exec process.
 pub struct Exec {
     pub pid: i32,
-    /// The container that it joined.
+    /// The container that it runs in.
     pub container: String,
     pub connection: u64,
     pub channel: Option<OwnedFd>,
     pub master: Option<OwnedFd>,
-    pub answered: bool,
+    pub replied: bool,
 }
 
 impl Exec {
@@ -31,7 +31,7 @@ impl Exec {
         spec: &ExecSpec,
         container: &Container,
         pod: &PodSpec,
-        users: Option<&Users>,
+        users: Option<&UserNamespace>,
         stdio: init::Stdio,
         connection: u64,
     ) -> io::Result<Exec> {
@@ -39,7 +39,7 @@ impl Exec {
         let own_pids = !pod.host_pid;
         let pid = fork_into(own_pids.then_some(container.state.pid), 0)?;
         if pid == 0 {
-            // The mount namespace is entered by the container's number in the helper's /proc, which is still here.
+            // The mount namespace is entered by the container's PID in the helper's /proc, which is still mounted here.
             let request = &container.request;
             let mut program = spec.clone();
             if program.cwd.is_empty() {
@@ -62,16 +62,16 @@ impl Exec {
             connection,
             channel: Some(ours),
             master: None,
-            answered: false,
+            replied: false,
         })
     }
 
-    /// Kills the program and everything in its session: what it started ends with it, unless it began a session of its own as daemons do.
+    /// Kills the program and every process in its session. Daemons that started a new session survive.
     pub fn kill(&self, container: Option<&Container>) {
-        // SAFETY: our own child, not reaped yet, so the number is still its.
+        // SAFETY: this is our child and is not reaped yet, so the PID has not been reused.
         unsafe { libc::kill(self.pid, libc::SIGKILL) };
         let Some(container) = container else { return };
-        // A process may fork between the look and the kill; its child is found in the next round.
+        // A process may fork between the scan and the kill; the next round finds its child.
         for _ in 0..KILL_ROUNDS_MAX {
             let pids = container.request.cgroup.pids().into_iter();
             let members: Vec<i32> = pids.filter(|pid| *pid != self.pid && session_of(*pid) == Some(self.pid)).collect();
@@ -79,14 +79,16 @@ impl Exec {
                 return;
             }
             for pid in members {
-                // SAFETY: kill takes no pointers; the process was in the container's group and this session a moment ago.
+                // SAFETY: kill takes no pointers; the process was in the container's group and this session a moment
+                // ago.
                 unsafe { libc::kill(pid, libc::SIGKILL) };
             }
         }
     }
 }
 
-/// The session of a process that has not ended (proc(5), the sixth field of `stat`, counted after the name, which may hold anything).
+/// The session of a live process (proc(5), sixth field of `stat`, counted from the end of the name, which may contain
+/// anything).
 fn session_of(pid: i32) -> Option<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();

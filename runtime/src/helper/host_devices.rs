@@ -1,6 +1,7 @@
 //! Copies the host's device nodes into the `/dev` of a privileged container, as runc does.
 //!
-//! Binding the host's `/dev` instead would leave every mount point below it, such as `/dev/termination-log`, on the host.
+//! Binding the host's `/dev` instead would leave every mount point below it, such as `/dev/termination-log`, on the
+//! host.
 
 use std::fs::{self, DirEntry, File};
 use std::io;
@@ -10,10 +11,11 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-/// Directories of `/dev` on which the container mounts file systems of its own.
+/// Directories of `/dev` on which the container mounts separate file systems.
 const OWN: [&str; 3] = ["pts", "shm", "mqueue"];
 
-/// Recreates the device nodes, symbolic links and directories of `host` in `container`. Names that exist there are skipped.
+/// Recreates the device nodes, symbolic links and directories of `host` in `container`. Names that exist there are
+/// skipped.
 pub fn copy(host: &Path, container: &Path) -> io::Result<()> {
     for entry in fs::read_dir(host)?.flatten() {
         let target = container.join(entry.file_name());

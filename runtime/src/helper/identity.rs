@@ -1,4 +1,4 @@
-//! Who a container's process is and what it may do: user and groups by the image's own files, capabilities, no_new_privs.
+//! Container process credentials: user and groups resolved from the image's files, capabilities and no_new_privs.
 
 use std::fs;
 use std::io::{self, Read};
@@ -12,7 +12,7 @@ use nix::unistd::{Gid, Uid, getresgid, getresuid, setgroups, setresgid, setresui
 use crate::spec::Security;
 use crate::sys;
 
-/// What Docker grants by default; the set that images are written for.
+/// Docker's default capabilities, which images expect.
 const DEFAULT: [Capability; 14] = [
     Capability::CAP_CHOWN,
     Capability::CAP_DAC_OVERRIDE,
@@ -30,13 +30,14 @@ const DEFAULT: [Capability; 14] = [
     Capability::CAP_AUDIT_WRITE,
 ];
 
-/// The largest user or group id, as in Kubernetes. The kernel takes 4294967295 for "leave unchanged", which would mean root.
+/// The largest user or group id, as in Kubernetes. The kernel takes 4294967295 for "leave unchanged", which would mean
+/// root.
 const ID_MAX: u32 = i32::MAX as u32;
 
-/// Bytes of an image's passwd(5) or group(5): tens of thousands of users.
+/// Size limit for an image's passwd(5) or group(5), enough for tens of thousands of users.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// A user as the kernel knows one.
+/// A resolved user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,
@@ -59,16 +60,16 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
     let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 6);
     let entry = entries().find(|fields| fields[0] == wanted || fields[2] == wanted);
     let number = |text: &str| text.parse::<u32>().ok();
-    let uid = number(&wanted)
-        .or_else(|| entry.as_ref().and_then(|fields| number(fields[2])))
-        .ok_or_else(|| format!("the image's /etc/passwd has no user {wanted:?}; name one that it has, or a number"))?;
+    let uid = number(&wanted).or_else(|| entry.as_ref().and_then(|fields| number(fields[2]))).ok_or_else(|| {
+        format!("the image's /etc/passwd has no user {wanted:?}; use an existing name or a numeric id")
+    })?;
     let groups_of = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 3);
     let gid = match (security.gid, group_name.filter(|_| security.uid.is_none())) {
         (Some(gid), _) => gid,
         (None, Some(name)) => number(name)
             .or_else(|| groups_of().find(|fields| fields[0] == name).and_then(|fields| number(fields[2])))
             .ok_or_else(|| {
-                format!("the image's /etc/group has no group {name:?}; name one that it has, or a number")
+                format!("the image's /etc/group has no group {name:?}; use an existing name or a numeric id")
             })?,
         (None, None) => entry.as_ref().and_then(|fields| number(fields[3])).unwrap_or(0),
     };
@@ -94,8 +95,8 @@ pub fn resolve_here(security: &Security) -> Result<User, String> {
     resolve(security, &account_file("/etc/passwd")?, &account_file("/etc/group")?)
 }
 
-/// A file of the image that names users or groups; empty when there is none. An image may have put anything in its place: a
-/// pipe that nobody writes to, or a file without end.
+/// Reads the image's passwd or group file; empty if it is missing. The image is untrusted, so the path may be a FIFO
+/// without a writer or an endless file.
 fn account_file(path: &str) -> Result<String, String> {
     let fail = |error: io::Error| format!("read {path} of the image: {error}");
     let root = fs::File::open("/").map_err(fail)?;
@@ -121,7 +122,7 @@ fn account_file(path: &str) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The capability set that a specification comes to.
+/// The capability set that results from a specification.
 pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
     if security.privileged {
         return Ok(caps::all());
@@ -132,7 +133,7 @@ pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
             return Ok(caps::all().into_iter().collect());
         }
         let full = if upper.starts_with("CAP_") { upper } else { format!("CAP_{upper}") };
-        full.parse().map(|cap| vec![cap]).map_err(|_| format!("there is no capability {name:?} (see capabilities(7))"))
+        full.parse().map(|cap| vec![cap]).map_err(|_| format!("unknown capability {name:?} (see capabilities(7))"))
     };
     let mut set: CapsHashSet = DEFAULT.into_iter().collect();
     let (drop_all, drops): (Vec<_>, Vec<_>) =
@@ -151,8 +152,8 @@ pub fn capabilities(security: &Security) -> Result<CapsHashSet, String> {
     Ok(set)
 }
 
-/// First half, as root: takes what is not in `set` out of the bounding set, so that no program gets it back.
-pub fn bound(set: &CapsHashSet) -> Result<(), String> {
+/// First step, as root: removes everything outside `set` from the bounding set, so that no program can regain it.
+pub fn limit_bounding_set(set: &CapsHashSet) -> Result<(), String> {
     for cap in caps::all() {
         if !set.contains(&cap) && caps::has_cap(None, CapSet::Bounding, cap).unwrap_or(false) {
             caps::drop(None, CapSet::Bounding, cap).map_err(|error| format!("drop {cap}: {error}"))?;
@@ -161,14 +162,15 @@ pub fn bound(set: &CapsHashSet) -> Result<(), String> {
     Ok(())
 }
 
-/// Second half: becomes the user with exactly the capabilities of `set` that the host has.
+/// Second step: switches to the user with exactly the capabilities of `set` that the host has.
 pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
     let fail = |what: &str, error: io::Error| format!("{what}: {error}");
     let groups: Vec<Gid> = user.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
     setgroups(&groups).map_err(|error| fail("set supplemental groups", error.into()))?;
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     setresgid(gid, gid, gid).map_err(|error| fail("set the group", error.into()))?;
-    // Kept over the change of user, then cut down to the set: a non-root program loses them at exec anyway.
+    // Capabilities are preserved across the user change, then reduced to the set. A non-root program loses them at exec
+    // anyway.
     nix::sys::prctl::set_keepcaps(true).map_err(|error| fail("keep capabilities", error.into()))?;
     setresuid(uid, uid, uid).map_err(|error| fail("set the user", error.into()))?;
     let users = getresuid().map_err(|error| fail("read the user", error.into()))?;

@@ -1,10 +1,10 @@
-//! From `clone` to `exec`: what a new process does to itself before it becomes the container's program.
+//! Container process setup between `clone` and `exec`.
 //!
-//! It runs in the helper's child, alone, and tells its parent over a packet socket: `T` with a terminal's master, `E` with
-//! the reason of a failure. The socket closes by itself when the program starts. The order matters: control groups
-//! before the root is left, mounts before rights are dropped, the filter before the user changes (unless no_new_privs
-//! lets it come last), and the death signal after, since a change of user clears it. A profile of one's own comes right before
-//! `exec`: it was written for the program, and need allow nothing of all this.
+//! It runs in the helper's single-threaded child and reports to the parent over a packet socket: `T` with a terminal's
+//! master, or `E` with an error. The socket closes on exec. The order matters: cgroups before the root changes, mounts
+//! before privileges are dropped, the seccomp filter before the user changes (unless no_new_privs lets it come last),
+//! and the parent death signal afterwards, since a user change clears it. A custom seccomp profile is installed right
+//! before `exec`, because it was written for the program and need not allow any of this setup.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -19,17 +19,17 @@ use nix::sys::stat::Mode;
 
 use super::identity;
 use super::sandbox::Sandbox;
-use super::users::{self, Users};
+use super::user_namespace::{self, UserNamespace};
 use super::{devices, mounts, seccomp};
 use crate::profile::SeccompProfile;
 use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security, merge_env};
 use crate::sys;
 use crate::wire::{self, StartRequest};
 
-/// The file mode creation mask with which programs begin, as with other runtimes (OCI runtime specification, `user.umask`).
+/// The initial umask of programs, as in other runtimes (OCI runtime specification, `user.umask`).
 const UMASK: libc::mode_t = 0o022;
 
-/// A process's own ends of its three pipes; none when it gets a terminal.
+/// The child's ends of its three pipes; `None` with a terminal.
 pub type Stdio = Option<[OwnedFd; 3]>;
 
 /// Becomes the first process of a container.
@@ -44,56 +44,64 @@ pub fn container(
     let spec = &request.spec;
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
-    let outer = if sandbox.users.is_some() { &without_the_host(request)? } else { request };
+    let outer = if sandbox.users.is_some() { &without_host_access(request)? } else { request };
     let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
     let filtered = !any_device
         && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
-    unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make a control group namespace: {error}"))?;
-    // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
+    unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("create a cgroup namespace: {error}"))?;
+    // Lowering it below the host's value needs a capability that a nested host may lack. Failure only affects the OOM
+    // kill order.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
     apparmor(&spec.security)?;
-    // The filter does not bind who looks in through `/proc`: without the right to make device files, those of an image stay inert.
+    // The filter does not apply to processes that enter through `/proc`, so without CAP_MKNOD the image's device files
+    // stay `nodev`.
     let makes_devices = identity::capabilities(&spec.security)?.contains(&caps::Capability::CAP_MKNOD);
     mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && makes_devices && sandbox.users.is_none())?;
     if let Some(users) = &sandbox.users {
         enter_users(users, &spec.security, &stdio)?;
-        // A copy that belongs to the pod's users: they may add to it, and the kernel locks all that is there (mount_namespaces(7)).
+        // Creates a copy owned by the pod's user namespace: it may add mounts, and the kernel locks the existing ones
+        // (mount_namespaces(7)).
         unshare(CloneFlags::CLONE_NEWNS).map_err(|error| format!("lock the mounts: {error}"))?;
     }
     let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
     become_program(spec, &joined, &pod.hostname, stdio, channel)
 }
 
-/// What is mounted for a container with users of its own. Its privileges are those of the pod's root: devices and control groups stay the host's.
-fn without_the_host(request: &StartRequest) -> Result<StartRequest, String> {
+/// Adjusts the request for a container in a user namespace. It is privileged only within the pod, so it gets no access
+/// to host devices or cgroups.
+fn without_host_access(request: &StartRequest) -> Result<StartRequest, String> {
     let mut request = request.clone();
     let security = &mut request.spec.security;
     security.unmasked_proc |= std::mem::take(&mut security.privileged);
     for mount in &mut request.spec.mounts {
         if mount.bidirectional {
-            return Err(format!("no mount below {} can leave a container with users of its own", mount.target));
+            return Err(format!(
+                "mounts below {} cannot propagate out of a container with a user namespace",
+                mount.target
+            ));
         }
         mount.devices = false;
     }
     Ok(request)
 }
 
-/// Leaves the host's users, and takes the pipes along.
-pub fn enter_users(users: &Users, security: &Security, stdio: &Stdio) -> Result<(), String> {
-    stdio.iter().flatten().for_each(|end| own(end.as_raw_fd(), users.root, users.root));
+/// Enters the pod's user namespace, first transferring ownership of the pipes.
+pub fn enter_users(users: &UserNamespace, security: &Security, stdio: &Stdio) -> Result<(), String> {
+    stdio.iter().flatten().for_each(|end| chown_pipe(end.as_raw_fd(), users.root, users.root));
     users.enter().map_err(|error| format!("enter the pod's user namespace: {error}"))?;
     let user = identity::resolve_here(security)?;
-    match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= users::IDS) {
-        Some(id) => {
-            Err(format!("there is no user or group {id} in a pod with users of its own; take one below {}", users::IDS))
-        }
+    match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= user_namespace::IDS) {
+        Some(id) => Err(format!(
+            "user or group {id} is outside the pod's user namespace; use an id below {}",
+            user_namespace::IDS
+        )),
         None => Ok(()),
     }
 }
 
-/// The second half, also for a program that joins a container: terminal, directory, environment, rights, `exec`.
+/// The second stage, shared with exec: terminal, working directory, environment, privileges, `exec`.
 pub fn become_program(
     spec: &ContainerSpec,
     program: &ExecSpec,
@@ -107,8 +115,8 @@ pub fn become_program(
     match stdio {
         Some(ends) => {
             for (end, target) in ends.iter().zip(0..) {
-                own(end.as_raw_fd(), user.uid, user.gid);
-                onto(end.as_raw_fd(), target)?;
+                chown_pipe(end.as_raw_fd(), user.uid, user.gid);
+                dup_onto(end.as_raw_fd(), target)?;
             }
         }
         None => terminal(&user, program.window, channel)?,
@@ -117,7 +125,7 @@ pub fn become_program(
     enter_working_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
     let env = environment(spec, program, &user, hostname);
     restore_signals()?;
-    let profile = drop_rights(security, &user)?;
+    let profile = drop_privileges(security, &user)?;
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set the death signal: {error}"))?;
     // Close-on-exec is too late: the program or its interpreter could be named as /proc/self/fd/N.
     // SAFETY: only `execve` or `fail` follows, and they use nothing but the channel.
@@ -125,22 +133,24 @@ pub fn become_program(
     execute(&program.args, &env, profile)
 }
 
-/// This process still has the host's privileges, so the path must not follow the links in `/proc` to other processes' files.
+/// This process still has the host's privileges, so the path must not follow the links in `/proc` to other processes'
+/// files.
 fn enter_working_dir(path: &str) -> io::Result<()> {
     let root = fs::File::open("/")?;
-    let dir = sys::make_in_root(root.as_raw_fd(), Path::new(path), sys::Make::Dir)?;
+    let dir = sys::create_in_root(root.as_raw_fd(), Path::new(path), sys::EntryKind::Dir)?;
     Ok(nix::unistd::fchdir(&dir)?)
 }
 
-/// Gives the filter that is still to be installed.
-fn drop_rights<'a>(security: &'a Security, user: &identity::User) -> Result<Option<&'a SeccompProfile>, String> {
+/// Drops privileges. Returns the custom seccomp profile that remains to be installed.
+fn drop_privileges<'a>(security: &'a Security, user: &identity::User) -> Result<Option<&'a SeccompProfile>, String> {
     let mut set = identity::capabilities(security)?;
     let filtered = !security.privileged && !security.seccomp_unconfined;
     let profile = security.seccomp_profile.as_ref().filter(|_| filtered);
     let filtered = filtered && profile.is_none();
-    identity::bound(&set)?;
+    identity::limit_bounding_set(&set)?;
     if profile.is_some() && !security.no_new_privileges {
-        // Installing takes it. It is neither in the bounding set nor inheritable, so `exec` is its end (capabilities(7)).
+        // Installing the profile needs this capability. It is neither in the bounding set nor inheritable, so `exec`
+        // drops it (capabilities(7)).
         set.insert(caps::Capability::CAP_SYS_ADMIN);
     }
     if filtered && !security.no_new_privileges {
@@ -174,9 +184,9 @@ fn environment(
     merge_env(defaults.chain(spec.env.iter().cloned()).chain(program.env.iter().cloned()))
 }
 
-/// So that a program of another user can open `/dev/stdout`, as images that log there do.
-fn own(fd: RawFd, uid: u32, gid: u32) {
-    // SAFETY: plain fchown on a descriptor that the caller holds; refused for files that are not ours, which is fine.
+/// Changes a pipe's owner, so that a non-root program can open `/dev/stdout`, as images that log there do.
+fn chown_pipe(fd: RawFd, uid: u32, gid: u32) {
+    // SAFETY: plain fchown on a descriptor that the caller holds; it fails harmlessly for files that we do not own.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
         let pipe =
@@ -187,7 +197,7 @@ fn own(fd: RawFd, uid: u32, gid: u32) {
     }
 }
 
-fn onto(fd: RawFd, target: RawFd) -> Result<(), String> {
+fn dup_onto(fd: RawFd, target: RawFd) -> Result<(), String> {
     // SAFETY: dup2 onto the standard descriptors of a process that is about to exec.
     sys::check(unsafe { libc::dup2(fd, target) } as libc::c_long)
         .map(drop)
@@ -217,7 +227,7 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((master, unsafe { OwnedFd::from_raw_fd(slave as RawFd) }))
 }
 
-/// Opens a terminal of the container's own devpts, hands its master to the parent and makes it the controlling one.
+/// Opens a terminal in the container's devpts, sends its master to the parent and makes it the controlling terminal.
 fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd) -> Result<(), String> {
     let (master, slave) = open_terminal().map_err(|error| format!("open a terminal: {error}"))?;
     if let Some((columns, rows)) = window {
@@ -228,20 +238,21 @@ fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd
     }
     // SAFETY: as above, on the slave; the process leads a session without a terminal.
     sys::check(unsafe { libc::ioctl(slave.as_raw_fd(), libc::TIOCSCTTY, 0) } as libc::c_long)
-        .map_err(|error| format!("take the terminal: {error}"))?;
+        .map_err(|error| format!("set the controlling terminal: {error}"))?;
     // SAFETY: plain fchown; failing leaves root as the owner.
     unsafe { libc::fchown(slave.as_raw_fd(), user.uid, 5) };
-    (0..3).try_for_each(|target| onto(slave.as_raw_fd(), target))?;
+    (0..3).try_for_each(|target| dup_onto(slave.as_raw_fd(), target))?;
     wire::send(channel.as_raw_fd(), b"T", &[master.as_raw_fd()])
         .map(drop)
-        .map_err(|error| format!("hand over the terminal: {error}"))
+        .map_err(|error| format!("send the terminal to the helper: {error}"))
 }
 
-/// Names the profile that holds from `exec` on. While `/proc` is still the host's: a container may have put anything in its place.
+/// Sets the AppArmor profile that applies from `exec` on. Must run while `/proc` is still the host's, because a
+/// container may replace it.
 fn apparmor(security: &Security) -> Result<(), String> {
     let Some(name) = &security.apparmor_profile else { return Ok(()) };
     fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {name}"))
-        .map_err(|error| format!("take the AppArmor profile {name:?}: {error}"))
+        .map_err(|error| format!("apply the AppArmor profile {name:?}: {error}"))
 }
 
 fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
@@ -254,7 +265,7 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
         "stack" => Resource::RLIMIT_STACK,
         "fsize" => Resource::RLIMIT_FSIZE,
         other => {
-            return Err(format!("there is no limit {other:?}; known are nofile, nproc, core, memlock, stack, fsize"));
+            return Err(format!("unknown limit {other:?}; expected one of nofile, nproc, core, memlock, stack, fsize"));
         }
     };
     setrlimit(resource, limit.soft, limit.hard).map_err(|error| format!("set the limit {}: {error}", limit.name))
@@ -263,7 +274,7 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
 /// The helper blocks and ignores signals that a program expects to find at their defaults.
 fn restore_signals() -> Result<(), String> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: the default action is no code of ours.
+    // SAFETY: the default action runs no handler code.
     unsafe { sigaction(Signal::SIGPIPE, &default) }.map_err(|error| format!("restore signals: {error}"))?;
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
         .map_err(|error| format!("restore signals: {error}"))
@@ -271,7 +282,7 @@ fn restore_signals() -> Result<(), String> {
 
 fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompProfile>) -> Result<Infallible, String> {
     let Some(program) = args.first().filter(|program| !program.is_empty()) else {
-        return Err("there is no command: give one, or use an image that has an entry point".into());
+        return Err("no command specified: set one, or use an image with an entrypoint".into());
     };
     let text = |text: &str| sys::cstring(text).map_err(|error| format!("{text:?}: {error}"));
     let argv: Vec<CString> = args.iter().map(|arg| text(arg)).collect::<Result<_, _>>()?;
@@ -284,7 +295,7 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
         if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
     let pointers = |all: &[CString]| all.iter().map(|one| one.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
     let (arguments, variables) = (pointers(&argv), pointers(&envp));
-    // From here on not even memory is asked for, unless it fails.
+    // Nothing is allocated from here on, except on failure.
     if let Some(profile) = profile {
         profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
     }
@@ -299,20 +310,22 @@ fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompPr
     }
     match worst {
         nix::Error::ENOENT if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
-        error => Err(format!("exec: {program:?}: {}", words(error))),
+        error => Err(format!("exec: {program:?}: {}", describe_exec_error(error))),
     }
 }
 
-fn words(error: nix::Error) -> String {
+fn describe_exec_error(error: nix::Error) -> String {
     match error {
         nix::Error::ENOENT => "no such file or directory (or its loader is missing from the image)".into(),
         nix::Error::EACCES => "permission denied".into(),
-        nix::Error::ENOEXEC => "exec format error: it was built for another machine, or lacks a #! line".into(),
+        nix::Error::ENOEXEC => {
+            "exec format error: the program was built for another architecture, or lacks a #! line".into()
+        }
         error => error.desc().to_lowercase(),
     }
 }
 
-/// Joins an existing container: its control groups, then its namespaces.
+/// Joins an existing container's cgroups, then its namespaces.
 pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
     let open = |name: &str| {
@@ -329,10 +342,10 @@ pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
     Ok(())
 }
 
-/// Reports a failure to the parent and ends, without running anything of the parent's.
+/// Reports a failure to the parent and exits without running the parent's exit handlers.
 pub fn fail(channel: &OwnedFd, error: &str) -> ! {
     let text = &error.as_bytes()[..error.len().min(4000)];
     let _: io::Result<usize> = wire::send(channel.as_raw_fd(), &[b"E", text].concat(), &[]);
-    // SAFETY: ends this process at once; destructors and buffers belong to the parent.
+    // SAFETY: exits immediately; destructors and buffers belong to the parent.
     unsafe { libc::_exit(128) }
 }

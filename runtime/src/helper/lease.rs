@@ -1,9 +1,10 @@
-//! A pod's fencing lease in its helper: the containers run until a deadline, and are then frozen or killed.
+//! Enforces a pod's fencing lease in its shim process: the containers run until a deadline, and are then frozen or
+//! killed so that a replacement can start safely.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use super::warden::Warden;
+use super::watchdog::Watchdog;
 use crate::cgroup::Cgroup;
 use crate::spec::LeaseState;
 use crate::sys;
@@ -14,10 +15,10 @@ enum Phase {
     Armed {
         deadline_ms: u64,
         freeze: bool,
-        warden: Warden,
+        watchdog: Watchdog,
     },
     Frozen,
-    /// For good.
+    /// Permanent.
     Killed,
 }
 
@@ -62,7 +63,7 @@ impl Lease {
     }
 
     fn expire(&mut self) {
-        // This ends the warden, so that it cannot freeze the containers after a later renewal.
+        // This stops the watchdog, so that it cannot freeze the containers after a later renewal.
         let freeze = matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
         match freeze && self.pod.freeze_children(true).is_ok() {
             true => self.freezes += 1,
@@ -77,9 +78,9 @@ impl Lease {
 
     /// See [`Request::Lease`](crate::wire::Request::Lease).
     pub fn renew(&mut self, mut new_ms: u64, new_freeze: bool) -> io::Result<()> {
-        if let Phase::Armed { deadline_ms, freeze, warden } = &mut self.phase {
+        if let Phase::Armed { deadline_ms, freeze, watchdog } = &mut self.phase {
             new_ms = new_ms.max(*deadline_ms);
-            match warden.renew(new_ms, new_freeze) {
+            match watchdog.renew(new_ms, new_freeze) {
                 true => (*deadline_ms, *freeze) = (new_ms, new_freeze),
                 false => self.expire(),
             }
@@ -94,10 +95,10 @@ impl Lease {
             // The request was delayed for longer than its lease lasts.
             Phase::Frozen if new_ms <= sys::boottime_ms() => return Ok(()),
             Phase::Frozen | Phase::Released => {
-                // Thawed first: a warden that finds the deadline passed must have the last word.
+                // Thaws first, so that a watchdog that finds the deadline passed takes effect last.
                 self.release();
-                let warden = Warden::begin(&self.pod, new_ms, new_freeze).inspect_err(|_| self.kill())?;
-                self.phase = Phase::Armed { deadline_ms: new_ms, freeze: new_freeze, warden };
+                let watchdog = Watchdog::start(&self.pod, new_ms, new_freeze).inspect_err(|_| self.kill())?;
+                self.phase = Phase::Armed { deadline_ms: new_ms, freeze: new_freeze, watchdog };
             }
         }
         // A time of zero would disarm the timer.

@@ -1,5 +1,5 @@
-//! Container logs on disk, in the format that Kubernetes' container runtime interface fixes: one line a line, each with a
-//! time, the stream and `F` (a full line) or `P` (a part of one). When a file is full, older ones move up by a number.
+//! Container log files in the CRI format, with rotation. Each line has a timestamp, the stream, and `F` (full) or `P`
+//! (partial). When a file is full, older ones are renumbered.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use crate::spec::LogSpec;
 
-/// A longer line is cut into parts.
+/// Longer lines are split into partial lines.
 pub const LINE_BYTES_MAX: usize = 16 * 1024;
 
-/// Which pipe a line came from.
+/// The output stream of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     Stdout,
@@ -18,7 +18,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Stream::Stdout => "stdout",
             Stream::Stderr => "stderr",
@@ -26,7 +26,7 @@ impl Stream {
     }
 }
 
-/// The files of one container.
+/// The log files of one container.
 pub struct Log {
     spec: LogSpec,
     file: File,
@@ -34,7 +34,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Goes on with the file when there is one.
+    /// Opens the log, appending to an existing file.
     pub fn open(spec: &LogSpec) -> io::Result<Log> {
         if let Some(dir) = spec.path.parent() {
             fs::create_dir_all(dir)?;
@@ -44,7 +44,7 @@ impl Log {
         Ok(Log { spec: spec.clone(), file, bytes })
     }
 
-    /// Takes the whole lines out of `pending` (and all of it at the end of a stream) and writes them with one call.
+    /// Removes the complete lines from `pending` (everything at the end of a stream) and writes them in one call.
     pub fn drain(&mut self, stream: Stream, pending: &mut Vec<u8>, end: bool) -> io::Result<()> {
         let time = timestamp(std::time::SystemTime::now());
         let mut out = Vec::with_capacity(pending.len() + 64);
@@ -57,7 +57,7 @@ impl Log {
                 None if end => (rest.len(), rest.len(), 'P'),
                 None => break,
             };
-            write!(out, "{time} {} {tag} ", stream.word())?;
+            write!(out, "{time} {} {tag} ", stream.as_str())?;
             out.extend_from_slice(&rest[..take]);
             out.push(b'\n');
             start += skip;
@@ -101,7 +101,8 @@ pub fn timestamp(time: std::time::SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:09}Z", since.subsec_nanos())
 }
 
-/// The date of a day counted from 1970-01-01, in the proleptic Gregorian calendar: years begin in March, so that the leap day is the last.
+/// Converts days since 1970-01-01 to a proleptic Gregorian date. Years are counted from March, so that the leap day
+/// comes last.
 fn civil(day: i64) -> (i64, i64, i64) {
     let day = day + 719_468;
     let era = day.div_euclid(146_097);

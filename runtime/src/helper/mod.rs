@@ -1,8 +1,8 @@
-//! The helper process of a pod: parent and subreaper of its containers, alive as long as the pod.
+//! The per-pod helper (shim) process: parent and subreaper of the pod's containers.
 //!
-//! It is this binary under the name `skiff-pod`, run from a sealed memory file, so that all helpers share their text
-//! and an upgrade of the file on disk touches none. It has one thread: between `clone` and `exec` a child may do
-//! anything. It outlives whoever started it: a session and a control group of its own, and no pipe to lose.
+//! It is this binary under the name `skiff-pod`, run from a sealed memfd, so all helpers share their text pages and
+//! upgrading the file on disk affects none. It is single-threaded, so a child may do anything between `clone` and
+//! `exec`. It outlives its parent: it has a separate session and cgroup, and depends on no pipe.
 
 mod attached;
 mod channel;
@@ -19,8 +19,8 @@ mod record;
 mod sandbox;
 mod seccomp;
 mod server;
-mod users;
-mod warden;
+mod user_namespace;
+mod watchdog;
 
 use std::fs;
 use std::io::{self, Write};
@@ -35,22 +35,22 @@ use crate::spec::PodSpec;
 use crate::{sys, sysctl};
 pub use record::{HelperConfig, HelperRecord, RECORD_FILE, SHM_DIR};
 
-/// The name under which the binary is a helper.
+/// The `argv[0]` that makes the binary run as a helper.
 pub const PROGRAM: &str = "skiff-pod";
-/// The pod's specification and places, written before the helper starts.
+/// The pod's specification and cgroups, written before the helper starts.
 pub const CONFIG_FILE: &str = "pod.json";
 
 /// Soft and hard `RLIMIT_NOFILE` of containers: the kernel's default for `fs.nr_open`.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
-/// In a pod's own network namespace any user may serve any port and send echo requests, as with other runtimes: who is in
-/// there owns all of it. A pod's own parameters are set after these.
-fn open_network(spec: &PodSpec) -> [(&'static str, &'static str); 2] {
+/// Default sysctls of a pod's network namespace: as in other runtimes, any user may bind any port and send ICMP echo
+/// requests, since the namespace is private. The pod's sysctls are applied afterwards.
+fn default_network_sysctls(spec: &PodSpec) -> [(&'static str, &'static str); 2] {
     let groups = if spec.user_ranges.is_some() { "0 65535" } else { "0 2147483647" };
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups)]
 }
 
-/// Becomes a pod's helper when the program was started as one; returns at once otherwise. Call it first in `main`,
+/// Runs as a pod's helper if the program was started as one; otherwise returns immediately. Call it first in `main`,
 /// before any thread exists.
 pub fn maybe_run_helper() {
     let name = std::env::args_os().next().unwrap_or_default();
@@ -59,30 +59,31 @@ pub fn maybe_run_helper() {
     }
 }
 
-/// The helper's life. `argv[1]` is the pod's directory; descriptor 0 is where it says that it is ready, or why not.
+/// Entry point of the helper. `argv[1]` is the pod's directory; readiness or a startup error is reported on descriptor
+/// 0.
 pub fn helper_main() -> ! {
     // SAFETY: descriptor 0 was given to this process for this purpose, and nothing has taken it.
     let ready = unsafe { OwnedFd::from_raw_fd(0) };
     let dir = PathBuf::from(std::env::args_os().nth(1).unwrap_or_default());
     let code = match prepare(&dir) {
         Ok(server) => {
-            say(ready, "");
+            report_startup(ready, "");
             server.run()
         }
         Err(error) => {
             eprintln!("{error}");
-            say(ready, &error.to_string());
+            report_startup(ready, &error.to_string());
             1
         }
     };
     std::process::exit(code)
 }
 
-/// `R` or `E` and the reason on the channel, which then becomes /dev/null.
-fn say(ready: OwnedFd, error: &str) {
+/// Writes `R`, or `E` and the error, to the channel, then replaces it with /dev/null.
+fn report_startup(ready: OwnedFd, error: &str) {
     let mut channel = fs::File::from(ready);
-    let word = if error.is_empty() { "R".to_owned() } else { format!("E{error}") };
-    let _ = channel.write_all(word.as_bytes());
+    let message = if error.is_empty() { "R".to_owned() } else { format!("E{error}") };
+    let _ = channel.write_all(message.as_bytes());
     if let Ok(null) = fs::OpenOptions::new().read(true).write(true).open("/dev/null") {
         // SAFETY: dup2 onto the descriptor that `channel` owns; it closes the socket in the same step.
         unsafe { libc::dup2(null.as_raw_fd(), channel.as_raw_fd()) };
@@ -95,35 +96,35 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     let text = fs::read(&file).context(on("read", &file))?;
     let config: HelperConfig = serde_json::from_slice(&text).map_err(io::Error::from).context(on("read", &file))?;
     let spec = &config.spec;
-    // What is forked here enters containers before it runs their programs: until then nobody in there may look into it, by
-    // ptrace or through /proc/PID/fd (PR_SET_DUMPABLE in prctl(2); the program that is run is ordinary again).
+    // Children forked here enter containers before they exec. Until then, container processes must not inspect them by
+    // ptrace or /proc/PID/fd (PR_SET_DUMPABLE in prctl(2); exec resets the flag).
     nix::sys::prctl::set_dumpable(false).context(|| "hide the helper from its containers".into())?;
-    // What the helper itself writes (logs) is for root and its group; its containers begin with the usual mask again.
+    // Files that the helper writes (logs) are readable only by root and its group. Containers get the usual umask.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o027));
     nix::unistd::setsid().context(|| "start a session for the helper".into())?;
     nix::sys::prctl::set_name(c"skiff-pod").context(|| "name the helper".into())?;
     nix::sys::prctl::set_child_subreaper(true).context(|| "become a subreaper".into())?;
-    // Losing the helper loses the pod; where the host permits it, the kernel takes others first.
+    // Losing the helper loses the pod, so the OOM killer should pick other processes first, if the host permits.
     let _ = fs::write("/proc/self/oom_score_adj", "-998");
     config.helper_cgroup.enter()?;
     set_open_files_limit().context(|| "set the limit of open files".into())?;
 
     let host_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the host's mount namespace".into())?.into();
-    unshare(CloneFlags::CLONE_NEWNS).context(|| format!("make the namespaces of pod {} (this needs root)", spec.id))?;
+    unshare(CloneFlags::CLONE_NEWNS).context(|| format!("create the namespaces of pod {} (requires root)", spec.id))?;
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
         .context(|| "detach the helper's mounts".into())?;
     let users = match &spec.user_ranges {
-        Some(ranges) => Some(own_users(spec, ranges)?),
-        None => namespaces(spec).map(|()| None)?,
+        Some(ranges) => Some(create_user_namespace(spec, ranges)?),
+        None => create_namespaces(spec).map(|()| None)?,
     };
     if !spec.host_ipc {
         let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
         tmpfs(&dir.join(SHM_DIR), bytes, 0o1777, 0)?;
         users
             .iter()
-            .try_for_each(|users| users.give(&dir.join(SHM_DIR)))
-            .context(on("hand over the shared memory in", dir))?;
+            .try_for_each(|users| users.chown_to_root(&dir.join(SHM_DIR)))
+            .context(on("change the owner of the shared memory in", dir))?;
     }
     for volume in &spec.tmpfs {
         tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes)?;
@@ -143,25 +144,25 @@ fn set_open_files_limit() -> nix::Result<()> {
     })
 }
 
-fn own_users(spec: &PodSpec, ranges: &Path) -> Result<users::Users> {
+fn create_user_namespace(spec: &PodSpec, ranges: &Path) -> Result<user_namespace::UserNamespace> {
     if spec.host_network || spec.host_ipc || spec.host_pid {
-        let why = "with users of its own it can share neither network, IPC nor processes with the host".into();
-        return Err(crate::Error::Invalid { what: "pod", value: spec.id.clone(), why });
+        let reason = "a pod with a user namespace cannot use the host's network, IPC or PID namespace".into();
+        return Err(crate::Error::Invalid { what: "pod", value: spec.id.clone(), reason });
     }
-    users::Users::new(ranges, &spec.id, || namespaces(spec))
-        .context(on("make a user namespace with a range of", ranges))
+    user_namespace::UserNamespace::new(ranges, &spec.id, || create_namespaces(spec))
+        .context(on("create a user namespace with an id range from", ranges))
 }
 
-/// Makes and sets up the namespaces of network, IPC and host name.
-fn namespaces(spec: &PodSpec) -> Result<()> {
+/// Creates and configures the network, IPC and UTS namespaces.
+fn create_namespaces(spec: &PodSpec) -> Result<()> {
     let mut flags = CloneFlags::CLONE_NEWUTS;
     flags.set(CloneFlags::CLONE_NEWNET, !spec.host_network);
     flags.set(CloneFlags::CLONE_NEWIPC, !spec.host_ipc);
-    unshare(flags).context(|| format!("make the namespaces of pod {}", spec.id))?;
+    unshare(flags).context(|| format!("create the namespaces of pod {}", spec.id))?;
     if !spec.host_network {
         loopback_up().context(|| "bring up the pod's loopback interface".into())?;
-        // Best effort: a kernel that lacks one of them gives programs without rights a little less.
-        for (name, value) in open_network(spec) {
+        // Best effort: on a kernel without one of them, unprivileged programs can only do slightly less.
+        for (name, value) in default_network_sysctls(spec) {
             let _ = fs::write(Path::new("/proc/sys/net/ipv4").join(name), value);
         }
     }
@@ -169,14 +170,15 @@ fn namespaces(spec: &PodSpec) -> Result<()> {
         nix::unistd::sethostname(&spec.hostname).context(|| format!("set the host name {:?}", spec.hostname))?;
     }
     for (name, value) in &spec.sysctls {
-        let refused = |why| crate::Error::Invalid { what: "kernel parameter", value: name.clone(), why };
-        let file = sysctl::file(name, spec.host_network, spec.host_ipc).map_err(refused)?;
+        let invalid = |reason| crate::Error::Invalid { what: "kernel parameter", value: name.clone(), reason };
+        let file = sysctl::file(name, spec.host_network, spec.host_ipc).map_err(invalid)?;
         fs::write(&file, value).context(|| format!("set the kernel parameter {name} to {value:?}"))?;
     }
     Ok(())
 }
 
-/// Makes a directory a mount that passes on what is mounted below it. The host hears nothing of it: the helper's mounts are its slaves.
+/// Makes a directory a shared mount. Nothing propagates to the host, because the helper's mounts are slaves of the
+/// host's.
 fn share(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir).context(on("make", dir))?;
     let none: Option<&str> = None;
@@ -192,7 +194,7 @@ fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64) -> Result<()> 
         if page_bytes == 0 { ("tmpfs", String::new()) } else { ("hugetlbfs", format!(",pagesize={page_bytes}")) };
     let options = format!("mode={mode:o}{size}{pages}");
     mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
-        .context(|| format!("mount a memory file system on {}", dir.display()))
+        .context(|| format!("mount tmpfs on {}", dir.display()))
 }
 
 fn loopback_up() -> io::Result<()> {

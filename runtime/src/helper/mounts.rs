@@ -1,9 +1,9 @@
-//! A container's file system, made inside its own mount namespace: overlay, kernel file systems, devices, volumes.
+//! Container root file system setup in its mount namespace: overlay, kernel file systems, devices and volumes.
 //!
-//! Everything that is mounted here vanishes with the namespace, so nothing can leak on the host. Paths inside the root
-//! are resolved without leaving it, because an image may contain any symbolic link, and once only: what is mounted gets all
-//! its attributes before it is attached, to a descriptor, so that no rename in between leads elsewhere. The few nodes of `/dev` are the host's, bound
-//! one by one. Other device files are inert, but for those among the container's own files where a device filter is in force.
+//! All mounts disappear with the namespace, so none can leak on the host. An image may contain any symbolic link, so
+//! paths are resolved within the root, and only once: a mount gets all its attributes first and is then attached to a
+//! descriptor, so a concurrent rename cannot redirect it. The few nodes in `/dev` are bind-mounted from the host one by
+//! one. Other device files are `nodev`, except among the container's own files when a device filter is active.
 
 use std::fs;
 use std::io;
@@ -16,11 +16,11 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 
 use super::sandbox::Sandbox;
-use super::users::{Users, as_root_of};
+use super::user_namespace::{UserNamespace, as_root_of};
 use crate::cgroup::Cgroup;
-use crate::overlay::{Overlay, make_own};
+use crate::overlay::{Overlay, create_upper_dirs};
 use crate::spec::{Mount, PodSpec};
-use crate::sys::{self, Make};
+use crate::sys::{self, EntryKind};
 use crate::wire::StartRequest;
 
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
@@ -31,7 +31,7 @@ const LINKS: [(&str, &str); 5] = [
     ("/proc/self/fd/2", "/dev/stderr"),
     ("pts/ptmx", "/dev/ptmx"),
 ];
-/// Kernel interfaces that tell or change too much of the host; the list is Docker's.
+/// Kernel interfaces that expose too much of the host; the list is Docker's.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -48,9 +48,9 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// Makes everything and changes into it. The caller is alone in a fresh mount namespace.
+/// Mounts everything and pivots into the new root. The caller must be alone in a new mount namespace.
 ///
-/// `filtered`: the kernel lets it open the default devices only.
+/// `filtered`: a device filter restricts it to the default devices.
 pub fn enter_root(
     request: &StartRequest,
     pod: &PodSpec,
@@ -58,7 +58,7 @@ pub fn enter_root(
     sandbox: &Sandbox,
     filtered: bool,
 ) -> Result<(), String> {
-    // As peers of the helper's, these would take the pod's mounts along when the old root is left.
+    // As peers of the helper's mounts, these would propagate the unmount of the old root to the pod's mounts.
     for dir in &pod.shared {
         open(dir)
             .and_then(|mount| sys::mount_setattr(&mount, 0, libc::MS_SLAVE, true))
@@ -70,30 +70,30 @@ pub fn enter_root(
     let root_path = dir.join("root");
     let users = sandbox.users.as_ref();
     if let Some(users) = users {
-        shift_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
+        idmap_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
     }
     overlay(request, &root_path, nodev)?;
     let root = Root::open(&root_path)?;
     root.check_kernel_mount_points()?;
     as_root_of(users, || request.image_volumes.iter().try_for_each(|path| root.keep_writable(path)))?;
-    as_root_of(users, || kernel(&root, request, pod, pod_dir, nodev, users))?;
-    // A privileged container has the host's own `/dev`, in which nothing is to be made.
+    as_root_of(users, || mount_kernel_filesystems(&root, request, pod, pod_dir, nodev, users))?;
+    // A privileged container already has all of the host's devices in `/dev`.
     let has_it = |target: &str| security.privileged && target.starts_with("/dev/");
     for device in request.spec.devices.iter().filter(|device| !has_it(&device.target)) {
-        as_root_of(users, || root.bind(&device.source, &device.target, Make::File, 0))?;
+        as_root_of(users, || root.bind(&device.source, &device.target, EntryKind::File, 0))?;
     }
-    // Before the volumes, in which a neighbour may be renaming things at this moment.
+    // Done before mounting volumes, in which another container may be renaming files concurrently.
     if !security.privileged && !security.unmasked_proc {
         protect(&root)?;
     }
     for (number, volume) in request.spec.mounts.iter().enumerate() {
         let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
         let devices = volume.devices || (volume.default_devices && nodev.is_empty());
-        root.volume(&Mount { devices, ..laid(request, number, volume)? }, peers, users)?;
+        root.volume(&Mount { devices, ..mount_volume_layers(request, number, volume)? }, peers, users)?;
     }
     nix::unistd::fchdir(&root.fd).map_err(|error| format!("enter the root file system: {error}"))?;
     nix::unistd::pivot_root(".", ".").map_err(|error| format!("pivot into the root file system: {error}"))?;
-    umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("leave the host's file systems: {error}"))?;
+    umount2(".", MntFlags::MNT_DETACH).map_err(|error| format!("unmount the host's file systems: {error}"))?;
     std::env::set_current_dir("/").map_err(|error| format!("change to /: {error}"))?;
     if security.read_only_root {
         let here = fs::File::open("/").map_err(|error| format!("open /: {error}"))?;
@@ -103,28 +103,29 @@ pub fn enter_root(
     Ok(())
 }
 
-/// An overlay cannot be shifted, its layers can: they are covered with themselves. What is written has the host's ids, and ends with the container.
-fn shift_layers(request: &StartRequest, users: &Users) -> io::Result<()> {
+/// An overlay cannot be ID-mapped, so an ID-mapped copy of the layers is mounted over them. The upper layer uses host
+/// ids and is deleted with the container.
+fn idmap_layers(request: &StartRequest, users: &UserNamespace) -> io::Result<()> {
     let layers = open(Path::new(&request.layers_dir))?;
     let tree = sys::clone_tree(&layers)?;
-    users.shift(&tree)?;
+    users.idmap(&tree)?;
     sys::attach_tree(&tree, &layers)?;
     let own = Path::new(&request.dir);
-    make_own(own)?;
-    users.give(&own.join("upper"))
+    create_upper_dirs(own)?;
+    users.chown_to_root(&own.join("upper"))
 }
 
 fn overlay(request: &StartRequest, root: &Path, flags: MsFlags) -> Result<(), String> {
     let own = Path::new(&request.dir);
     let plain = !request.spec.layers.is_empty();
-    lay(request, &request.layers, own, plain, root, flags).map_err(|error| {
-        let hint = "the data directory must be on a file system that can carry an overlay's upper layer (ext4, xfs, btrfs, tmpfs)";
+    mount_layers(request, &request.layers, own, plain, root, flags).map_err(|error| {
+        let hint = "the data directory must be on a file system that supports an overlayfs upper layer (ext4, xfs, btrfs, tmpfs)";
         format!("mount the image's {} layers: {error} ({hint})", request.layers.len())
     })
 }
 
-/// Lays layers over each other at `root`, with what is written below `own`.
-fn lay(
+/// Mounts an overlay of the layers at `root`, with its upper directory below `own`.
+fn mount_layers(
     request: &StartRequest,
     layers: &[String],
     own: &Path,
@@ -132,80 +133,80 @@ fn lay(
     root: &Path,
     flags: MsFlags,
 ) -> io::Result<()> {
-    make_own(own)?;
+    create_upper_dirs(own)?;
     fs::create_dir_all(root)?;
     Overlay { layers_dir: Path::new(&request.layers_dir), layers, own: Some(own), plain }.mount(root, flags)
 }
 
-/// A volume that is made of layers becomes one of a directory, in which they are mounted.
-fn laid(request: &StartRequest, number: usize, volume: &Mount) -> Result<Mount, String> {
+/// For a volume of layers, mounts them and returns a volume of that directory.
+fn mount_volume_layers(request: &StartRequest, number: usize, volume: &Mount) -> Result<Mount, String> {
     if volume.layers.is_empty() {
         return Ok(volume.clone());
     }
     let own = Path::new(&request.dir).join("volumes").join(number.to_string());
     let source = own.join("root");
-    lay(request, &volume.layers, &own, false, &source, MsFlags::MS_NODEV)
+    mount_layers(request, &volume.layers, &own, false, &source, MsFlags::MS_NODEV)
         .map_err(|error| format!("mount the {} layers for {}: {error}", volume.layers.len(), volume.target))?;
     Ok(Mount { source, ..volume.clone() })
 }
 
-fn kernel(
+fn mount_kernel_filesystems(
     root: &Root,
     request: &StartRequest,
     pod: &PodSpec,
     pod_dir: &Path,
     nodev: MsFlags,
-    users: Option<&Users>,
+    users: Option<&UserNamespace>,
 ) -> Result<(), String> {
     let privileged = request.spec.security.privileged;
-    let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
-    root.filesystem("proc", "/proc", quiet, "")?;
+    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
+    root.filesystem("proc", "/proc", restricted, "")?;
     root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | nodev, "mode=755,size=65536k")?;
     for name in DEVICES {
         let path = format!("/dev/{name}");
-        root.bind(Path::new(&path), &path, Make::File, 0)?;
+        root.bind(Path::new(&path), &path, EntryKind::File, 0)?;
     }
     for (target, link) in LINKS {
         root.link(target, link)?;
     }
     if privileged {
-        let dev = root.target("/dev", Make::Dir)?;
+        let dev = root.target("/dev", EntryKind::Dir)?;
         super::host_devices::copy(Path::new("/dev"), Path::new(&sys::fd_path(&dev)))
             .map_err(|error| format!("copy the host's devices: {error}"))?;
     }
     let pts = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let tty_group = users.map_or(0, |users| users.root) + 5;
     root.filesystem("devpts", "/dev/pts", pts, &format!("newinstance,ptmxmode=0666,mode=0620,gid={tty_group}"))?;
-    let quiet_shm = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
+    let shm_attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
     if pod.host_ipc {
-        root.bind(Path::new("/dev/shm"), "/dev/shm", Make::Dir, quiet_shm)?;
+        root.bind(Path::new("/dev/shm"), "/dev/shm", EntryKind::Dir, shm_attributes)?;
     } else {
-        root.bind(&pod_dir.join(super::SHM_DIR), "/dev/shm", Make::Dir, quiet_shm)?;
+        root.bind(&pod_dir.join(super::SHM_DIR), "/dev/shm", EntryKind::Dir, shm_attributes)?;
     }
-    root.filesystem("mqueue", "/dev/mqueue", quiet, "")?;
-    let sys_flags = if privileged { quiet } else { quiet | MsFlags::MS_RDONLY };
+    root.filesystem("mqueue", "/dev/mqueue", restricted, "")?;
+    let sys_flags = if privileged { restricted } else { restricted | MsFlags::MS_RDONLY };
     root.filesystem("sysfs", "/sys", sys_flags, "")?;
     cgroups(root, &request.cgroup, privileged)
 }
 
-/// The container's own groups, so that programs can read their limits.
+/// Mounts the container's cgroups, so that programs can read their limits.
 fn cgroups(root: &Root, cgroup: &Cgroup, writable: bool) -> Result<(), String> {
     let bind = |dir: &Path, target: &str| -> Result<(), String> {
         let flags = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
-        root.bind(dir, target, Make::Dir, flags | libc::MOUNT_ATTR_NODEV)
+        root.bind(dir, target, EntryKind::Dir, flags | libc::MOUNT_ATTR_NODEV)
     };
     if cgroup.unified {
         return cgroup.dirs.iter().try_for_each(|(_, dir)| bind(dir, "/sys/fs/cgroup"));
     }
-    let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
-    root.filesystem("tmpfs", "/sys/fs/cgroup", quiet, "mode=755")?;
+    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
+    root.filesystem("tmpfs", "/sys/fs/cgroup", restricted, "mode=755")?;
     cgroup.dirs.iter().try_for_each(|(controller, dir)| bind(dir, &format!("/sys/fs/cgroup/{controller}")))?;
     if writable {
         return Ok(());
     }
-    // What holds the groups' places is no place for files: it has no limit, and would be one also where the root file system is read-only.
-    let places = root.target("/sys/fs/cgroup", Make::Dir)?;
-    sys::mount_setattr(&places, libc::MOUNT_ATTR_RDONLY, 0, false)
+    // This tmpfs must not be writable: it has no size limit, and would bypass a read-only root file system.
+    let cgroup_root = root.target("/sys/fs/cgroup", EntryKind::Dir)?;
+    sys::mount_setattr(&cgroup_root, libc::MOUNT_ATTR_RDONLY, 0, false)
         .map_err(|error| format!("make /sys/fs/cgroup read-only: {error}"))
 }
 
@@ -245,7 +246,7 @@ fn mask(target: &OwnedFd, null: &Path) -> io::Result<()> {
     sys::attach_tree(&sys::clone_tree(&null)?, target)
 }
 
-/// The new root before it is one.
+/// The new root, before `pivot_root`.
 struct Root {
     fd: OwnedFd,
 }
@@ -257,9 +258,9 @@ impl Root {
         fd.map(|fd| Root { fd }).map_err(|error| format!("open {}: {error}", path.display()))
     }
 
-    fn target(&self, path: &str, make: Make) -> Result<OwnedFd, String> {
-        sys::make_in_root(self.fd.as_raw_fd(), Path::new(path), make)
-            .map_err(|error| format!("make the mount point {path}: {error}"))
+    fn target(&self, path: &str, make: EntryKind) -> Result<OwnedFd, String> {
+        sys::create_in_root(self.fd.as_raw_fd(), Path::new(path), make)
+            .map_err(|error| format!("create the mount point {path}: {error}"))
     }
 
     /// None if the path does not exist.
@@ -271,13 +272,13 @@ impl Root {
     }
 
     fn filesystem(&self, kind: &str, path: &str, flags: MsFlags, options: &str) -> Result<(), String> {
-        let target = self.target(path, Make::Dir)?;
+        let target = self.target(path, EntryKind::Dir)?;
         mount(Some(kind), sys::fd_path(&target).as_str(), Some(kind), flags, Some(options))
             .map_err(|error| format!("mount {kind} on {path}: {error}"))
     }
 
-    /// Binds what is at `source`, with attributes that hold before anybody can reach it.
-    fn bind(&self, source: &Path, path: &str, make: Make, attributes: u64) -> Result<(), String> {
+    /// Bind-mounts `source`, setting its attributes before it becomes reachable.
+    fn bind(&self, source: &Path, path: &str, make: EntryKind, attributes: u64) -> Result<(), String> {
         let fail = |error: io::Error| format!("mount {} on {path}: {error}", source.display());
         let source = open(source).map_err(fail)?;
         let tree = sys::clone_tree(&source).map_err(fail)?;
@@ -319,7 +320,7 @@ impl Root {
 
     /// Binds a `VOLUME` of the image onto itself, so that it stays writable when the root becomes read-only.
     fn keep_writable(&self, path: &str) -> Result<(), String> {
-        let target = self.target(path, Make::Dir)?;
+        let target = self.target(path, EntryKind::Dir)?;
         let bind = || match self.is_root(&target)? {
             true => Ok(()),
             false => sys::attach_tree(&sys::clone_mount(&target)?, &target),
@@ -330,15 +331,15 @@ impl Root {
     fn link(&self, target: &str, path: &str) -> Result<(), String> {
         let path = Path::new(path);
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-        let parent = self.target(&parent.to_string_lossy(), Make::Dir)?;
+        let parent = self.target(&parent.to_string_lossy(), EntryKind::Dir)?;
         nix::unistd::symlinkat(target, &parent, name).map_err(|error| format!("link {}: {error}", path.display()))
     }
 
-    fn volume(&self, volume: &Mount, peers: &OwnedFd, users: Option<&Users>) -> Result<(), String> {
+    fn volume(&self, volume: &Mount, peers: &OwnedFd, users: Option<&UserNamespace>) -> Result<(), String> {
         let fail = |error: io::Error| format!("the volume {} for {}: {error}", volume.source.display(), volume.target);
         let (tree, make) = tree(volume, peers).map_err(fail)?;
         if let Some(users) = users.filter(|_| volume.layers.is_empty()) {
-            users.shift(&tree).map_err(fail)?;
+            users.idmap(&tree).map_err(fail)?;
         }
         let target = as_root_of(users, || self.target(&volume.target, make))?;
         self.attach(&tree, &target).map_err(fail)
@@ -349,8 +350,9 @@ fn open(path: &Path) -> io::Result<OwnedFd> {
     Ok(nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, nix::sys::stat::Mode::empty())?)
 }
 
-/// A volume as a tree that is not attached yet, with all its attributes, and what it goes on. `peers`: the mount namespace to which it may pass mounts.
-fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
+/// Clones a volume as a detached tree with all its attributes, and returns it with the type of its mount point.
+/// `peers`: the mount namespace to which it may propagate mounts.
+fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, EntryKind)> {
     let (tree, make) = if volume.bidirectional { in_namespace(peers, || shared_copy(volume))? } else { copy(volume)? };
     let attributes = [
         (!volume.devices, libc::MOUNT_ATTR_NODEV),
@@ -369,28 +371,28 @@ fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
     Ok((tree, make))
 }
 
-fn copy(volume: &Mount) -> io::Result<(OwnedFd, Make)> {
+fn copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
     let mut source = open(&volume.source)?;
     if !volume.sub_path.is_empty() {
         // As with a kubelet, new directories get the mode of the volume's root, so the same users can write to them.
         let mode = Mode::from_bits_truncate(fstat(&source)?.st_mode);
         let inherit = |dir: &OwnedFd| Ok(fchmod(dir, mode)?);
-        source = sys::make_dirs_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), &inherit)?;
+        source = sys::create_dirs_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), &inherit)?;
     }
-    let make = if is_dir(&source).unwrap_or(true) { Make::Dir } else { Make::File };
+    let make = if is_dir(&source).unwrap_or(true) { EntryKind::Dir } else { EntryKind::File };
     Ok((sys::clone_tree(&source)?, make))
 }
 
-/// The same, of a mount that passes on what is mounted below it.
-fn shared_copy(volume: &Mount) -> io::Result<(OwnedFd, Make)> {
+/// Like [`copy`], but requires a shared mount.
+fn shared_copy(volume: &Mount) -> io::Result<(OwnedFd, EntryKind)> {
     if !sys::is_shared(&open(&volume.source)?)? {
-        let why = "its mount on the host is not shared, so nothing mounted in the container could show up there (mount --make-shared it, or use HostToContainer)";
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        let reason = "its mount on the host is not shared, so mounts in the container cannot propagate to it (run mount --make-shared on it, or use HostToContainer)";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
     copy(volume)
 }
 
-/// Does something in another mount namespace. The descriptors that it opens stay good here.
+/// Runs `work` in another mount namespace. Descriptors that it opens remain valid afterwards.
 fn in_namespace<T>(namespace: &OwnedFd, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let own = fs::File::open("/proc/self/ns/mnt")?;
     let cwd = open(Path::new("."))?;
@@ -413,10 +415,10 @@ mod tests {
 
     const NONE: Option<&str> = None;
 
-    /// A neighbour renames a directory between the look at a mount's place and the mounting.
+    /// Another container renames a directory between resolving a mount point and mounting on it.
     #[test]
     #[ignore = "needs root"]
-    fn a_place_is_looked_up_once() {
+    fn mount_point_is_resolved_once() {
         let dir = std::env::temp_dir().join(format!("skiff-mounts-{}", std::process::id()));
         for name in ["root/a/m", "root/decoy/m", "source"] {
             fs::create_dir_all(dir.join(name)).unwrap();
@@ -424,7 +426,7 @@ mod tests {
         let work = {
             let dir = dir.clone();
             move || {
-                // This thread alone gets a mount namespace, which ends with it.
+                // Only this thread gets the mount namespace, which is freed with it.
                 nix::sched::unshare(CloneFlags::CLONE_NEWNS).unwrap();
                 mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
                 let volume = Mount { source: dir.join("source"), read_only: true, ..Mount::default() };

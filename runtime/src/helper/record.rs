@@ -1,33 +1,34 @@
-//! A pod helper's configuration, and the record by which a restarted agent finds the helper.
+//! The configuration of a helper (the per-pod shim process), and the on-disk record by which a restarted agent finds
+//! it.
 
 use crate::cgroup::Cgroup;
 use crate::spec::PodSpec;
 use crate::sys;
 use serde::{Deserialize, Serialize};
 
-/// The helper's identity, written by itself.
+/// The helper's process identity, written by the helper.
 pub const RECORD_FILE: &str = "helper.json";
 
 /// The pod's `/dev/shm`, mounted in the helper's namespace only.
 pub const SHM_DIR: &str = "shm";
 
-/// What a helper is told on disk.
+/// A helper's configuration file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HelperConfig {
     pub spec: PodSpec,
-    /// The pod's group: parent of one a container.
+    /// The pod's cgroup, with one child per container.
     pub cgroup: Cgroup,
-    /// Where helpers live.
+    /// The cgroup of all helpers.
     pub helper_cgroup: Cgroup,
-    /// False for a helper of an earlier version, which would pass over a container's own seccomp profile.
+    /// False for an older helper, which would ignore a container's custom seccomp profile.
     #[serde(default)]
     pub knows_profiles: bool,
-    /// The same of its AppArmor profile, and of its devices.
+    /// False for an older helper, which would ignore a container's AppArmor profile and devices.
     #[serde(default)]
     pub knows_apparmor: bool,
 }
 
-/// What identifies a helper, beyond its socket.
+/// Identifies a helper process independently of its socket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HelperRecord {
     pub pid: i32,
@@ -42,7 +43,7 @@ impl HelperRecord {
         HelperRecord { pid, start_time: sys::start_time(pid).unwrap_or(0), boot_id: sys::boot_id() }
     }
 
-    /// The process is still that one.
+    /// Whether the recorded process is still running.
     pub fn alive(&self) -> bool {
         self.boot_id == sys::boot_id() && sys::start_time(self.pid) == Some(self.start_time)
     }

@@ -1,15 +1,15 @@
-//! What the helper holds for all containers of its pod, and each needs while it is made.
+//! Pod sandbox: the Linux namespace handles that the per-pod shim process needs to create containers.
 
 use std::os::fd::OwnedFd;
 
-use super::users::Users;
+use super::user_namespace::UserNamespace;
 
-/// Namespaces beside the one that a new container is in.
+/// The namespaces used while setting up a container, besides its own.
 pub struct Sandbox {
     /// The host's mount namespace.
     pub host_mounts: OwnedFd,
-    /// The helper's.
+    /// The helper's mount namespace.
     pub pod_mounts: OwnedFd,
-    /// None where the pod has the host's.
-    pub users: Option<Users>,
+    /// The pod's user namespace; `None` if it uses the host's.
+    pub users: Option<UserNamespace>,
 }

@@ -1,15 +1,15 @@
-//! Which system calls a container may make.
+//! The default seccomp filter, which allows what containerd's default profile allows.
 //!
-//! One short filter, since the kernel compiles it at each start. What the kernel did not have when this was written
-//! answers "not implemented" (so that libraries fall back, and nothing new is open by accident); what reaches beyond the
-//! container answers "not permitted" unless a capability that was granted speaks for it; `clone3` answers "not
-//! implemented", because its flags are in memory where no filter can see them. It allows what containerd's default profile allows.
+//! It is one short filter, because the kernel compiles it at each start. System calls newer than this list return
+//! `ENOSYS`, so libraries fall back and nothing new is allowed by accident. Calls that reach beyond the container
+//! return `EPERM` unless a granted capability covers them. `clone3` returns `ENOSYS`, because its flags are in memory
+//! that no filter can inspect.
 
 use caps::{Capability, CapsHashSet};
 
 use crate::profile::{Denial, SeccompProfile};
 
-/// Flags of `clone` that make namespaces.
+/// Flags of `clone` that create namespaces.
 const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWUTS
     | libc::CLONE_NEWIPC
@@ -51,18 +51,19 @@ const DENIED_SOCKETS: &[u32] = &[libc::AF_ALG as u32, libc::AF_VSOCK as u32];
 /// `PER_LINUX` and `PER_LINUX32`, each also with `UNAME26`, and the query.
 const PERSONALITIES: &[u32] = &[0, 8, 0x2_0000, 0x2_0008, u32::MAX];
 
-/// Installs the filter for a process that keeps these capabilities in the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
-pub fn apply(keeps: &CapsHashSet) -> Result<(), String> {
-    let closed = RESTRICTED.iter().filter(|(opens, _)| !opens.iter().any(|cap| keeps.contains(cap)));
-    let names = closed.flat_map(|(_, names)| names.split_whitespace());
+/// Permanently installs the filter in the calling thread, for a process that retains these capabilities. Needs
+/// no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
+pub fn apply(capabilities: &CapsHashSet) -> Result<(), String> {
+    let denied = RESTRICTED.iter().filter(|(opens, _)| !opens.iter().any(|cap| capabilities.contains(cap)));
+    let names = denied.flat_map(|(_, names)| names.split_whitespace());
     let mut denials: Vec<_> = names.map(|name| (name, Denial::Always(libc::EPERM))).collect();
     denials.extend([("socket", Denial::OneOf(DENIED_SOCKETS)), ("personality", Denial::NoneOf(PERSONALITIES))]);
-    if !keeps.contains(&Capability::CAP_SYS_ADMIN) {
+    if !capabilities.contains(&Capability::CAP_SYS_ADMIN) {
         denials.extend([("clone", Denial::AnyBitOf(NAMESPACES as u32)), ("clone3", Denial::Always(libc::ENOSYS))]);
     }
     let filter = SeccompProfile::denying(&denials)?;
     let installed = match filter.install() {
-        // Only where it must be: no_new_privs takes sudo and ping from every image.
+        // Set only when required, because no_new_privs breaks sudo and ping in every image.
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => {
             nix::sys::prctl::set_no_new_privs().map_err(Into::into).and_then(|()| filter.install())
         }
@@ -76,13 +77,13 @@ mod tests {
     use super::*;
     use libc::{EINVAL, ENOSYS, EPERM};
 
-    /// Each call has an argument for which the kernel says EINVAL, where the filter lets it get that far.
+    /// Each call has an argument that makes the kernel return EINVAL if the filter allows it.
     #[test]
-    fn what_the_kernel_answers_under_it() {
-        let check = |keeps: &[Capability], call: i64, argument: i32, expect: i32| {
-            let keeps = keeps.iter().copied().collect();
+    fn filter_returns_expected_errno() {
+        let check = |capabilities: &[Capability], call: i64, argument: i32, expect: i32| {
+            let capabilities = capabilities.iter().copied().collect();
             let answer = std::thread::spawn(move || {
-                apply(&keeps).unwrap();
+                apply(&capabilities).unwrap();
                 // SAFETY: no pointers, and none of these calls succeeds.
                 crate::sys::check(unsafe { libc::syscall(call, i64::from(argument), 0_i64, 0_i64, 0_i64, 0_i64) })
             });
@@ -111,7 +112,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn bpf_and_perfmon_open_their_calls() {
+    fn bpf_and_perfmon_capabilities_allow_their_calls() {
         for (cap, call) in [(Capability::CAP_BPF, libc::SYS_bpf), (Capability::CAP_PERFMON, libc::SYS_perf_event_open)]
         {
             let answer = std::thread::spawn(move || {

@@ -1,7 +1,8 @@
-//! The helper's loop: one poll over its socket, its children's ends, their output, and the lease.
+//! Event loop of the helper (the per-pod shim process): one `poll` over its socket, child exits, container output and
+//! the fencing lease timer.
 //!
-//! One owner, no threads, no waiting anywhere but in `poll`. What a connection asks changes containers; what a container
-//! does is told to the connections that watch, always as the whole state.
+//! It is single-threaded and blocks only in `poll`. Requests change containers, and each change is sent to watching
+//! connections as a full state snapshot.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,18 +29,18 @@ use crate::wire::{self, Decoder, Reply, Request, StartRequest};
 struct Connection {
     socket: OwnedFd,
     decoder: Decoder,
-    /// Bytes that the socket did not take yet, and descriptors that go with their first.
+    /// Unsent bytes, and the descriptors to pass with the first of them.
     out: Vec<u8>,
     out_fds: Vec<OwnedFd>,
     watches: bool,
-    /// The pod ends with it.
+    /// The pod stops when this connection closes.
     holds: bool,
-    over: bool,
+    closed: bool,
 }
 
 const FENCED: &str = "the pod's fencing lease has expired: it may be running on another node";
 
-/// What a ready descriptor is.
+/// Identifies a polled descriptor.
 #[derive(Clone, Copy)]
 enum Token {
     Listener,
@@ -49,11 +50,11 @@ enum Token {
     Setup(usize),
     ExecSetup(i32),
     Output(usize, usize),
-    /// A client of a container that is owed something.
+    /// An attached client with pending output.
     Attached,
 }
 
-/// Everything that the helper knows.
+/// The helper's state.
 pub struct Server {
     dir: PathBuf,
     config: HelperConfig,
@@ -71,7 +72,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens and leaves the record by which a restarted agent knows the helper.
+    /// Starts listening and writes the record by which a restarted agent identifies the helper.
     pub fn new(dir: &Path, config: HelperConfig, sandbox: Sandbox) -> Result<Server> {
         let mut set = SigSet::empty();
         for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
@@ -112,16 +113,17 @@ impl Server {
     pub fn run(mut self) -> i32 {
         loop {
             let (mut fds, tokens) = self.interest();
-            // A client that is owed something and takes nothing makes no event: it is looked at.
-            let owing = tokens.iter().any(|token| matches!(token, Token::Attached));
-            let patience = if owing { 1000 } else { -1 };
+            // A stalled client causes no event, so a timeout is needed to detect it.
+            let has_pending = tokens.iter().any(|token| matches!(token, Token::Attached));
+            let timeout_ms = if has_pending { 1000 } else { -1 };
             // SAFETY: the array outlives the call and its length is its own.
-            let ready = unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, patience) };
+            let ready = unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, timeout_ms) };
             if ready < 0 && io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
                 eprintln!("poll: {}", io::Error::last_os_error());
                 return 1;
             }
-            // Output first, so that it is logged before an exit is told; requests, which may remove containers, last.
+            // Output comes first, so that it is logged before an exit is reported. Requests, which may remove
+            // containers, come last.
             let ready: Vec<(i16, Token)> = fds
                 .iter()
                 .zip(tokens)
@@ -133,10 +135,10 @@ impl Server {
             for (events, token) in outputs.into_iter().chain(others.into_iter().rev()) {
                 self.handle(token, events);
             }
-            if owing {
-                self.containers.iter_mut().for_each(Container::pay);
+            if has_pending {
+                self.containers.iter_mut().for_each(Container::flush_clients);
             }
-            self.connections.retain(|_, connection| !connection.over || !connection.out.is_empty());
+            self.connections.retain(|_, connection| !connection.closed || !connection.out.is_empty());
             if self.finished() {
                 return 0;
             }
@@ -167,11 +169,11 @@ impl Server {
                 add(channel.as_raw_fd(), libc::POLLIN, Token::Setup(index));
             }
             for (output, stream) in container.outputs.iter().enumerate() {
-                if let Some(raw) = stream.raw().filter(|_| !container.is_held(output)) {
+                if let Some(raw) = stream.raw().filter(|_| !container.is_backpressured(output)) {
                     add(raw, libc::POLLIN, Token::Output(index, output));
                 }
             }
-            for raw in container.owing() {
+            for raw in container.pending_fds() {
                 add(raw, libc::POLLOUT, Token::Attached);
             }
         }
@@ -186,7 +188,7 @@ impl Server {
                 self.reap();
             }
             Token::Lease => self.change_lease(Lease::check),
-            // All of them are seen to below, after each round.
+            // `run` flushes all attached clients after each iteration.
             Token::Attached => {}
             Token::Connection(id) => self.serve(id, events),
             Token::Setup(index) => self.setup(index),
@@ -212,7 +214,7 @@ impl Server {
                 out_fds: Vec::new(),
                 watches: false,
                 holds: false,
-                over: false,
+                closed: false,
             };
             self.connections.insert(self.next_connection, connection);
         }
@@ -228,11 +230,11 @@ impl Server {
             let raw = connection.socket.as_raw_fd();
             loop {
                 match connection.decoder.receive(raw) {
-                    Ok(0) => connection.over = true,
+                    Ok(0) => connection.closed = true,
                     Ok(_) => continue,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                    Err(_) => connection.over = true,
+                    Err(_) => connection.closed = true,
                 }
                 break;
             }
@@ -241,33 +243,33 @@ impl Server {
                     Ok(Some(request)) => requests.push((request, std::mem::take(&mut connection.decoder.fds))),
                     Ok(None) => break,
                     Err(error) => {
-                        eprintln!("a request that is none: {error}");
-                        connection.over = true;
+                        eprintln!("invalid request: {error}");
+                        connection.closed = true;
                         break;
                     }
                 }
             }
         }
-        let over = connection.over;
-        let abandoned = over && connection.holds;
+        let closed = connection.closed;
+        let abandoned = closed && connection.holds;
         for (request, fds) in requests {
-            if let Err(error) = self.perform(id, request, fds) {
+            if let Err(error) = self.handle_request(id, request, fds) {
                 self.reply(id, Reply::Failed(error), Vec::new());
             }
         }
-        if over {
+        if closed {
             for exec in self.execs.values().filter(|exec| exec.connection == id) {
                 exec.kill(self.containers.iter().find(|have| have.state.id == exec.container));
             }
         }
         if abandoned && self.stopping.is_none() {
-            // Nobody waits for the answer.
+            // The connection is closed, so the reply is discarded.
             let _ = self.stop(id);
         }
     }
 
-    /// Carries a request out, and answers it; those that take their time are answered when they are done.
-    fn perform(&mut self, id: u64, request: Request, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
+    /// Handles a request and replies. Slow requests get their reply on completion.
+    fn handle_request(&mut self, id: u64, request: Request, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
         let (reply, reply_fds) = match request {
             Request::Start(request) => return self.start(id, *request, fds),
             Request::Exec(spec) => return self.exec(id, &spec, fds),
@@ -309,7 +311,7 @@ impl Server {
         Ok(())
     }
 
-    /// The container's input, if it has one, for who hears its output from now on.
+    /// Attaches a client to the container's output, and returns its input if it has one.
     fn attach(&mut self, id: &str, fds: Vec<OwnedFd>) -> std::result::Result<Vec<OwnedFd>, String> {
         let container = self.find(id)?;
         let ends = fds.try_into().map_err(|_| "attach takes two descriptors".to_owned())?;
@@ -348,7 +350,7 @@ impl Server {
     fn remove(&mut self, id: &str) -> std::result::Result<Reply, String> {
         if let Some(at) = self.containers.iter().position(|have| have.state.id == id) {
             if self.containers[at].state.phase != Phase::Exited {
-                return Err(format!("container {id} still runs; kill it first"));
+                return Err(format!("container {id} is still running; kill it first"));
             }
             self.containers.remove(at);
             self.publish();
@@ -356,7 +358,7 @@ impl Server {
         Ok(Reply::Done)
     }
 
-    /// Kills everything; who asked is answered when the last process is gone.
+    /// Kills everything. The reply is sent when the last process has exited.
     fn stop(&mut self, id: u64) -> std::result::Result<(), String> {
         self.stopping = Some(id);
         self.kill_all();
@@ -374,21 +376,21 @@ impl Server {
             return Err("the pod is being stopped".into());
         }
         if self.containers.iter().any(|have| have.state.id == request.spec.id) {
-            return Err(format!("there is a container {} already", request.spec.id));
+            return Err(format!("container {} already exists", request.spec.id));
         }
         let init_of = self.pid_namespace(&request.spec.processes_of)?;
         let mut container = Container::start(request, &self.config.spec, &self.dir, init_of, &self.sandbox)
             .map_err(|error| format!("start the container's process: {error}"))?;
         container.waiter = Some(id);
         if let Ok(ends) = fds.try_into() {
-            // Nothing was read of its output yet, so the client hears all of it. The input is for who attaches.
-            container.tell(ends).map_err(|error| format!("attach: {error}"))?;
+            // No output has been read yet, so the client receives all of it. Input is reserved for `Attach`.
+            container.attach_output(ends).map_err(|error| format!("attach: {error}"))?;
         }
         self.containers.push(container);
         Ok(())
     }
 
-    /// Whose PID namespace a new container joins, if it gets none of its own.
+    /// The process whose PID namespace a new container joins; `None` for a new namespace.
     fn pid_namespace(&mut self, neighbour: &str) -> std::result::Result<Option<i32>, String> {
         if neighbour.is_empty() || self.config.spec.host_pid || self.config.spec.share_process_namespace {
             return Ok(self.pause);
@@ -403,12 +405,12 @@ impl Server {
     fn running(&mut self, id: &str) -> std::result::Result<&mut Container, String> {
         let container = self.find(id)?;
         match container.state.phase {
-            Phase::Exited => Err(format!("container {id} has ended")),
+            Phase::Exited => Err(format!("container {id} has exited")),
             _ => Ok(container),
         }
     }
 
-    /// News from a starting container: its terminal, its failure, or (the channel closed) its program.
+    /// Handles a message from a starting container: its terminal, an error, or EOF once its program runs.
     fn setup(&mut self, index: usize) {
         let Some(container) = self.containers.get_mut(index) else { return };
         let Some(channel) = &container.channel else { return };
@@ -453,7 +455,7 @@ impl Server {
             return;
         }
         exec.channel = None;
-        exec.answered = packet.error.is_some();
+        exec.replied = packet.error.is_some();
         let connection = exec.connection;
         match packet.error {
             Some(error) => self.reply(connection, Reply::Failed(error), Vec::new()),
@@ -464,7 +466,7 @@ impl Server {
         }
     }
 
-    /// Takes every ended child. A container's own process ends the container; strays are just reaped.
+    /// Reaps all exited children. The exit of a container's main process terminates that container.
     fn reap(&mut self) {
         let mut changed = false;
         loop {
@@ -482,12 +484,12 @@ impl Server {
                 self.pause = None;
             }
             if self.execs.contains_key(&pid) {
-                // Its last words may still be in the channel.
+                // Its last messages may still be in the channel.
                 for _ in 0..4 {
                     self.exec_setup(pid);
                 }
                 if let Some(exec) = self.execs.remove(&pid)
-                    && !exec.answered
+                    && !exec.replied
                 {
                     self.reply(exec.connection, Reply::Exited { code }, Vec::new());
                 }
@@ -496,8 +498,8 @@ impl Server {
             if let Some(index) =
                 self.containers.iter().position(|have| have.state.pid == pid && have.state.phase != Phase::Exited)
             {
-                self.last_words(index);
-                self.ended(index, code, signal);
+                self.drain_channel(index);
+                self.handle_exit(index, code, signal);
                 changed = true;
             }
         }
@@ -506,8 +508,8 @@ impl Server {
         }
     }
 
-    /// What an ended child left in its channel; a channel that somebody still holds is given up.
-    fn last_words(&mut self, index: usize) {
+    /// Reads an exited child's remaining messages, then closes the channel even if another process still holds it.
+    fn drain_channel(&mut self, index: usize) {
         for _ in 0..4 {
             self.setup(index);
         }
@@ -516,15 +518,15 @@ impl Server {
         if let Some(waiter) = container.waiter.take() {
             self.reply(
                 waiter,
-                Reply::Failed("the container's process ended before its program ran".into()),
+                Reply::Failed("the container's process exited before its program started".into()),
                 Vec::new(),
             );
         }
     }
 
-    fn ended(&mut self, index: usize, code: i32, signal: i32) {
+    fn handle_exit(&mut self, index: usize, code: i32, signal: i32) {
         let container = &mut self.containers[index];
-        // In a PID namespace of its own the kernel has killed the rest; in a shared one that is our duty.
+        // In a private PID namespace the kernel has killed the remaining processes; in a shared one the helper must.
         let joined = !container.request.spec.processes_of.is_empty();
         if joined || self.config.spec.host_pid || self.config.spec.share_process_namespace {
             container.request.cgroup.kill();
@@ -536,7 +538,7 @@ impl Server {
         container.state.signal = signal;
         container.state.oom_killed = container.request.cgroup.oom_kills() > 0;
         container.state.finished_ms = sys::now_ms();
-        eprintln!("container {} ended with {code} (signal {signal})", container.state.id);
+        eprintln!("container {} exited with code {code} (signal {signal})", container.state.id);
     }
 
     fn kill_all(&mut self) {
@@ -551,7 +553,7 @@ impl Server {
         }
     }
 
-    /// Works on the lease, and reports what that changed.
+    /// Applies a change to the lease and publishes any resulting state change.
     fn change_lease<T>(&mut self, change: impl FnOnce(&mut Lease) -> T) -> T {
         let before = (self.lease.state(), self.lease.has_killed());
         let result = change(&mut self.lease);
@@ -565,7 +567,8 @@ impl Server {
         result
     }
 
-    /// The lease may have expired while the helper itself was stopped: requests from before are rejected then.
+    /// Checks the lease first: it may have expired while the helper was stopped, and queued requests must then be
+    /// rejected.
     fn may_run(&mut self) -> std::result::Result<(), String> {
         self.change_lease(Lease::check);
         if self.lease.has_killed() || self.lease.state().frozen { Err(FENCED.into()) } else { Ok(()) }
@@ -598,7 +601,7 @@ impl Server {
         connection.flush();
     }
 
-    /// The pod was stopped and its last process is gone.
+    /// Whether the pod was stopped and its last process has exited.
     fn finished(&mut self) -> bool {
         let Some(id) = self.stopping else { return false };
         let alive = self.pause.is_some()
@@ -625,7 +628,7 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
                     self.out.clear();
-                    self.over = true;
+                    self.closed = true;
                 }
             }
         }

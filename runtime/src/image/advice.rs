@@ -1,9 +1,9 @@
-//! What went wrong with a registry, in words that say what to do: who reads them in a pod's events has nothing else to go by.
+//! Actionable messages for registry errors, because a pod's events are often all that the user sees.
 
-use super::distribution::Fault;
+use super::distribution::RegistryError;
 use super::hosts::REGISTRIES_DIR;
 
-/// What was tried.
+/// The registry operation that failed.
 #[derive(Clone, Copy)]
 pub struct Attempt<'a> {
     /// `host` or `host:port`.
@@ -12,33 +12,38 @@ pub struct Attempt<'a> {
     pub pushing: bool,
 }
 
-/// A fault with its causes, and what to do about it.
-pub fn told(attempt: Attempt<'_>, fault: &Fault) -> String {
+/// Formats an error with its causes and the suggested next step.
+pub fn explain(attempt: Attempt<'_>, fault: &RegistryError) -> String {
     let causes = std::iter::successors(Some(fault as &dyn std::error::Error), |error| error.source());
-    let why = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    let cause = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     let advice = match fault {
-        Fault::Refused(status, _) => about_refusal(attempt, status.as_u16(), &why),
-        Fault::Transport(_) => about_connection(attempt.registry, &why),
+        RegistryError::Status(status, _) => advice_for_status(attempt, status.as_u16(), &cause),
+        RegistryError::Transport(_) => advice_for_connection(attempt.registry, &cause),
         _ => None,
     };
-    advice.map(|advice| format!("{why}; {advice}")).unwrap_or(why)
+    advice.map(|advice| format!("{cause}; {advice}")).unwrap_or(cause)
 }
 
-fn about_refusal(attempt: Attempt<'_>, status: u16, why: &str) -> Option<String> {
+fn advice_for_status(attempt: Attempt<'_>, status: u16, cause: &str) -> Option<String> {
     let Attempt { registry, with_password, pushing } = attempt;
     let sign_in = match pushing {
-        true => format!("put a password for {registry} into Docker's config.json"),
-        false => format!("give a password for {registry} (a pod: imagePullSecrets; a command: Docker's config.json)"),
+        true => format!("add a password for {registry} to Docker's config.json"),
+        false => format!(
+            "provide a password for {registry} (for a pod: imagePullSecrets; for a command: Docker's config.json)"
+        ),
     };
-    let mirror = format!("name a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
+    let mirror = format!("configure a mirror in {REGISTRIES_DIR}/{registry}/mirrors");
     Some(match status {
-        400 if why.contains("HTTPS") => speaks_tls(registry),
+        400 if cause.contains("HTTPS") => tls_advice(registry),
         401 | 403 if with_password => {
-            "the password is wrong, has ended, or gives no right to this repository: check it, and the name".into()
+            "the password is wrong, has expired, or has no access to this repository: check it and the image name"
+                .into()
         }
-        401 | 403 => format!("the repository is private, or there is none of that name: check the name, or {sign_in}"),
-        404 if why.contains("BLOB_UNKNOWN") => "the registry has lost a part of the image: push it again".into(),
-        404 if pushing || why.contains("NAME_UNKNOWN") => "there is no such repository: check the name".into(),
+        401 | 403 => format!("the repository is private or does not exist: check the name, or {sign_in}"),
+        404 if cause.contains("BLOB_UNKNOWN") => {
+            "a blob of the image is missing from the registry: push it again".into()
+        }
+        404 if pushing || cause.contains("NAME_UNKNOWN") => "there is no such repository: check the name".into(),
         404 => {
             "there is no such tag or digest: check the name (without a tag it means :latest), and that it was pushed"
                 .into()
@@ -46,43 +51,43 @@ fn about_refusal(attempt: Attempt<'_>, status: u16, why: &str) -> Option<String>
         429 if pushing => "its rate limit is reached: wait".into(),
         429 if with_password => format!("its rate limit is reached: wait, or {mirror}"),
         429 => format!("its rate limit is reached: wait, {sign_in}, or {mirror}"),
-        500.. => "the fault is the registry's: try again later".into(),
+        500.. => "the registry has an internal error: try again later".into(),
         _ => return None,
     })
 }
 
-fn about_connection(registry: &str, why: &str) -> Option<String> {
-    let has = |words: &[&str]| words.iter().any(|word| why.contains(word));
-    Some(if has(&["is not asked"]) {
+fn advice_for_connection(registry: &str, cause: &str) -> Option<String> {
+    let has = |needles: &[&str]| needles.iter().any(|needle| cause.contains(needle));
+    Some(if has(&["is blocked"]) {
         return None;
     } else if has(&["InvalidContentType"]) {
         format!(
-            "it seems to speak plain HTTP: to trust it without encryption, give --insecure-registry {registry} (for a cluster: to skiff server and agent, or skiff up)"
+            "it seems to use plain HTTP: to allow unencrypted access, pass --insecure-registry {registry} (for a cluster: to skiff server and agent, or skiff up)"
         )
     } else if has(&["invalid HTTP version"]) {
-        speaks_tls(registry)
+        tls_advice(registry)
     } else if has(&["not valid for name", "NotValidForName"]) {
-        "call it by a name that its certificate has, or give it one with this name as a subjectAltName".into()
+        "use a name that its certificate covers, or reissue the certificate with this name as a subjectAltName".into()
     } else if has(&["certificate expired", "not valid yet"]) {
         "renew its certificate, or set this machine's clock".into()
     } else if has(&["invalid peer certificate"]) {
-        format!("nobody who is trusted here has signed its certificate: {}", trust(registry))
+        format!("its certificate is not signed by a trusted CA: {}", trust_advice(registry))
     } else if has(&["dns error"]) {
         "check the registry's name, and this machine's name servers".into()
     } else if has(&["tcp connect error", "timed out"]) {
-        "check that it runs, and that this machine reaches it (HTTPS_PROXY names a proxy)".into()
+        "check that it is running and reachable from this machine (set HTTPS_PROXY to use a proxy)".into()
     } else {
         return None;
     })
 }
 
-fn speaks_tls(registry: &str) -> String {
-    format!("it seems to speak TLS: give no --insecure-registry for it, and {}", trust(registry))
+fn tls_advice(registry: &str) -> String {
+    format!("it seems to use TLS: remove --insecure-registry for it, and {}", trust_advice(registry))
 }
 
-fn trust(registry: &str) -> String {
+fn trust_advice(registry: &str) -> String {
     format!(
-        "put its authority's certificate (PEM; its own, if it signs itself) at {REGISTRIES_DIR}/{registry}/ca.crt, or give --registry-ca {registry}=FILE"
+        "put its CA certificate (PEM; its own certificate if self-signed) at {REGISTRIES_DIR}/{registry}/ca.crt, or pass --registry-ca {registry}=FILE"
     )
 }
 
@@ -90,31 +95,32 @@ fn trust(registry: &str) -> String {
 mod tests {
     use super::*;
 
-    fn says(got: Option<String>, part: &str) {
+    fn assert_advice(got: Option<String>, part: &str) {
         assert!(got.as_ref().map_or(part.is_empty(), |got| !part.is_empty() && got.contains(part)), "{part}: {got:?}");
     }
 
     #[test]
-    fn what_to_do_about_a_connection() {
-        let check = |why: &str, part: &str| says(about_connection("r:5000", why), part);
+    fn advises_on_connection_errors() {
+        let check = |cause: &str, part: &str| assert_advice(advice_for_connection("r:5000", cause), part);
         check("received corrupt message of type InvalidContentType", "--insecure-registry r:5000");
         check("invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))", "--registry-ca r:5000=FILE");
         check("invalid peer certificate: UnknownIssuer", "/etc/skiff/registries/r:5000/ca.crt");
-        check("invalid HTTP version parsed", "speak TLS");
+        check("invalid HTTP version parsed", "use TLS");
         check("dns error: failed to lookup address information", "name servers");
-        check("dns error: x is not asked: it is on this machine", "");
-        check("tcp connect error: Connection refused", "that it runs");
+        check("dns error: x is blocked: it is on this machine", "");
+        check("tcp connect error: Connection refused", "that it is running");
         check("something new", "");
     }
 
     #[test]
-    fn what_to_do_about_a_refusal() {
+    fn advises_on_error_statuses() {
         let pull = Attempt { registry: "r", with_password: false, pushing: false };
-        let check = |attempt, status, why: &str, part: &str| says(about_refusal(attempt, status, why), part);
-        check(pull, 400, "plain HTTP at an HTTPS port", "speak TLS");
+        let check =
+            |attempt, status, cause: &str, part: &str| assert_advice(advice_for_status(attempt, status, cause), part);
+        check(pull, 400, "plain HTTP at an HTTPS port", "use TLS");
         check(pull, 400, "", "");
         check(pull, 401, "", "imagePullSecrets");
-        check(Attempt { pushing: true, ..pull }, 401, "", "into Docker's config.json");
+        check(Attempt { pushing: true, ..pull }, 401, "", "to Docker's config.json");
         check(Attempt { with_password: true, ..pull }, 403, "", "password is wrong");
         check(pull, 404, "MANIFEST_UNKNOWN", "no such tag");
         check(pull, 404, "NAME_UNKNOWN", "no such repository");

@@ -1,7 +1,7 @@
-//! Images as files: what `docker save` and OCI tools write comes in, an OCI archive goes out.
+//! Image archives: imports `docker save` and OCI archives, and exports OCI archives.
 //!
-//! An archive's parts come in any order, so all of them first go beside the store; then `index.json` (OCI image
-//! layout) or else `manifest.json` (the older Docker form) says what they are.
+//! Entries may come in any order, so all are first extracted next to the store. Then `index.json` (OCI image layout),
+//! or else `manifest.json` (the older Docker format), identifies them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,21 +11,21 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::digest::{Digest, Hashing};
-use super::guard::{CONTENT_BYTES_MAX, Guard};
+use super::disk_space::explain_disk_full;
+use super::guard::{CONTENT_BYTES_MAX, TarGuard};
 use super::index::ImageRecord;
 use super::name::ImageName;
-use super::room::explained;
 use super::store::ImageStore;
 use super::unpack::decompress;
 use super::{CONFIG_TYPE, ConfigBlob, Descriptor, INDEX_TYPE, LAYER_TYPE, MANIFEST_TYPE, Manifest};
 use crate::error::{Context, Error, Result, on};
 use crate::sys;
 
-/// Files of an archive: an image has 127 layers at most, and an archive holds a few images.
+/// Maximum number of entries: an image has at most 127 layers, and an archive holds a few images.
 const PARTS_MAX: usize = 100_000;
 
-/// A manifest, and the names that it has.
-pub type Named = (Digest, Vec<ImageName>);
+/// A manifest digest and its image names.
+pub type NamedManifest = (Digest, Vec<ImageName>);
 
 /// One image of an older Docker archive.
 #[derive(Deserialize)]
@@ -38,11 +38,11 @@ struct SavedImage {
 }
 
 impl ImageStore {
-    /// Takes in every image of an archive (tar, or gzip or zstd of one), for this machine's architecture.
+    /// Imports every image of an archive (tar, optionally gzip or zstd) for this machine's architecture.
     pub fn import(&self, source: impl Read) -> Result<Vec<ImageRecord>> {
         let _writing = self.writing();
         let mut images: Vec<ImageRecord> = Vec::new();
-        for (manifest, names) in self.take_in(source)? {
+        for (manifest, names) in self.import_blobs(source)? {
             let image = self.add(&manifest, &names)?;
             images.retain(|have| have.id != image.id);
             images.push(image);
@@ -50,47 +50,47 @@ impl ImageStore {
         Ok(images)
     }
 
-    /// Takes in what an archive holds as it is, for whatever platform; the manifest of each image in it, with its names. Hold [`ImageStore::writing`] until
-    /// something refers to them.
-    pub fn take_in(&self, source: impl Read) -> Result<Vec<Named>> {
+    /// Stores an archive's blobs unchanged, for any platform, and returns each image's manifest and names. Hold
+    /// [`ImageStore::writing`] until something refers to them.
+    pub fn import_blobs(&self, source: impl Read) -> Result<Vec<NamedManifest>> {
         let _writing = self.writing();
         let dir = self.temporary();
         fs::create_dir_all(&dir).context(on("make", &dir))?;
-        let result = self.take_through(source, &dir);
+        let result = self.import_blobs_via(source, &dir);
         let _ = fs::remove_dir_all(&dir);
-        result.map_err(|error| explained(error, self.dir()))
+        result.map_err(|error| explain_disk_full(error, self.dir()))
     }
 
-    fn take_through(&self, source: impl Read, dir: &Path) -> Result<Vec<Named>> {
+    fn import_blobs_via(&self, source: impl Read, dir: &Path) -> Result<Vec<NamedManifest>> {
         let parts = Parts::read(source, dir)?;
         if let Some(index) = parts.document::<Manifest>("index.json")? {
             for (name, _) in parts.files.iter().filter(|(name, _)| name.starts_with("blobs/sha256")) {
                 let digest = Digest::parse(&format!("sha256:{}", file_name(name)))?;
-                self.keep_part(&parts, name, Some(&digest))?;
+                self.store_part(&parts, name, Some(&digest))?;
             }
             return self.read_layout(&index);
         }
         if let Some(images) = parts.document::<Vec<SavedImage>>("manifest.json")? {
-            return images.iter().map(|image| self.take_saved(&parts, image)).collect();
+            return images.iter().map(|image| self.import_docker_image(&parts, image)).collect();
         }
         Err(format_error(
             "it has neither index.json nor manifest.json; write it with `docker save` or as an OCI archive",
         ))
     }
 
-    /// Makes a blob of a part without writing it again; its digest and length.
-    fn keep_part(&self, parts: &Parts, name: &Path, expected: Option<&Digest>) -> Result<(Digest, u64)> {
+    /// Stores an entry as a blob without copying it. Returns its digest and length.
+    fn store_part(&self, parts: &Parts, name: &Path, expected: Option<&Digest>) -> Result<(Digest, u64)> {
         let Part { place, digest, bytes } = parts.find(name)?;
-        // By a second name, for it may be asked for again.
+        // Uses a hard link, because the entry may be needed again.
         let link = place.with_extension("blob");
         fs::hard_link(place, &link).context(on("make", &link))?;
-        let kept = self.keep_blob(&link, digest.clone(), expected);
-        // It stays where the blob is this very file already.
+        let stored = self.commit_blob(&link, digest.clone(), expected);
+        // The rename leaves the link in place if the blob is already this file.
         let _ = fs::remove_file(&link);
-        Ok((kept?, *bytes))
+        Ok((stored?, *bytes))
     }
 
-    fn read_layout(&self, index: &Manifest) -> Result<Vec<Named>> {
+    fn read_layout(&self, index: &Manifest) -> Result<Vec<NamedManifest>> {
         let mut images = Vec::new();
         for entry in &index.manifests {
             let digest = Digest::parse(&entry.digest)?;
@@ -104,17 +104,17 @@ impl ImageStore {
             images.push((digest, name.into_iter().collect()));
         }
         if images.is_empty() {
-            return Err(format_error("its index names no image that is in it"));
+            return Err(format_error("its index refers to no image in the archive"));
         }
         Ok(images)
     }
 
-    fn take_saved(&self, parts: &Parts, image: &SavedImage) -> Result<Named> {
-        let (config, config_bytes) = self.keep_part(parts, image.config.as_ref(), None)?;
+    fn import_docker_image(&self, parts: &Parts, image: &SavedImage) -> Result<NamedManifest> {
+        let (config, config_bytes) = self.store_part(parts, image.config.as_ref(), None)?;
         let blob: ConfigBlob = self.document(&config)?;
         let mut layers = Vec::new();
         for (index, name) in image.layers.iter().enumerate() {
-            let (digest, size) = self.keep_part(parts, name.as_ref(), None)?;
+            let (digest, size) = self.store_part(parts, name.as_ref(), None)?;
             let plain = blob.rootfs.diff_ids.get(index).is_some_and(|diff_id| diff_id == digest.as_str());
             let media_type = if plain { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
             layers.push(Descriptor { media_type, digest: digest.to_string(), size, ..Descriptor::default() });
@@ -129,7 +129,7 @@ impl ImageStore {
         Ok((self.put_manifest(config, layers)?, names))
     }
 
-    /// Writes a manifest for stored blobs and takes the image in.
+    /// Writes a manifest for stored blobs and adds the image.
     pub(super) fn add_parts(
         &self,
         config: Descriptor,
@@ -152,12 +152,12 @@ impl ImageStore {
         Ok(self.put_blob(&text[..], None)?.0)
     }
 
-    /// Writes an image (by name or id) as an OCI archive, which [`ImageStore::import`] of another node takes. It has all names that it has here.
+    /// Writes an image (by name or id) with all its local names as an OCI archive for [`ImageStore::import`].
     pub fn export(&self, image: &str, target: impl Write) -> Result<()> {
         self.export_as(image, None, target)
     }
 
-    /// The same under these full names alone, where some are given.
+    /// Like [`ImageStore::export`], but with only these full names, if given.
     pub fn export_as(&self, image: &str, names: Option<&[String]>, target: impl Write) -> Result<()> {
         let _pin = self.pin(image)?;
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
@@ -214,22 +214,22 @@ impl ImageStore {
     }
 }
 
-fn format_error(why: &str) -> Error {
-    Error::Format { what: "the image archive".into(), why: why.into() }
+fn format_error(reason: &str) -> Error {
+    Error::Format { what: "the image archive".into(), reason: reason.into() }
 }
 
 fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn no_archive() -> Error {
+fn not_an_archive() -> Error {
     Error::Format {
         what: "the file".into(),
-        why: "it is no image archive: neither what `docker save` writes nor an OCI layout in a tar".into(),
+        reason: "not an image archive: expected `docker save` output or an OCI layout in a tar file".into(),
     }
 }
 
-/// An archive's regular files, under numbers; links in it are names for the same file.
+/// An archive's regular files, extracted under numeric names. Links are aliases of their targets.
 struct Parts {
     files: BTreeMap<PathBuf, Part>,
 }
@@ -246,15 +246,16 @@ impl Parts {
         let what = || "read the image archive".to_owned();
         let mut files = BTreeMap::new();
         let mut links: Vec<(PathBuf, PathBuf)> = Vec::new();
-        let mut room_bytes = CONTENT_BYTES_MAX;
-        let mut archive = tar::Archive::new(Guard::new(decompress(source).context(what)?));
+        let mut remaining_bytes = CONTENT_BYTES_MAX;
+        let mut archive = tar::Archive::new(TarGuard::new(decompress(source).context(what)?));
         for (number, entry) in archive.entries().context(what)?.enumerate() {
             if number >= PARTS_MAX {
                 return Err(format_error(&format!("it has more than {PARTS_MAX} entries")));
             }
             let mut entry = match entry {
-                // The library's words quote what it found; the bytes of some other file help nobody.
-                Err(_) if number == 0 => return Err(no_archive()),
+                // The tar library's error quotes the bytes it found, which is useless for a file that is not an
+                // archive.
+                Err(_) if number == 0 => return Err(not_an_archive()),
                 entry => entry.context(what)?,
             };
             let name = sys::clean(&entry.path().context(what)?);
@@ -264,10 +265,10 @@ impl Parts {
                     let place = dir.join(number.to_string());
                     let file = fs::File::create(&place).context(on("write", &place))?;
                     let mut file = io::BufWriter::with_capacity(1 << 18, file);
-                    let mut content = Hashing::new((&mut entry).take(room_bytes.saturating_add(1)));
+                    let mut content = Hashing::new((&mut entry).take(remaining_bytes.saturating_add(1)));
                     io::copy(&mut content, &mut file).and_then(|_| file.flush()).context(on("write", &place))?;
                     let (_, digest, bytes) = content.finish();
-                    room_bytes = room_bytes
+                    remaining_bytes = remaining_bytes
                         .checked_sub(bytes)
                         .ok_or_else(|| format_error(&format!("it has more than {CONTENT_BYTES_MAX} bytes")))?;
                     files.insert(name, Part { place, digest, bytes });
@@ -290,7 +291,7 @@ impl Parts {
 
     fn find(&self, name: &Path) -> Result<&Part> {
         let part = self.files.get(&sys::clean(name));
-        part.ok_or_else(|| format_error(&format!("{} is named but not in it", name.display())))
+        part.ok_or_else(|| format_error(&format!("{} is referenced but missing", name.display())))
     }
 
     fn open(&self, name: &str) -> Result<fs::File> {

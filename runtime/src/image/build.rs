@@ -1,4 +1,4 @@
-//! Images made on the spot, from a list of files: one layer, no network, the same digest for the same content.
+//! Builds a single-layer image from a list of files, offline and reproducibly.
 
 use std::fs;
 use std::io::Cursor;
@@ -28,7 +28,7 @@ pub struct ImageBuilder {
 }
 
 impl ImageBuilder {
-    /// Nothing in it.
+    /// An empty builder.
     pub fn new() -> ImageBuilder {
         ImageBuilder::default()
     }
@@ -70,7 +70,7 @@ impl ImageBuilder {
         self
     }
 
-    /// How to run it.
+    /// Sets the image configuration.
     pub fn config(mut self, config: ImageConfig) -> ImageBuilder {
         self.config = config;
         self
@@ -90,7 +90,7 @@ impl ImageBuilder {
             rootfs: RootFs { r#type: "layers".into(), diff_ids: vec![layer.to_string()] },
         };
         let text = serde_json::to_vec(&config)
-            .map_err(|error| Error::Format { what: "the image configuration".into(), why: error.to_string() })?;
+            .map_err(|error| Error::Format { what: "the image configuration".into(), reason: error.to_string() })?;
         let (config, config_bytes) = store.put_blob(&text[..], None)?;
         let descriptor = |media_type: &str, digest: String, size| Descriptor {
             media_type: media_type.into(),

@@ -1,6 +1,6 @@
-//! Images made step by step: a directory becomes a layer as it is, layers and a configuration become an image.
+//! Incremental image builds: commits a directory as a layer, and layers with a configuration as an image.
 //!
-//! Nothing is unpacked again: what overlayfs wrote for one step is what the next one stands on.
+//! Nothing is unpacked again: the overlayfs upper directory of one step becomes a lower layer of the next.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -13,25 +13,24 @@ use super::name::ImageName;
 use super::store::ImageStore;
 use super::{CONFIG_TYPE, Descriptor, LAYER_TYPE};
 use crate::error::{Context, Result, on};
-use crate::overlay::{Overlay, make_own, visit};
+use crate::overlay::{Overlay, create_upper_dirs, with_mounted};
 use crate::sys;
 
-/// A directory for work in progress, on the store's own file system. It goes with the value.
+/// A temporary directory on the store's file system, removed on drop.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchDir {
     path: PathBuf,
 }
 
-impl Scratch {
-    /// Where it is.
+impl ScratchDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // What stays goes with the process's own directory.
+        // Leftovers are removed with the process's directory.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
@@ -47,36 +46,37 @@ fn compress(file: fs::File, write: impl FnOnce(&mut dyn Write) -> io::Result<()>
 }
 
 impl ImageStore {
-    /// An empty directory to work in.
-    pub fn scratch(&self) -> Result<Scratch> {
+    /// Creates an empty temporary directory.
+    pub fn scratch(&self) -> Result<ScratchDir> {
         let path = self.temporary();
         fs::create_dir_all(&path).context(on("make", &path))?;
-        Ok(Scratch { path })
+        Ok(ScratchDir { path })
     }
 
-    /// Layers, lowest first, as [`crate::ContainerSpec::layers`] wants them.
+    /// Converts layers, lowest first, to the form of [`crate::ContainerSpec::layers`].
     pub fn names(&self, layers: &[LayerRecord]) -> Vec<String> {
         layers.iter().rev().map(LayerRecord::dir_name).collect()
     }
 
-    /// A directory below [`ImageStore::scratch`], as a layer among those of [`ImageStore::names`].
-    pub fn name_of(&self, dir: &Path) -> String {
+    /// Converts a directory below [`ImageStore::scratch`] to a layer name like those of [`ImageStore::names`].
+    pub fn layer_name_of(&self, dir: &Path) -> String {
         let layers = self.layers_dir();
         let below = layers.parent().and_then(|top| dir.strip_prefix(top).ok());
         below.map_or_else(|| dir.to_owned(), |below| Path::new("..").join(below)).to_string_lossy().into_owned()
     }
 
-    /// Whether a layer is here, unpacked and packed.
+    /// Whether a layer is stored both unpacked and as a blob.
     pub fn has_layer(&self, layer: &LayerRecord) -> bool {
         self.has_blob(&layer.blob) && self.layers_dir().join(layer.dir_name()).is_dir()
     }
 
-    /// Runs `work` on the root of what layers (as of [`ImageStore::names`]) make. With `own`, a scratch directory, it may write, and what it wrote is in
-    /// `upper` there afterwards. The mounts are `work`'s alone, and are gone when it returns, or when the process ends.
+    /// Mounts the layers (from [`ImageStore::names`]) and runs `work` on their root. With `own`, a scratch directory,
+    /// the mount is writable and changes go to `upper` in it. The mounts are private to `work` and disappear when it
+    /// returns or the process exits.
     ///
     /// # Errors
-    /// It cannot be mounted; this needs root.
-    pub fn visit<T: Send>(
+    /// Mounting fails; it requires root.
+    pub fn with_mounted<T: Send>(
         &self,
         layers: &[String],
         own: Option<&Path>,
@@ -88,16 +88,17 @@ impl ImageStore {
             fs::create_dir(dir).context(on("make", dir))?;
         }
         if let Some(own) = own {
-            make_own(own).context(on("make", own))?;
+            create_upper_dirs(own).context(on("make", own))?;
         }
-        // Overlayfs wants two directories at least.
+        // Overlayfs requires at least two directories.
         let mut layers = layers.to_vec();
-        layers.push(self.name_of(&empty));
+        layers.push(self.layer_name_of(&empty));
         let overlay = Overlay { layers_dir: &self.layers_dir(), layers: &layers, own, plain: true };
-        visit(&overlay, &root, work).context(|| format!("mount {} layers (this needs root)", layers.len() - 1))
+        with_mounted(&overlay, &root, work).context(|| format!("mount {} layers (this needs root)", layers.len() - 1))
     }
 
-    /// Keeps the directory `dir`, made in a scratch directory, as a layer. `write` writes the tar that says the same; nobody compares the two.
+    /// Stores `dir`, created in a scratch directory, as a layer. `write` must write the equivalent tar; this is not
+    /// verified.
     pub fn commit_layer(
         &self,
         dir: &Path,
@@ -114,14 +115,14 @@ impl ImageStore {
         let blob = self.blob_path(&layer.blob);
         fs::rename(&temporary, &blob).context(on("store", &blob))?;
         let place = self.layers_dir().join(layer.dir_name());
-        // Somebody else may have made the same.
+        // The same layer may have been stored concurrently.
         match fs::rename(dir, &place) {
             Err(error) if !place.is_dir() => Err(error).context(on("store", &place)),
             _ => Ok(layer),
         }
     }
 
-    /// Waits until everything that was committed is on the disk. What refers to it must not be there before.
+    /// Flushes all committed layers to disk. Call it before persisting a reference to them.
     pub fn sync(&self) -> Result<()> {
         let dir = self.layers_dir();
         let handle = fs::File::open(&dir).context(on("open", &dir))?;
@@ -129,12 +130,12 @@ impl ImageStore {
         sys::check(unsafe { libc::syncfs(handle.as_raw_fd()) } as libc::c_long).map(drop).context(on("sync", &dir))
     }
 
-    /// The whole configuration of an image (OCI image specification, config.md).
+    /// The full configuration of an image (OCI image specification, config.md).
     pub fn configuration(&self, image: &Digest) -> Result<serde_json::Value> {
         self.document(image)
     }
 
-    /// Makes an image of layers that are here, lowest first. `configuration` is the whole one, which lists them.
+    /// Creates an image from stored layers, lowest first. `configuration` is the full configuration, which lists them.
     pub fn commit_image(
         &self,
         configuration: &[u8],
@@ -155,13 +156,13 @@ impl ImageStore {
         let size = file.metadata().context(on("read", &path))?.len();
         let mut head = Vec::new();
         file.take(4).read_to_end(&mut head).context(on("read", &path))?;
-        let packed = match head.as_slice() {
+        let compression = match head.as_slice() {
             [0x1f, 0x8b, ..] => "+gzip",
             [0x28, 0xb5, 0x2f, 0xfd] => "+zstd",
             _ => "",
         };
         Ok(Descriptor {
-            media_type: format!("{LAYER_TYPE}{packed}"),
+            media_type: format!("{LAYER_TYPE}{compression}"),
             digest: layer.blob.to_string(),
             size,
             ..Descriptor::default()

@@ -1,4 +1,5 @@
-//! Docker's credential helpers (`credsStore`, `credHelpers`): programs named `docker-credential-NAME` that hold registry passwords.
+//! Docker's credential helpers (`credsStore`, `credHelpers`): programs named `docker-credential-NAME` that hold
+//! registry passwords.
 //!
 //! They run only for the configuration of the user at the command line, never for a pull secret.
 

@@ -1,4 +1,4 @@
-//! How to sign in to a registry, and what a Docker configuration says about it.
+//! Registry credentials, and their lookup in Docker configuration files.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::digest::Digest;
 use super::name::ImageName;
 
-/// How to sign in to a registry.
+/// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// User name.
@@ -49,7 +49,7 @@ impl Credentials {
         let full = image.family();
         let mut best: Option<(usize, Credentials)> = None;
         for (key, entry) in auths {
-            let Some(length) = fits(key, &image.registry, &full) else { continue };
+            let Some(length) = match_length(key, &image.registry, &full) else { continue };
             let Some(credentials) = serde_json::from_value::<Entry>(entry.clone()).ok().and_then(Entry::credentials)
             else {
                 continue;
@@ -63,7 +63,7 @@ impl Credentials {
 }
 
 impl Credentials {
-    /// Tells credentials apart without keeping them.
+    /// A hash that identifies the credentials without storing them.
     pub(super) fn digest(&self) -> String {
         let parts = [self.username.as_bytes(), &[0], self.password.as_bytes()];
         Digest::of(&parts.concat()).to_string()
@@ -84,8 +84,8 @@ impl Entry {
     }
 }
 
-/// How much of an image's name a key of a Docker configuration covers, if any.
-fn fits(key: &str, registry: &str, full: &str) -> Option<usize> {
+/// The length of the match between a Docker configuration key and an image name, if they match.
+fn match_length(key: &str, registry: &str, full: &str) -> Option<usize> {
     let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let key = key.trim_end_matches("/v1").trim_end_matches("/v2");
     let key = match key.strip_prefix("index.docker.io") {

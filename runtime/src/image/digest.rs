@@ -1,4 +1,4 @@
-//! Content addresses: `sha256:` and 64 hexadecimal digits, checked while the bytes go by.
+//! SHA-256 content digests (`sha256:` and 64 hexadecimal digits), and streaming verification.
 
 use std::io::{self, Read, Write};
 
@@ -7,13 +7,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::error::{Error, Result};
 
-/// A SHA-256 in its usual spelling.
+/// A SHA-256 digest in OCI notation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Digest(String);
 
 impl Digest {
-    /// Reads one; other algorithms are refused, because nothing here could check them.
+    /// Parses a digest. Other algorithms are rejected, because they cannot be verified here.
     pub fn parse(text: &str) -> Result<Digest> {
         let hex = text.strip_prefix("sha256:").unwrap_or_default();
         if hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte)) {
@@ -22,7 +22,7 @@ impl Digest {
         Err(Error::Invalid {
             what: "digest",
             value: text.into(),
-            why: "it must be sha256: and 64 lower-case hexadecimal digits".into(),
+            reason: "it must be sha256: and 64 lower-case hexadecimal digits".into(),
         })
     }
 
@@ -38,8 +38,8 @@ impl Digest {
         Digest(format!("sha256:{hex}"))
     }
 
-    /// Refuses `what`, whose digest this is, if it was named by another.
-    pub(super) fn must_be(&self, expected: &Digest, what: &str) -> Result<()> {
+    /// Fails unless this digest, computed from `what`, equals `expected`.
+    pub(super) fn verify(&self, expected: &Digest, what: &str) -> Result<()> {
         if self == expected {
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl std::fmt::Display for Digest {
     }
 }
 
-/// Computes the digest and length of what is read or written through it.
+/// Computes the digest and length of the data read or written through it.
 pub struct Hashing<T> {
     inner: T,
     hasher: Sha256,

@@ -1,5 +1,5 @@
-//! The client's side of the OCI distribution protocol. Whatever a registry sends has a bound before it is read: manifests, tokens and
-//! errors come from whoever runs the registry, who may be anybody.
+//! OCI distribution protocol client. Registries are untrusted, so every manifest, token and error body has a size
+//! limit.
 //!
 //! Source: OCI Distribution Specification, "Pull" and "Push"; Distribution's "Token Authentication Specification".
 
@@ -19,108 +19,108 @@ use tokio_util::io::ReaderStream;
 use super::credentials::{Credentials, IDENTITY_TOKEN};
 use super::digest::Digest;
 use super::hosts::Endpoint;
-use super::reach::Reach;
-use super::tls::trusting;
+use super::ssrf::AddressPolicy;
+use super::tls::client_config;
 use crate::error::Error;
 
-/// Bytes of an error's text; more is cut off.
+/// Error bodies are truncated to this size.
 const ERROR_BYTES_MAX: usize = 16 << 10;
-/// Bytes of a token and what surrounds it.
+/// Size limit of a token response.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request may wait for its response without any upload progress.
-const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How long it may take over a manifest, a token or an error, byte by byte.
-const TEXT_MAX: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Total time limit for reading a manifest, token or error body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 const FORM: &str = "application/x-www-form-urlencoded";
 const REDIRECTS_MAX: usize = 10;
 /// Retries of a request that was rate-limited, and the longest `Retry-After` that is waited for.
 const RETRIES_MAX: usize = 3;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// Bytes of a blob that are read and sent at once.
-const PIECE_BYTES: usize = 64 << 10;
+/// Chunk size for blob uploads.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Why a registry did not give something.
+/// A failed registry operation.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
-    #[error("asking the registry failed")]
+pub enum RegistryError {
+    #[error("the registry request failed")]
     Transport(#[source] reqwest::Error),
-    #[error("the registry has not responded for {} s; check the network, and try again", SILENT_MAX.as_secs())]
+    #[error("the registry has not responded for {} s; check the network, and try again", STALL_TIMEOUT.as_secs())]
     Stalled,
-    /// What it said, with the status that it said it by.
-    #[error("the registry answers {0}: {1}")]
-    Refused(StatusCode, String),
-    #[error("the registry sends more than {0} bytes of {1}")]
+    /// An error status and its message.
+    #[error("the registry returned {0}: {1}")]
+    Status(StatusCode, String),
+    #[error("the registry sent more than {0} bytes of {1}")]
     TooLong(usize, &'static str),
     #[error("the registry's {0} cannot be read: {1}")]
     Malformed(&'static str, String),
-    #[error("the registry sends {0} bytes of a blob that has {1} by its manifest; push the image again")]
+    #[error("the registry sent {0} bytes of a blob that has {1} according to its manifest; push the image again")]
     Length(String, u64),
-    #[error("a blob breaks off or stalls again and again, after {0} of {1} bytes; check the network, and try again")]
-    Broken(u64, u64),
-    #[error("the registry leads to {0}, which is not asked: {1}")]
-    Misled(String, &'static str),
-    #[error("its manifest names {0}")]
-    Unfit(String),
+    #[error("a blob download failed or stalled repeatedly, after {0} of {1} bytes; check the network, and try again")]
+    Interrupted(u64, u64),
+    #[error("the registry redirects to {0}, which is blocked: {1}")]
+    ForbiddenRedirect(String, &'static str),
+    #[error("its manifest has {0}")]
+    UnsupportedManifest(String),
     #[error("the registry has no variant for linux/{0}; build the image for that platform too")]
     NoVariant(&'static str),
-    #[error("an authority that was named for the registry cannot be used")]
-    Authority(#[from] rustls::Error),
-    /// What it sent was not taken.
+    #[error("a CA certificate configured for the registry is invalid")]
+    InvalidCa(#[from] rustls::Error),
+    /// The store rejected the content.
     #[error(transparent)]
     Store(#[from] Error),
 }
 
-impl From<reqwest::Error> for Fault {
-    fn from(mut error: reqwest::Error) -> Fault {
-        // A store of objects has its signature there, which is as good as a password.
+impl From<reqwest::Error> for RegistryError {
+    fn from(mut error: reqwest::Error) -> RegistryError {
+        // The query may contain an object store's signature, which is as sensitive as a password.
         if let Some(url) = error.url_mut() {
             url.set_query(None);
         }
-        Fault::Transport(error)
+        RegistryError::Transport(error)
     }
 }
 
-impl Fault {
+impl RegistryError {
     /// Whether it means that there is no such image.
     pub fn is_not_found(&self) -> bool {
-        let Fault::Refused(status, text) = self else { return matches!(self, Fault::NoVariant(_)) };
+        let RegistryError::Status(status, text) = self else { return matches!(self, RegistryError::NoVariant(_)) };
         let text = text.to_ascii_lowercase();
         *status == StatusCode::NOT_FOUND || ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word))
     }
 }
 
-/// One repository of a registry, and how to sign in there.
+/// An authenticated client for one repository of a registry.
 pub struct Repository {
     client: reqwest::Client,
-    reach: Reach,
+    reach: AddressPolicy,
     /// `https://registry.example/v2`
     base: Url,
     repository: String,
     credentials: Option<Credentials>,
     authorization: Mutex<Option<HeaderValue>>,
-    /// What tokens are asked for: `pull` or `pull,push`.
+    /// The token scope's actions: `pull` or `pull,push`.
     actions: &'static str,
-    /// Notified for each piece of a blob that is sent.
+    /// Notified for each uploaded chunk.
     progress: Arc<Notify>,
 }
 
 impl Repository {
-    pub fn new(at: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, Fault> {
+    pub fn new(at: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, RegistryError> {
         // Another provider may be installed already; any will do.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // Where the registry of that name is.
+        // Docker Hub's actual registry host.
         let host = if at.host == "docker.io" { "index.docker.io" } else { &at.host };
         let base = Url::parse(&format!("{}://{host}/v2", if at.plain { "http" } else { "https" }));
-        let base = base.map_err(|error| Fault::Malformed("name", error.to_string()))?;
-        let reach = Reach::of(&base);
+        let base = base.map_err(|error| RegistryError::Malformed("name", error.to_string()))?;
+        let reach = AddressPolicy::of(&base);
         let mut client = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .dns_resolver(reach.clone())
-            .connect_timeout(CONNECT_MAX)
+            .connect_timeout(CONNECT_TIMEOUT)
             .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
-        if !at.authorities.is_empty() {
-            client = client.tls_backend_preconfigured(trusting(&at.authorities)?);
+        if !at.ca_certs.is_empty() {
+            client = client.tls_backend_preconfigured(client_config(&at.ca_certs)?);
         }
         let (client, repository, authorization) = (client.build()?, at.repository.clone(), Mutex::default());
         Ok(Repository {
@@ -135,12 +135,12 @@ impl Repository {
         })
     }
 
-    /// The same, to be written to.
+    /// Requests push access as well.
     pub fn for_pushing(self) -> Repository {
         Repository { actions: "pull,push", ..self }
     }
 
-    /// Whether what it gives may be for somebody's eyes only.
+    /// Whether credentials are used, so that the content may be private.
     pub fn has_password(&self) -> bool {
         self.credentials.is_some()
     }
@@ -153,65 +153,73 @@ impl Repository {
     /// The digest of a manifest by a HEAD request; none if the registry does not report it.
     pub async fn manifest_digest(&self, reference: &str, accepted: &[&str]) -> Option<Digest> {
         let url = self.url(&format!("manifests/{reference}"));
-        let response = self.ask(|| self.client.head(&url).header(ACCEPT, accepted.join(", "))).await.ok()?;
+        let response = self.call(|| self.client.head(&url).header(ACCEPT, accepted.join(", "))).await.ok()?;
         Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
-    /// Signs in, where the registry wants that.
-    pub async fn sign_in(&self) -> Result<(), Fault> {
+    /// Authenticates if the registry requires it.
+    pub async fn authenticate(&self) -> Result<(), RegistryError> {
         let response = self.send(self.client.get(format!("{}/", self.base))).await?;
-        self.answer_challenge(&response).await
+        self.handle_challenge(&response).await
     }
 
-    /// The manifest of a tag or digest, of at most `bytes_max`, as it is.
-    pub async fn manifest(&self, reference: &str, accepted: &[&str], bytes_max: usize) -> Result<Vec<u8>, Fault> {
+    /// Fetches the raw manifest of a tag or digest, up to `bytes_max`.
+    pub async fn manifest(
+        &self,
+        reference: &str,
+        accepted: &[&str],
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
-        let response = self.ask(|| self.client.get(&url).header(ACCEPT, accepted.join(", ")).timeout(TEXT_MAX)).await?;
+        let response =
+            self.call(|| self.client.get(&url).header(ACCEPT, accepted.join(", ")).timeout(BODY_TIMEOUT)).await?;
         read(response, bytes_max, "a manifest").await
     }
 
-    /// A blob, from a byte on if the registry can do that. How much of it is taken is for the caller to say.
-    pub async fn blob(&self, digest: &str, from: u64) -> Result<Response, Fault> {
+    /// Requests a blob, from an offset if the registry supports ranges. The caller must limit how much it reads.
+    pub async fn blob(&self, digest: &str, from: u64) -> Result<Response, RegistryError> {
         let get = || self.client.get(self.url(&format!("blobs/{digest}")));
-        self.ask(|| if from == 0 { get() } else { get().header(RANGE, format!("bytes={from}-")) }).await
+        self.call(|| if from == 0 { get() } else { get().header(RANGE, format!("bytes={from}-")) }).await
     }
 
     /// Whether the repository has a blob.
-    pub async fn has_blob(&self, digest: &str) -> Result<bool, Fault> {
-        match self.ask(|| self.client.head(self.url(&format!("blobs/{digest}")))).await {
+    pub async fn has_blob(&self, digest: &str) -> Result<bool, RegistryError> {
+        match self.call(|| self.client.head(self.url(&format!("blobs/{digest}")))).await {
             Ok(_) => Ok(true),
-            // Why it refuses, it says in a body, which this answer has not: so it is asked again by sending the blob.
-            Err(Fault::Refused(..)) => Ok(false),
+            // A HEAD response has no body with the reason, so the upload is attempted to get the real error.
+            Err(RegistryError::Status(..)) => Ok(false),
             Err(fault) => Err(fault),
         }
     }
 
     /// Sends a blob of `length` bytes, in one part.
-    pub async fn push_blob(&self, digest: &str, length: u64, file: std::fs::File) -> Result<(), Fault> {
+    pub async fn push_blob(&self, digest: &str, length: u64, file: std::fs::File) -> Result<(), RegistryError> {
         let progress = self.progress.clone();
-        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), PIECE_BYTES);
+        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES);
         let pieces = pieces.inspect_ok(move |_| progress.notify_one()).map_ok(Frame::data);
         let body = reqwest::Body::wrap(StreamBody::new(pieces));
-        let begun = self.ask(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
-        let part = self.client.patch(place(&begun)?).header(CONTENT_TYPE, "application/octet-stream");
-        let sent = self.send(self.signed(part.header(CONTENT_LENGTH, length).body(body), &begun).await).await?;
+        let started = self.call(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
+        let part = self.client.patch(location(&started)?).header(CONTENT_TYPE, "application/octet-stream");
+        let sent =
+            self.send(self.authorize_upload(part.header(CONTENT_LENGTH, length).body(body), &started).await).await?;
         let sent = accepted(sent).await?;
-        let mut end = place(&sent)?;
+        let mut end = location(&sent)?;
         end.query_pairs_mut().append_pair("digest", digest);
         let end = self.client.put(end).header(CONTENT_LENGTH, 0);
-        accepted(self.send(self.signed(end, &sent).await).await?).await.map(drop)
+        accepted(self.send(self.authorize_upload(end, &sent).await).await?).await.map(drop)
     }
 
-    /// Lets a tag or digest stand for a manifest whose blobs are there.
-    pub async fn push_manifest(&self, reference: &str, media_type: &str, text: &[u8]) -> Result<(), Fault> {
+    /// Uploads a manifest under a tag or digest. Its blobs must already be uploaded.
+    pub async fn push_manifest(&self, reference: &str, media_type: &str, text: &[u8]) -> Result<(), RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
         let put = || self.client.put(&url).header(CONTENT_TYPE, media_type).body(text.to_vec());
-        self.ask(put).await.map(drop)
+        self.call(put).await.map(drop)
     }
 
-    /// With what one has signed in by, as long as it goes to the registry itself: a place elsewhere (a store of objects) has its own signature.
-    async fn signed(&self, request: RequestBuilder, last: &Response) -> RequestBuilder {
-        let is_here = place(last).is_ok_and(|to| to.origin() == self.base.origin());
+    /// Adds the authorization header only if the upload goes to the registry itself. Other locations (object stores)
+    /// use signed URLs.
+    async fn authorize_upload(&self, request: RequestBuilder, last: &Response) -> RequestBuilder {
+        let is_here = location(last).is_ok_and(|to| to.origin() == self.base.origin());
         match self.authorization.lock().await.clone().filter(|_| is_here) {
             Some(authorization) => request.header(AUTHORIZATION, authorization),
             None => request,
@@ -222,61 +230,66 @@ impl Repository {
         format!("{}/{}/{path}", self.base, self.repository)
     }
 
-    /// Every request goes through here, and on to where it is redirected, within the registry's reach. Passwords and tokens stay with whom they were for.
-    async fn send(&self, request: RequestBuilder) -> Result<Response, Fault> {
+    /// Sends a request and follows redirects to permitted addresses. All requests go through here. Credentials are
+    /// never forwarded to another origin.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, RegistryError> {
         let mut request = request.build()?;
-        let misled =
-            |url: &Url, why| Fault::Misled(format!("{}://{}", url.scheme(), url.host_str().unwrap_or_default()), why);
+        let forbidden = |url: &Url, reason| {
+            RegistryError::ForbiddenRedirect(
+                format!("{}://{}", url.scheme(), url.host_str().unwrap_or_default()),
+                reason,
+            )
+        };
         for _ in 0..=REDIRECTS_MAX {
-            if let Some(why) = self.reach.refusal(request.url()) {
-                return Err(misled(request.url(), why));
+            if let Some(reason) = self.reach.block_reason(request.url()) {
+                return Err(forbidden(request.url(), reason));
             }
             // A form carries a refresh token, which a redirect must not pass on.
             let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == FORM);
             if (is_form || request.headers().contains_key(AUTHORIZATION))
                 && (self.base.scheme(), request.url().scheme()) == ("https", "http")
             {
-                return Err(misled(request.url(), "the password would go there without TLS"));
+                return Err(forbidden(request.url(), "the password would be sent without TLS"));
             }
             let again = request.try_clone();
             let response = unless_stalled(self.client.execute(request), &self.progress).await??;
-            let leads_on = response.status().is_redirection() && response.headers().contains_key(LOCATION);
-            let Some(again) = again.filter(|_| leads_on && !is_form) else { return Ok(response) };
+            let is_redirect = response.status().is_redirection() && response.headers().contains_key(LOCATION);
+            let Some(again) = again.filter(|_| is_redirect && !is_form) else { return Ok(response) };
             request = again;
-            *request.url_mut() = place(&response)?;
+            *request.url_mut() = location(&response)?;
             if request.url().origin() != response.url().origin() {
                 request.headers_mut().remove(AUTHORIZATION);
             }
         }
-        Err(misled(request.url(), "there have been too many redirects"))
+        Err(forbidden(request.url(), "too many redirects"))
     }
 
-    /// Asks something of the registry; signs in again where a token has ended.
-    async fn ask(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, Fault> {
-        let ask = async || {
+    /// Sends an authenticated request, renewing an expired token and retrying when rate-limited.
+    async fn call(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
+        let call = async || {
             let mut request = request();
             if let Some(authorization) = self.authorization.lock().await.clone() {
                 request = request.header(AUTHORIZATION, authorization);
             }
             self.send(request).await
         };
-        let mut response = ask().await?;
+        let mut response = call().await?;
         if response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
-            self.answer_challenge(&response).await?;
-            response = ask().await?;
+            self.handle_challenge(&response).await?;
+            response = call().await?;
         }
         for _ in 0..RETRIES_MAX {
             let Some(pause) = retry_after(&response) else { break };
             tokio::time::sleep(pause).await;
-            response = ask().await?;
+            response = call().await?;
         }
         accepted(response).await
     }
 
-    async fn answer_challenge(&self, response: &Response) -> Result<(), Fault> {
+    async fn handle_challenge(&self, response: &Response) -> Result<(), RegistryError> {
         let challenges = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         let challenges: Vec<&str> = challenges.collect();
-        // Whom the registry only leads to has no say in where its password goes.
+        // A redirect target must not control where the credentials are sent.
         if challenges.is_empty() || response.url().origin() != self.base.origin() {
             return Ok(());
         }
@@ -291,8 +304,8 @@ impl Repository {
     }
 
     /// A token for this repository.
-    async fn token(&self, challenge: &Challenge) -> Result<HeaderValue, Fault> {
-        let malformed = |why: String| Fault::Malformed("token server", why);
+    async fn token(&self, challenge: &Challenge) -> Result<HeaderValue, RegistryError> {
+        let malformed = |reason: String| RegistryError::Malformed("token server", reason);
         let mut url = Url::parse(&challenge.realm).map_err(|error| malformed(error.to_string()))?;
         let endpoint = url.clone();
         url.query_pairs_mut().append_pair("scope", &format!("repository:{}:{}", self.repository, self.actions));
@@ -309,25 +322,25 @@ impl Repository {
             Some(credentials) => self.client.get(url).header(AUTHORIZATION, basic(credentials)?),
             None => self.client.get(url),
         };
-        let response = self.send(request.timeout(TEXT_MAX)).await?;
+        let response = self.send(request.timeout(BODY_TIMEOUT)).await?;
         if !response.status().is_success() {
-            return Err(refusal(response.status(), response).await);
+            return Err(status_error(response.status(), response).await);
         }
         let text = read(response, TOKEN_BYTES_MAX, "a token").await?;
-        let answer: serde_json::Value =
-            serde_json::from_slice(&text).map_err(|error| Fault::Malformed("token", error.to_string()))?;
-        let token = ["token", "access_token"].iter().find_map(|name| answer[*name].as_str());
-        let token = token.ok_or_else(|| Fault::Malformed("token", "there is none in it".into()))?;
+        let body: serde_json::Value =
+            serde_json::from_slice(&text).map_err(|error| RegistryError::Malformed("token", error.to_string()))?;
+        let token = ["token", "access_token"].iter().find_map(|name| body[*name].as_str());
+        let token = token.ok_or_else(|| RegistryError::Malformed("token", "the response contains no token".into()))?;
         secret(format!("Bearer {token}"))
     }
 }
 
 /// Waits for a response for as long as the request's body makes progress.
-async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify) -> Result<T, Fault> {
-    let stalled = async { while tokio::time::timeout(SILENT_MAX, progress.notified()).await.is_ok() {} };
+async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify) -> Result<T, RegistryError> {
+    let stalled = async { while tokio::time::timeout(STALL_TIMEOUT, progress.notified()).await.is_ok() {} };
     tokio::select! {
         response = response => Ok(response),
-        () = stalled => Err(Fault::Stalled),
+        () = stalled => Err(RegistryError::Stalled),
     }
 }
 
@@ -342,20 +355,20 @@ fn retry_after(response: &Response) -> Option<Duration> {
     Some(Duration::from_secs(seconds)).filter(|pause| *pause <= RETRY_AFTER_MAX)
 }
 
-async fn accepted(response: Response) -> Result<Response, Fault> {
+async fn accepted(response: Response) -> Result<Response, RegistryError> {
     match response.status() {
         status if status.is_success() => Ok(response),
-        status => Err(refusal(status, response).await),
+        status => Err(status_error(status, response).await),
     }
 }
 
-/// Where an upload or a request goes on: registries say it in full, or from their own root.
-fn place(response: &Response) -> Result<Url, Fault> {
-    let said = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    response.url().join(said).map_err(|error| Fault::Malformed("Location", error.to_string()))
+/// Resolves the `Location` header, which may be absolute or relative.
+fn location(response: &Response) -> Result<Url, RegistryError> {
+    let text_value = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    response.url().join(text_value).map_err(|error| RegistryError::Malformed("Location", error.to_string()))
 }
 
-/// Where a token is to be had: `Bearer realm="https://auth.example/token",service="registry.example"`.
+/// A bearer token challenge: `Bearer realm="https://auth.example/token",service="registry.example"`.
 #[derive(Debug, PartialEq, Eq)]
 struct Challenge {
     realm: String,
@@ -376,59 +389,61 @@ impl Challenge {
     }
 }
 
-fn basic(credentials: &Credentials) -> Result<HeaderValue, Fault> {
+fn basic(credentials: &Credentials) -> Result<HeaderValue, RegistryError> {
     use base64::Engine as _;
     let pair = format!("{}:{}", credentials.username, credentials.password);
     secret(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair)))
 }
 
-/// A header that shows in no log.
-fn secret(text: String) -> Result<HeaderValue, Fault> {
+/// A header value marked as sensitive, so that it is never logged.
+fn secret(text: String) -> Result<HeaderValue, RegistryError> {
     let value = HeaderValue::from_str(&text);
-    let mut value = value.map_err(|_| Fault::Malformed("token", "it has characters that no header may have".into()))?;
+    let mut value = value
+        .map_err(|_| RegistryError::Malformed("token", "it contains characters that are invalid in a header".into()))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-async fn read(mut response: Response, most: usize, what: &'static str) -> Result<Vec<u8>, Fault> {
-    if response.content_length().is_some_and(|length| length > most as u64) {
-        return Err(Fault::TooLong(most, what));
+async fn read(mut response: Response, limit: usize, what: &'static str) -> Result<Vec<u8>, RegistryError> {
+    if response.content_length().is_some_and(|length| length > limit as u64) {
+        return Err(RegistryError::TooLong(limit, what));
     }
     let mut all = Vec::new();
     while let Some(piece) = response.chunk().await? {
-        if all.len() + piece.len() > most {
-            return Err(Fault::TooLong(most, what));
+        if all.len() + piece.len() > limit {
+            return Err(RegistryError::TooLong(limit, what));
         }
         all.extend_from_slice(&piece);
     }
     Ok(all)
 }
 
-/// The beginning of what it says.
-async fn refusal(status: StatusCode, mut response: Response) -> Fault {
-    let (mut text, deadline) = (Vec::new(), tokio::time::Instant::now() + TEXT_MAX);
+/// Builds an error from the status and the start of the body.
+async fn status_error(status: StatusCode, mut response: Response) -> RegistryError {
+    let (mut text, deadline) = (Vec::new(), tokio::time::Instant::now() + BODY_TIMEOUT);
     while text.len() < ERROR_BYTES_MAX
         && let Ok(Ok(Some(piece))) = tokio::time::timeout_at(deadline, response.chunk()).await
     {
         text.extend_from_slice(&piece[..piece.len().min(ERROR_BYTES_MAX - text.len())]);
     }
-    // The specification's form names a code and says a word for people.
-    let said: Option<String> = serde_json::from_slice::<serde_json::Value>(&text).ok().and_then(|envelope| {
+    // The specified error format has a code and a human-readable message.
+    let text_value: Option<String> = serde_json::from_slice::<serde_json::Value>(&text).ok().and_then(|envelope| {
         let errors = envelope["errors"].as_array()?.iter();
         let each = errors.map(|error| {
             format!("{}: {}", error["code"].as_str().unwrap_or_default(), error["message"].as_str().unwrap_or_default())
         });
         Some(each.collect::<Vec<_>>().join("; "))
     });
-    let said = said.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
-    // It is shown on terminals, which obey what is no text.
-    let mut said: String = said.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
+    let text_value = text_value.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
+    // Removes control characters, because the message is printed to terminals.
+    let mut text_value: String =
+        text_value.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
     if let Some(seconds) =
         response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok())
     {
-        said += &format!(" (it may be asked again in {seconds} s)");
+        text_value += &format!(" (retry in {seconds} s)");
     }
-    Fault::Refused(status, said)
+    RegistryError::Status(status, text_value)
 }
 
 #[cfg(test)]
@@ -461,7 +476,7 @@ mod tests {
                 progress.notify_one();
             }
         };
-        assert!(unless_stalled(upload(SILENT_MAX / 2), &progress).await.is_ok());
-        assert!(matches!(unless_stalled(upload(SILENT_MAX * 3), &progress).await, Err(Fault::Stalled)));
+        assert!(unless_stalled(upload(STALL_TIMEOUT / 2), &progress).await.is_ok());
+        assert!(matches!(unless_stalled(upload(STALL_TIMEOUT * 3), &progress).await, Err(RegistryError::Stalled)));
     }
 }

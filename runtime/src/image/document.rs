@@ -1,20 +1,21 @@
-//! Documents that strangers wrote (manifests, indexes, configurations), decoded within bounds: `{},` makes a descriptor, which takes fifty times as much memory.
+//! Size-limited JSON decoding of untrusted manifests, indexes and configurations. Each `{},` becomes a descriptor,
+//! which takes fifty times as much memory.
 
 use serde::de::DeserializeOwned;
 
-/// Objects and lists in a document: the descriptors of an index with 20,000 entries, with the platform and the notes of each.
-const GROUPS_MAX: usize = 60_000;
-/// What begins and ends strings, and is between values.
-const MARKS_MAX: usize = 600_000;
+/// Maximum number of objects and arrays: enough for an index of 20,000 entries, each with a platform and annotations.
+const CONTAINERS_MAX: usize = 60_000;
+/// Maximum number of quotes and commas.
+const DELIMITERS_MAX: usize = 600_000;
 
-/// Decodes a document, which takes at most some 30 MB for that.
+/// Decodes a document, using at most about 30 MB.
 ///
 /// # Errors
-/// In words: it is no such document, or one of too many parts.
+/// The document is malformed or has too many elements.
 pub fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
     let count = |marks: &[u8]| text.iter().filter(|byte| marks.contains(byte)).count();
-    if count(b"{[") > GROUPS_MAX || count(b"\",") > MARKS_MAX {
-        return Err(format!("it has more than {GROUPS_MAX} objects and lists, or too many values"));
+    if count(b"{[") > CONTAINERS_MAX || count(b"\",") > DELIMITERS_MAX {
+        return Err(format!("it has more than {CONTAINERS_MAX} objects and lists, or too many values"));
     }
     serde_json::from_slice(text).map_err(|error| error.to_string())
 }

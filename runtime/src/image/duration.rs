@@ -1,11 +1,12 @@
-//! Times as Dockerfiles and credential providers write them: `1m30s`, `500ms`, `1.5h` (Go's time.ParseDuration).
+//! Parser for Go durations (time.ParseDuration), as used by Dockerfiles and credential providers: `1m30s`, `500ms`,
+//! `1.5h`.
 
 use std::time::Duration;
 
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
 
-/// None for what is no time.
+/// Returns `None` for an invalid duration.
 pub fn read(text: &str) -> Option<Duration> {
     let mut rest = match text {
         "" => return None,
@@ -21,7 +22,7 @@ pub fn read(text: &str) -> Option<Duration> {
         seconds += number * UNITS.iter().find(|(name, _)| *name == &after[..unit])?.1;
         rest = &after[unit..];
     }
-    // A century is more than anybody waits.
+    // Capped at about a century.
     (0.0..=3.2e9).contains(&seconds).then(|| Duration::from_nanos((seconds * 1e9).round() as u64))
 }
 

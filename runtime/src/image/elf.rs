@@ -1,5 +1,5 @@
-//! Which files a dynamically linked program needs: its loader and, through all of them, its libraries (ELF-64, `PT_INTERP`,
-//! `DT_NEEDED`, `DT_RUNPATH`). The search goes as ld.so(8) does it, without the cache.
+//! Finds the loader and transitive shared libraries of an ELF-64 program (`PT_INTERP`, `DT_NEEDED`, `DT_RUNPATH`). The
+//! search follows ld.so(8), without its cache.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,9 +15,9 @@ const DT_STRTAB: u64 = 5;
 const DT_RPATH: u64 = 15;
 const DT_RUNPATH: u64 = 29;
 
-/// What one file asks for.
+/// The direct dependencies of one file.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Needs {
+struct Dependencies {
     loader: Option<String>,
     libraries: Vec<String>,
     search: Vec<String>,
@@ -67,7 +67,7 @@ fn system_dirs() -> Vec<PathBuf> {
     dirs
 }
 
-fn parse(bytes: &[u8]) -> Option<Needs> {
+fn parse(bytes: &[u8]) -> Option<Dependencies> {
     if bytes.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
@@ -82,7 +82,7 @@ fn parse(bytes: &[u8]) -> Option<Needs> {
         Some(String::from_utf8_lossy(&rest[..end]).into_owned())
     };
     let (table, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
-    let mut needs = Needs::default();
+    let mut needs = Dependencies::default();
     let mut segments = Vec::new();
     let mut dynamic = None;
     for index in 0..count {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_needs_nothing() {
+    fn non_elf_files_have_no_dependencies() {
         assert_eq!(parse(b"#!/bin/sh\n"), None);
         assert_eq!(parse(b"\x7fELF\x02\x01"), None);
         let mut broken = fs::read(std::env::current_exe().unwrap()).unwrap();

@@ -1,5 +1,5 @@
-//! One image from one repository: its manifest, its configuration, and then its layers, a few at a time. A layer that has come is unpacked while the
-//! others are still on their way.
+//! Pulls one image from one repository: manifest, configuration, then layers, a few at a time. Finished layers are
+//! unpacked while others are still downloading.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
 use super::digest::Digest;
-use super::distribution::{Fault, Repository};
+use super::distribution::{RegistryError, Repository};
 use super::document::decode;
 use super::download::download;
 use super::index::LayerRecord;
-use super::layers::{Audience, Unpacked};
+use super::layers::{LayerVisibility, StagedLayer};
 use super::name::ImageName;
-use super::progress::{Meter, Progress};
+use super::progress::{ProgressMeter, PullProgress};
 use super::store::{DOCUMENT_BYTES_MAX, ImageStore};
 use super::{Descriptor, Manifest, blocking, choose_for};
 
-/// Blobs that are fetched at the same time.
+/// Maximum concurrent blob downloads.
 const FETCHES_MAX: usize = 3;
-/// Layers that are unpacked at the same time: pods run on the same cores.
+/// Maximum concurrent unpacks; low because pods share the cores.
 const UNPACKS_MAX: usize = 2;
-/// Bytes of a packed layer.
+/// Size limit of a compressed layer.
 const BLOB_BYTES_MAX: u64 = 64 << 30;
-/// Of what is only kept; what is run has fewer.
+/// Layer limit for images that are only stored; runnable images have a lower one.
 const LAYERS_MAX: usize = 1000;
-/// Indexes within indexes.
+/// Maximum nesting of indexes.
 const NESTING_MAX: usize = 4;
 const ACCEPTED: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
@@ -35,38 +35,38 @@ const ACCEPTED: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// What is wanted.
+/// The parameters of one image pull.
 pub struct Fetch<'a> {
     pub store: &'a ImageStore,
     pub name: &'a ImageName,
-    /// To be run here, not only kept.
+    /// Unpack the layers, so that the image can run here.
     pub unpacked: bool,
-    pub tell: &'a (dyn Fn(Progress) + Sync),
+    pub report: &'a (dyn Fn(PullProgress) + Sync),
 }
 
-/// Layers by their blobs: the length of each, and what it is unpacked as.
+/// Layers by blob digest: the size, and the layer record if it is to be unpacked.
 type Layers = BTreeMap<Digest, (u64, Option<LayerRecord>)>;
 
 impl Fetch<'_> {
-    /// Brings what is missing; the image's manifest.
-    pub async fn from(&self, repository: &Repository) -> Result<Digest, Fault> {
-        repository.sign_in().await?;
+    /// Downloads what is missing and returns the manifest's digest.
+    pub async fn from(&self, repository: &Repository) -> Result<Digest, RegistryError> {
+        repository.authenticate().await?;
         let (text, manifest) = self.chosen(repository).await?;
-        let config = configuration(&manifest).map_err(Fault::Unfit)?;
+        let config = configuration(&manifest).map_err(RegistryError::UnsupportedManifest)?;
         let id = Digest::parse(&config.digest)?;
         let mut private = self.store.private_content(&self.name.family(), repository.credentials());
         if !self.store.has_blob(&id) || private.contains(id.as_str()) {
             download(self.store, repository, (&id, config.size), &|_| {}).await?;
         }
         let (digest, _) = self.store.put_blob(&text[..], None)?;
-        // What cannot run here is refused before any layer is fetched.
+        // An image that cannot run here is rejected before any layer is downloaded.
         let records = if self.unpacked { self.store.read_image(&digest)?.layers } else { Vec::new() };
         let mut layers = Layers::new();
         for (number, layer) in manifest.layers.iter().enumerate() {
             let record = records.get(number);
             if let Some(record) = record.filter(|record| private.remove(&record.dir_name())) {
                 self.verify(repository, record, layer.size).await?;
-            } else if record.is_none_or(|record| !self.store.does_without(record)) {
+            } else if record.is_none_or(|record| !self.store.is_blob_redundant(record)) {
                 layers.insert(Digest::parse(&layer.digest)?, (layer.size, record.cloned()));
             }
         }
@@ -75,15 +75,17 @@ impl Fetch<'_> {
     }
 
     /// Downloads and checks a layer that is already here, to prove that the repository has it.
-    async fn verify(&self, repository: &Repository, layer: &LayerRecord, size: u64) -> Result<(), Fault> {
+    async fn verify(&self, repository: &Repository, layer: &LayerRecord, size: u64) -> Result<(), RegistryError> {
         download(self.store, repository, (&layer.blob, size), &|_| {}).await?;
         let (store, layer) = (self.store.clone(), layer.clone());
-        Ok(blocking(move || store.unpack_blob(store.open_blob(&layer.blob)?, &layer, Audience::ThisNode).map(drop))
-            .await?)
+        Ok(blocking(move || {
+            store.unpack_blob(store.open_blob(&layer.blob)?, &layer, LayerVisibility::ThisNode).map(drop)
+        })
+        .await?)
     }
 
-    /// The manifest that the name stands for; of several, the one for this machine.
-    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), Fault> {
+    /// Resolves the name to a manifest, choosing this machine's platform from an index.
+    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), RegistryError> {
         let architecture = self.store.architecture();
         let mut digest = self.name.digest.clone();
         let is_cached = self.store.resolve(&self.name.to_string()).is_some();
@@ -92,12 +94,12 @@ impl Fetch<'_> {
             if manifest.manifests.is_empty() {
                 return Ok((text, manifest));
             }
-            let chosen = choose_for(&manifest.manifests, architecture).ok_or(Fault::NoVariant(architecture))?;
+            let chosen = choose_for(&manifest.manifests, architecture).ok_or(RegistryError::NoVariant(architecture))?;
             digest = Some(Digest::parse(&chosen.digest)?);
             // Kept until the next garbage collection, so that the next pull needs only HEAD requests.
             self.store.put_blob(&text[..], None)?;
         }
-        Err(Fault::Unfit(format!("indexes nested more than {NESTING_MAX} deep")))
+        Err(RegistryError::UnsupportedManifest(format!("indexes nested more than {NESTING_MAX} deep")))
     }
 
     /// `is_cached`: a HEAD request goes first, because only GET requests count against Docker Hub's quota.
@@ -106,7 +108,7 @@ impl Fetch<'_> {
         repository: &Repository,
         digest: Option<&Digest>,
         is_cached: bool,
-    ) -> Result<(Vec<u8>, Manifest), Fault> {
+    ) -> Result<(Vec<u8>, Manifest), RegistryError> {
         let reference = digest.map(Digest::as_str).or(self.name.tag.as_deref()).unwrap_or("latest");
         let current = if is_cached { repository.manifest_digest(reference, &ACCEPTED).await } else { None };
         let text = match current.and_then(|digest| self.store.document_text(&digest).ok()) {
@@ -114,57 +116,58 @@ impl Fetch<'_> {
             None => repository.manifest(reference, &ACCEPTED, DOCUMENT_BYTES_MAX as usize).await?,
         };
         if let Some(expected) = digest {
-            Digest::of(&text).must_be(expected, "the registry's manifest")?;
+            Digest::of(&text).verify(expected, "the registry's manifest")?;
         }
-        let manifest = decode(&text).map_err(|why| Fault::Malformed("manifest", why))?;
+        let manifest = decode(&text).map_err(|reason| RegistryError::Malformed("manifest", reason))?;
         Ok((text, manifest))
     }
 
-    async fn layers(&self, repository: &Repository, layers: Layers) -> Result<(), Fault> {
+    async fn layers(&self, repository: &Repository, layers: Layers) -> Result<(), RegistryError> {
         let absent = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
         let absent: &BTreeMap<Digest, u64> = &absent.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
-        let meter = &Meter::new(self.tell);
-        self.store.need_room(meter.begin(absent.values().copied()))?;
+        let meter = &ProgressMeter::new(self.report);
+        self.store.ensure_space(meter.begin(absent.values().copied()))?;
         let (fetches, unpacks) = (&Semaphore::new(FETCHES_MAX), &Semaphore::new(UNPACKS_MAX));
         let mut layers = Vec::from_iter(layers);
-        // The longest first: the others are done while it is.
+        // Largest first, so that the others finish while it downloads.
         layers.sort_by_key(|(_, (size, _))| std::cmp::Reverse(*size));
         let mut work = FuturesUnordered::new();
         for (blob, (size, record)) in layers {
             work.push(async move {
-                // A blob that is here may have come by somebody's password.
+                // An existing blob may have been pulled with credentials.
                 let is_open = absent.contains_key(&blob) && !repository.has_password();
-                let audience = if is_open { Audience::Nodes } else { Audience::ThisNode };
+                let audience = if is_open { LayerVisibility::Nodes } else { LayerVisibility::ThisNode };
                 if absent.contains_key(&blob) {
                     let _slot = fetches.acquire().await;
                     if let Some(record) = &record
-                        && let Some(unpacked) = self.store.of_a_peer(record, size, audience, meter).await
+                        && let Some(unpacked) = self.store.fetch_layer_from_peer(record, size, audience, meter).await
                     {
                         return Ok(Some(unpacked));
                     }
-                    let came = |bytes: u64| meter.count(|progress| progress.bytes += bytes);
-                    download(self.store, repository, (&blob, size), &came).await?;
+                    let on_bytes = |bytes: u64| meter.count(|progress| progress.bytes += bytes);
+                    download(self.store, repository, (&blob, size), &on_bytes).await?;
                     meter.count(|progress| progress.layers += 1);
                 }
                 let Some(record) = record else { return Ok(None) };
                 let (_slot, store) = (unpacks.acquire().await, self.store.clone());
-                Ok::<_, Fault>(blocking(move || store.unpack_beside(&record, audience)).await?)
+                Ok::<_, RegistryError>(blocking(move || store.stage_layer(&record, audience)).await?)
             });
         }
-        let mut ready = Ready::default();
+        let mut ready = StagedLayers::default();
         while let Some(unpacked) = work.try_next().await? {
             ready.0.extend(unpacked);
         }
         let (store, ready) = (self.store.clone(), std::mem::take(&mut ready.0));
-        Ok(blocking(move || store.settle(&ready)).await?)
+        Ok(blocking(move || store.commit_staged(&ready)).await?)
     }
 }
 
-/// Layers that wait for the others. If those never come they are deleted, which takes too long for a thread that runs tasks.
+/// Unpacked layers that wait for the rest. If the pull fails they are deleted on a blocking thread, because that is too
+/// slow for an async worker.
 #[derive(Default)]
-struct Ready(Vec<Unpacked>);
+struct StagedLayers(Vec<StagedLayer>);
 
-impl Drop for Ready {
+impl Drop for StagedLayers {
     fn drop(&mut self) {
         let layers = std::mem::take(&mut self.0);
         if let Ok(executor) = tokio::runtime::Handle::try_current() {
@@ -173,17 +176,17 @@ impl Drop for Ready {
     }
 }
 
-/// The configuration of a manifest that is within all bounds.
+/// Checks a manifest's limits and returns its configuration descriptor.
 fn configuration(manifest: &Manifest) -> Result<&Descriptor, String> {
     let config = manifest.config.as_ref().filter(|_| manifest.manifests.is_empty());
     let config =
-        config.ok_or("no configuration (Docker's first form has none: push the image again with a newer tool)")?;
+        config.ok_or("no configuration (Docker schema 1 is not supported: push the image again with a newer tool)")?;
     if manifest.layers.len() > LAYERS_MAX {
-        return Err(format!("{} layers, more than the {LAYERS_MAX} that are taken", manifest.layers.len()));
+        return Err(format!("{} layers, more than the limit of {LAYERS_MAX}", manifest.layers.len()));
     }
     let layers = manifest.layers.iter().map(|layer| (layer.size, BLOB_BYTES_MAX));
-    match layers.chain([(config.size, DOCUMENT_BYTES_MAX)]).find(|(size, most)| size > most) {
-        Some((size, most)) => Err(format!("a blob of {size} bytes, more than the {most} that are taken")),
+    match layers.chain([(config.size, DOCUMENT_BYTES_MAX)]).find(|(size, limit)| size > limit) {
+        Some((size, limit)) => Err(format!("a blob of {size} bytes, more than the limit of {limit}")),
         None => Ok(config),
     }
 }

@@ -1,27 +1,28 @@
-//! Bounds for archives, before the tar library sees them.
+//! Size and count limits for tar archives, enforced before the tar library reads them.
 //!
-//! The library keeps long names, long links and extended headers (GNU `L` and `K`, PAX `x` and `g`) in memory, however
-//! long the archive says they are. This reader follows the same blocks as they go by and ends the stream with an error
-//! before such a record, or their number, passes a bound. It measures entries by the library's own rules, so the two
-//! never disagree on where a header is.
+//! The library buffers long names, long links and extended headers (GNU `L` and `K`, PAX `x` and `g`) in memory,
+//! whatever size the archive declares. This reader tracks the same blocks and fails the stream before such a record, or
+//! their number, exceeds a limit. It measures entries by the library's rules, so the two always agree on where a header
+//! is.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Bytes of one extended record: names, and extended attributes all together (a file system takes 64 KiB of those).
+/// Size limit of one extended record, which holds names and all extended attributes (file systems allow 64 KiB of
+/// those).
 pub const RECORD_BYTES_MAX: u64 = 1 << 20;
-/// Entries of one archive.
+/// Maximum entries per archive.
 pub const ENTRIES_MAX: u64 = 4_000_000;
-/// Bytes of one path or link (PATH_MAX of Linux).
+/// Maximum length of a path or link (Linux PATH_MAX).
 pub const PATH_BYTES_MAX: usize = 4096;
-/// Bytes of the files that one archive comes to, holes included.
+/// Maximum total file size per archive, including holes.
 pub const CONTENT_BYTES_MAX: u64 = 128 << 30;
 
 const BLOCK: usize = 512;
 
-/// What the next bytes are.
+/// Parser state.
 enum Expect {
-    /// A header, of which so much is there.
+    /// A header, possibly partly read.
     Header,
     /// A continuation of a sparse file's map (GNU), then content of that length.
     SparseMap { then: u64 },
@@ -29,12 +30,12 @@ enum Expect {
     Record { left: u64, padding: u64, kept: bool },
     /// Content and padding.
     Content { left: u64 },
-    /// The end mark went by: the rest is nobody's.
+    /// After the end-of-archive marker; the rest is ignored.
     End,
 }
 
-/// A reader that passes an archive on until a bound is reached.
-pub struct Guard<R> {
+/// A reader that passes an archive through until a limit is exceeded.
+pub struct TarGuard<R> {
     inner: R,
     expect: Expect,
     block: Vec<u8>,
@@ -45,7 +46,8 @@ pub struct Guard<R> {
     pax: PaxRecord,
 }
 
-/// The PAX record that was read last. The tar library splits records at line feeds, which binary attribute values may contain.
+/// The PAX record that was read last. The tar library splits records at line feeds, which binary attribute values may
+/// contain.
 #[derive(Clone, Default)]
 pub struct PaxRecord(Arc<Mutex<Vec<u8>>>);
 
@@ -70,9 +72,9 @@ impl PaxRecord {
     }
 }
 
-impl<R: Read> Guard<R> {
-    pub fn new(inner: R) -> Guard<R> {
-        Guard {
+impl<R: Read> TarGuard<R> {
+    pub fn new(inner: R) -> TarGuard<R> {
+        TarGuard {
             inner,
             expect: Expect::Header,
             block: Vec::new(),
@@ -135,7 +137,7 @@ impl<R: Read> Guard<R> {
 
     fn read_block(&mut self, block: &[u8]) -> io::Result<()> {
         if let Expect::SparseMap { then } = self.expect {
-            // The last byte that is used says whether another one follows (GNU tar manual, "Basic Tar Format").
+            // The last used byte indicates whether another block follows (GNU tar manual, "Basic Tar Format").
             self.expect = if block[504] == 0 { content(then) } else { Expect::SparseMap { then } };
             return self.count();
         }
@@ -153,7 +155,9 @@ impl<R: Read> Guard<R> {
             || kind.is_pax_global_extensions();
         if extended {
             if size > RECORD_BYTES_MAX {
-                return Err(beyond(&format!("an extended header of {size} bytes, more than {RECORD_BYTES_MAX}")));
+                return Err(limit_exceeded(&format!(
+                    "an extended header of {size} bytes, more than {RECORD_BYTES_MAX}"
+                )));
             }
             self.record.clear();
             let kept = kind.is_pax_local_extensions();
@@ -182,7 +186,7 @@ impl<R: Read> Guard<R> {
     fn count(&mut self) -> io::Result<()> {
         self.entries += 1;
         if self.entries > ENTRIES_MAX {
-            return Err(beyond(&format!("more than {ENTRIES_MAX} entries")));
+            return Err(limit_exceeded(&format!("more than {ENTRIES_MAX} entries")));
         }
         Ok(())
     }
@@ -197,15 +201,15 @@ fn length(bytes: &[u8], left: u64) -> usize {
 }
 
 fn padded(size: u64) -> io::Result<u64> {
-    size.checked_next_multiple_of(BLOCK as u64).ok_or_else(|| beyond(&format!("an entry of {size} bytes")))
+    size.checked_next_multiple_of(BLOCK as u64).ok_or_else(|| limit_exceeded(&format!("an entry of {size} bytes")))
 }
 
-/// The error for whatever passes a bound.
-pub fn beyond(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the archive is beyond what is taken: it has {what}"))
+/// The error for an exceeded limit.
+pub fn limit_exceeded(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the archive exceeds a limit: it has {what}"))
 }
 
-impl<R: Read> Read for Guard<R> {
+impl<R: Read> Read for TarGuard<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.follow(&buffer[..count])?;
@@ -235,7 +239,7 @@ mod tests {
     }
 
     fn read(bytes: &[u8]) -> io::Result<u64> {
-        // Odd pieces, as a network gives them.
+        // Irregular chunks, as from a network.
         struct Pieces<'a>(&'a [u8]);
         impl Read for Pieces<'_> {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -245,11 +249,11 @@ mod tests {
                 Ok(count)
             }
         }
-        io::copy(&mut Guard::new(Pieces(bytes)), &mut io::sink())
+        io::copy(&mut TarGuard::new(Pieces(bytes)), &mut io::sink())
     }
 
     #[test]
-    fn records_have_a_bound_wherever_they_hide() {
+    fn limits_extended_records_at_any_position() {
         let huge = header(EntryType::GNULongName, RECORD_BYTES_MAX + 1).as_bytes().to_vec();
         let pax = b"19 size=1024\n20 a=b\n".to_vec();
         let pax_size = [header(EntryType::XHeader, 13).as_bytes().to_vec(), block(b"13 size=1024\n")].concat();
@@ -290,7 +294,7 @@ mod tests {
             builder.append_data(&mut header, format!("{name}x"), io::repeat(b'z').take(size)).unwrap();
         }
         let bytes = builder.into_inner().unwrap();
-        let mut archive = tar::Archive::new(Guard::new(&bytes[..]));
+        let mut archive = tar::Archive::new(TarGuard::new(&bytes[..]));
         assert_eq!(archive.entries().unwrap().map(|entry| entry.unwrap().size()).sum::<u64>(), 511 + 512 + 513 + 9_999);
     }
 }

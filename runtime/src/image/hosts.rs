@@ -1,7 +1,7 @@
-//! What a machine's administrator says about registries: who signs for one, whether it has TLS at all, and who is asked in its place.
+//! Per-registry host configuration: CA certificates, plain HTTP and mirrors.
 //!
-//! Each registry has a folder, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`; a mirror's may have `password`. They are read for each pull, so that a pod that waits for
-//! its image gets it as soon as the file is there.
+//! Each registry has a directory, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`; a mirror's may have
+//! `password`. They are read on each pull, so a pod that is waiting for its image gets it as soon as the file exists.
 
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -15,25 +15,25 @@ use rustls::pki_types::pem::PemObject as _;
 use super::credentials::Credentials;
 use super::name::ImageName;
 use super::peers::Peers;
-use super::providers::Providers;
+use super::providers::CredentialProviders;
 use crate::error::{Context, Error, Result, on};
 
-/// Where the registries' folders are, whatever is run.
+/// The machine-wide registry configuration directory.
 pub const REGISTRIES_DIR: &str = "/etc/skiff/registries";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What one process was told, beside [`REGISTRIES_DIR`].
+/// Registry settings of this process, in addition to [`REGISTRIES_DIR`].
 #[derive(Clone, Default)]
-pub struct Hosts {
+pub struct RegistryHosts {
     /// Registries without TLS.
     pub insecure: Vec<String>,
-    /// More folders of registries.
+    /// An additional configuration directory.
     pub dir: Option<PathBuf>,
-    /// Registries, each with an authority that signs for it.
-    pub authorities: Vec<(String, CertificateDer<'static>)>,
-    /// Who knows the machine's own passwords.
-    pub providers: Providers,
-    /// Who is asked for layers before anybody else.
+    /// Additional CA certificates by registry.
+    pub ca_certs: Vec<(String, CertificateDer<'static>)>,
+    /// Credential provider plugins of this machine.
+    pub providers: CredentialProviders,
+    /// Other nodes, which are tried first for layers.
     pub peers: Option<Arc<dyn Peers>>,
 }
 
@@ -45,48 +45,48 @@ pub struct Endpoint {
     pub repository: String,
     /// Without TLS.
     pub plain: bool,
-    /// Trusted beside those that the machine trusts.
-    pub authorities: Vec<CertificateDer<'static>>,
+    /// CAs trusted in addition to the system's.
+    pub ca_certs: Vec<CertificateDer<'static>>,
 }
 
-impl Hosts {
-    /// Where an image's name leads.
+impl RegistryHosts {
+    /// The upstream registry endpoint for an image name.
     pub fn origin(&self, name: &ImageName) -> Result<Endpoint> {
         let host = name.registry.clone();
-        let authorities = self.authorities_of(&host)?;
-        let plain = self.insecure.contains(&host) || (is_local(&host) && authorities.is_empty());
-        Ok(Endpoint { host, repository: name.repository.clone(), plain, authorities })
+        let ca_certs = self.ca_certs_of(&host)?;
+        let plain = self.insecure.contains(&host) || (is_local(&host) && ca_certs.is_empty());
+        Ok(Endpoint { host, repository: name.repository.clone(), plain, ca_certs })
     }
 
-    /// Who is asked before that, in order.
+    /// The mirrors to try before the upstream registry, in order.
     pub fn mirrors(&self, name: &ImageName) -> Result<Vec<Endpoint>> {
         let mut all = Vec::new();
         for (path, text) in self.files(&name.registry, "mirrors")? {
-            let format = |why| Error::Format { what: path.display().to_string(), why };
+            let format = |why| Error::Format { what: path.display().to_string(), reason: why };
             for mirror in mirrors(&text, &name.repository).map_err(format)? {
-                all.push(Endpoint { authorities: self.authorities_of(&mirror.host)?, ..mirror });
+                all.push(Endpoint { ca_certs: self.ca_certs_of(&mirror.host)?, ..mirror });
             }
         }
         Ok(all)
     }
 
-    /// With what this machine signs in at a mirror.
+    /// This machine's credentials for a mirror.
     pub fn password_of(&self, mirror: &Endpoint) -> Result<Option<Credentials>> {
         let Some((path, text)) = self.files(&mirror.host, "password")?.into_iter().next() else { return Ok(None) };
-        let wrong = || Error::Format { what: path.display().to_string(), why: "it must hold USER:PASSWORD".into() };
+        let wrong = || Error::Format { what: path.display().to_string(), reason: "it must hold USER:PASSWORD".into() };
         let (username, password) = text.trim_end_matches(['\r', '\n']).split_once(':').ok_or_else(wrong)?;
         Ok(Some(Credentials { username: username.into(), password: password.into() }))
     }
 
-    /// Trusts the authorities in a file (PEM) for one registry.
+    /// Trusts the CA certificates in a PEM file for one registry.
     pub fn trust(&mut self, host: &str, path: &Path) -> Result<()> {
         let found = certificates(path, &read(path).context(on("read", path))?)?;
-        self.authorities.extend(found.into_iter().map(|authority| (host.to_owned(), authority)));
+        self.ca_certs.extend(found.into_iter().map(|authority| (host.to_owned(), authority)));
         Ok(())
     }
 
-    fn authorities_of(&self, host: &str) -> Result<Vec<CertificateDer<'static>>> {
-        let named = self.authorities.iter().filter(|(of, _)| of == host);
+    fn ca_certs_of(&self, host: &str) -> Result<Vec<CertificateDer<'static>>> {
+        let named = self.ca_certs.iter().filter(|(of, _)| of == host);
         let mut all: Vec<_> = named.map(|(_, authority)| authority.clone()).collect();
         for (path, text) in self.files(host, "ca.crt")? {
             all.extend(certificates(&path, &text)?);
@@ -94,11 +94,11 @@ impl Hosts {
         Ok(all)
     }
 
-    /// The files of this name that a registry has, with what they say.
+    /// The paths and contents of a registry's files of this name.
     fn files(&self, host: &str, name: &str) -> Result<Vec<(PathBuf, String)>> {
         let mut found = Vec::new();
         let dirs = self.dir.as_deref().into_iter().chain([Path::new(REGISTRIES_DIR)]);
-        // Whoever writes a pod says what the registry is called, and may say `..`.
+        // The registry name comes from a pod spec and may be `..`.
         for path in dirs.filter(|_| !host.starts_with('.')).map(|dir| dir.join(host).join(name)) {
             match read(&path) {
                 Ok(text) => found.push((path, text)),
@@ -118,11 +118,11 @@ fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>>
     let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     found.ok().filter(|found| !found.is_empty()).ok_or_else(|| Error::Format {
         what: path.display().to_string(),
-        why: "it must hold certificates in PEM form (-----BEGIN CERTIFICATE-----)".into(),
+        reason: "it must hold certificates in PEM form (-----BEGIN CERTIFICATE-----)".into(),
     })
 }
 
-/// Whether a registry is on this machine by its very name: it needs no TLS, unless an authority is named for it.
+/// Whether a registry's name is a loopback address. It then needs no TLS, unless a CA is configured for it.
 fn is_local(registry: &str) -> bool {
     let host = match registry.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
@@ -131,7 +131,7 @@ fn is_local(registry: &str) -> bool {
     host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback()))
 }
 
-/// A repository at each mirror that a file names: one a line, as `[http[s]://]HOST[:PORT][/PREFIX]`.
+/// Parses a mirrors file, with one `[http[s]://]HOST[:PORT][/PREFIX]` per line, into endpoints for a repository.
 fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, String> {
     let mirror = |line: &str| {
         let url = if line.contains("://") { Url::parse(line) } else { Url::parse(&format!("https://{line}")) }.ok()?;
@@ -140,11 +140,11 @@ fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, S
             host: url.authority().to_owned(),
             repository: format!("{}/{repository}", url.path().trim_end_matches('/'))[1..].to_owned(),
             plain: url.scheme() == "http",
-            authorities: Vec::new(),
+            ca_certs: Vec::new(),
         })
     };
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    // Not the line itself: it may hold a password, and this goes into a pod's events.
+    // Omits the line itself, which may contain a password, because this error appears in pod events.
     let wrong = |number: usize| format!("line {number} must be https://HOST[:PORT][/PREFIX], or the same with http");
     let lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
     lines.map(|(number, line)| mirror(line).ok_or_else(|| wrong(number))).collect()
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_mirrors() {
+    fn parses_mirror_files() {
         let check = |text: &str, expect: &str| {
             let show = |at: &Endpoint| format!("{} {} {}", at.plain, at.host, at.repository);
             let got = mirrors(text, "library/web").map(|all| all.iter().map(show).collect::<Vec<_>>().join(", "));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn registries_on_this_machine() {
+    fn recognizes_loopback_registries() {
         let check = |registry: &str, expect: bool| assert_eq!(is_local(registry), expect, "{registry}");
         check("localhost:5000", true);
         check("127.0.0.2", true);

@@ -1,4 +1,5 @@
-//! Which images a store has: their records, and the file that keeps them, which other processes may write as well.
+//! The local image store's metadata database: a record per image, persisted in one file that other processes may also
+//! write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,8 +16,8 @@ use super::digest::Digest;
 use super::name::ImageName;
 use crate::error::{Context, Error, Result, on};
 
-/// Digits of a layer's directory name: few, because all lower directories of an overlay must fit into one page, and
-/// enough that no two layers meet.
+/// Length of a layer's directory name: short, because all lower directories of an overlay must fit into one page, but
+/// long enough to avoid collisions.
 const LAYER_NAME_LEN: usize = 26;
 
 /// An image in the index.
@@ -32,34 +33,34 @@ pub struct ImageRecord {
     pub repo_digests: Vec<String>,
     /// Lowest first.
     pub layers: Vec<LayerRecord>,
-    /// All blobs together.
+    /// Total size of all blobs.
     pub size_bytes: u64,
     /// As the builder wrote it.
     pub created: String,
-    /// How to run it.
+    /// Execution parameters.
     pub config: ImageConfig,
-    /// Who may use it, by the repository (`docker.io/library/nginx`) that it was pulled from. A repository that is not
-    /// here is open to everybody: the image was imported, or an older version pulled it.
+    /// Access rules by the repository (`docker.io/library/nginx`) that it was pulled from. An unlisted repository is
+    /// unrestricted: the image was imported, or pulled by an older version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub pulled: BTreeMap<String, Access>,
+    pub pulled: BTreeMap<String, PullAccess>,
     /// Its architecture, where that is not this machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign: Option<String>,
 }
 
-/// With what an image was pulled from a repository.
+/// The credentials with which an image was pulled from a repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
-    /// Without credentials, at least once: it is public.
+pub struct PullAccess {
+    /// It was pulled anonymously at least once.
     pub public: bool,
-    /// Digests of the credentials with which the registry gave it.
+    /// Digests of the credentials that the registry accepted.
     pub credentials: BTreeSet<String>,
 }
 
 impl ImageRecord {
-    /// Whether somebody with these credentials may use what is here under a name without asking the registry again. What
-    /// was not pulled (imported, or here before) is everybody's, as Kubernetes' `NeverVerifyPreloadedImages` has it.
-    pub fn open_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
+    /// Whether these credentials may use the local image under this name without contacting the registry. Images that
+    /// were not pulled (imported or preloaded) are unrestricted, as with Kubernetes' `NeverVerifyPreloadedImages`.
+    pub fn is_accessible_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
         let family = name.family();
         match self.families().any(|own| own == family) {
             true => self.is_open_in(&family, credentials),
@@ -85,7 +86,7 @@ impl ImageRecord {
     }
 }
 
-/// A layer as it came, and as it is unpacked.
+/// A layer's blob digest and uncompressed digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerRecord {
     /// Digest of the tar.
@@ -101,15 +102,15 @@ impl LayerRecord {
     }
 }
 
-/// All of them.
+/// All images of a store.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Index {
     pub images: Vec<ImageRecord>,
 }
 
 impl Index {
-    /// Puts an image in, or more names to one that is there.
-    pub fn enter(&mut self, record: ImageRecord, names: &[ImageName]) -> ImageRecord {
+    /// Adds an image, or adds names to an existing one.
+    pub fn insert(&mut self, record: ImageRecord, names: &[ImageName]) -> ImageRecord {
         let images = &mut self.images;
         let full: BTreeSet<String> = names
             .iter()
@@ -129,7 +130,7 @@ impl Index {
         };
         let image = &mut images[index];
         for (family, access) in record.pulled {
-            // What was everybody's before stays so.
+            // An unrestricted repository stays unrestricted.
             let prefix = format!("{family}@");
             let had = image.repo_digests.iter().any(|digest| digest.starts_with(&prefix));
             if !had || image.pulled.contains_key(&family) {
@@ -151,10 +152,10 @@ impl Index {
     }
 }
 
-/// Tells one version of the index's file from another: number of the file, its length, and when it was written.
+/// Identifies a version of the index file: inode, length and modification time.
 type Stamp = (u64, u64, i64, i64);
 
-/// The index with the file that it is kept in.
+/// The index and the state of its file.
 #[derive(Default)]
 pub struct IndexFile {
     pub index: Index,
@@ -164,10 +165,12 @@ pub struct IndexFile {
     pub is_guarded: bool,
 }
 
-/// The architecture of a placeholder record that stops a release of data format 1, which would delete images of format 2.
+/// The architecture of a placeholder record that stops a release of data format 1, which would delete images of format
+/// 2.
 ///
-/// That release has no version check, but fails to start if it cannot parse the index. The record is written as an array of
-/// its ten fields, and format 1 accepts only eight. Release 0.1 of format 2 reads it as an unnamed image and drops it.
+/// That release has no version check, but fails to start if it cannot parse the index. The record is written as an
+/// array of its ten fields, and format 1 accepts only eight. Release 0.1 of format 2 reads it as an unnamed image and
+/// drops it.
 const GUARD: &str = "requires-data-format-2";
 
 fn encode(index: &Index) -> serde_json::Result<Vec<u8>> {
@@ -189,7 +192,7 @@ impl IndexFile {
         }
         self.index = match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text)
-                .map_err(|error| Error::Format { what: file.display().to_string(), why: error.to_string() })?,
+                .map_err(|error| Error::Format { what: file.display().to_string(), reason: error.to_string() })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(error) => return Err(error).context(on("read", &file)),
         };
@@ -200,7 +203,7 @@ impl IndexFile {
         Ok(())
     }
 
-    /// Writes it, in place of the file that was there.
+    /// Atomically replaces the index file.
     pub fn save(&mut self, dir: &Path) -> Result<()> {
         let (file, temporary) = (dir.join("images.json"), dir.join("images.json.new"));
         let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;

@@ -1,17 +1,18 @@
-//! Images on one host: names, a content store with reference counts, archives, registries, and images made on the spot.
+//! Local container images: names, a reference-counted content store, archives, registry access and image building.
 //!
-//! An image is a configuration and a list of layers. Blobs are kept under their digest as they came; each layer is also
-//! unpacked once, under the digest of its tar, to a directory that overlays of any number of containers share. Servers keep only
-//! the first, nodes only the second.
+//! An image is a configuration and a list of layers. Blobs are stored unchanged under their digest. Each layer is also
+//! unpacked once, under the digest of its tar, to a directory shared by any number of container overlays. Servers store
+//! only blobs, and nodes only unpacked layers.
 
 mod advice;
 mod archive;
-mod below;
 mod build;
+mod closure_cache;
 mod commit;
 mod credential_helper;
 mod credentials;
 mod digest;
+mod disk_space;
 mod distribution;
 mod document;
 mod download;
@@ -23,36 +24,35 @@ mod hosts;
 mod index;
 mod layers;
 mod name;
-mod once;
 mod outline;
 mod packed;
 mod peers;
 mod progress;
 mod providers;
 mod push;
-mod reach;
 mod registry;
-mod room;
 mod sharing;
+mod ssrf;
 mod store;
 mod tls;
 mod unpack;
+mod unpacked_only;
 mod upload;
 mod zstd;
 
-pub use archive::Named;
-pub use below::Below;
+pub use archive::NamedManifest;
 pub use build::ImageBuilder;
-pub use commit::Scratch;
+pub use closure_cache::ManifestClosure;
+pub use commit::ScratchDir;
 pub use credentials::Credentials;
 pub use digest::Digest;
-pub use index::{Access, ImageRecord, LayerRecord};
+pub use index::{ImageRecord, LayerRecord, PullAccess};
 pub use name::ImageName;
-pub use packed::{Content, Summary};
-pub use peers::{Offer, Peers};
-pub use progress::{Meter, Progress};
-pub use providers::Providers;
-pub use store::{Collected, ImageStore, Pin, Writing};
+pub use packed::{ImageSummary, ManifestContent};
+pub use peers::{LayerOffer, Peers};
+pub use progress::{ProgressMeter, PullProgress};
+pub use providers::CredentialProviders;
+pub use store::{GcStats, ImageStore, Pin, WriteGuard};
 pub use unpack::{decompress, extract};
 pub use upload::Upload;
 
@@ -62,7 +62,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// What an image says about running it. Field names are those of the OCI image configuration.
+/// An image's execution parameters. Field names are those of the OCI image configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageConfig {
@@ -72,22 +72,22 @@ pub struct ImageConfig {
     /// `NAME=value` each.
     #[serde(deserialize_with = "nullable")]
     pub env: Vec<String>,
-    /// First words of the command line.
+    /// The start of the command line.
     #[serde(deserialize_with = "nullable")]
     pub entrypoint: Vec<String>,
-    /// The words after them, unless others are given.
+    /// Default arguments after the entrypoint.
     #[serde(deserialize_with = "nullable")]
     pub cmd: Vec<String>,
-    /// Where the program starts; empty is `/`.
+    /// Working directory; empty is `/`.
     #[serde(deserialize_with = "nullable")]
     pub working_dir: String,
-    /// Signal that asks for an orderly end: `SIGQUIT`, or a number; empty is SIGTERM.
+    /// Signal for graceful termination: `SIGQUIT`, or a number; empty is SIGTERM.
     #[serde(deserialize_with = "nullable")]
     pub stop_signal: String,
-    /// Free for people.
+    /// Arbitrary metadata.
     #[serde(deserialize_with = "nullable")]
     pub labels: BTreeMap<String, String>,
-    /// Paths that want a volume.
+    /// Paths declared with `VOLUME`.
     #[serde(deserialize_with = "nullable")]
     pub volumes: BTreeMap<String, serde_json::Value>,
     /// `80/tcp` and so on.
@@ -103,7 +103,7 @@ impl ImageConfig {
     }
 }
 
-/// Builders write `null` for what is empty.
+/// Some builders write `null` for empty values.
 fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     input: D,
 ) -> std::result::Result<T, D::Error> {
@@ -155,7 +155,7 @@ struct Platform {
     variant: String,
 }
 
-/// A manifest or an index: which one shows in what is filled in.
+/// A manifest or an index, depending on which fields are set.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Manifest {
@@ -184,10 +184,10 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// Work with the disk, on a thread that may wait for it.
+/// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::Helper(format!("the work on an image ended: {error}")))?
+    done.map_err(|error| Error::Helper(format!("an image task failed: {error}")))?
 }
 
 /// The entry of an index that a machine of this architecture can run.
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configurations_of_real_builders() {
+    fn parses_configurations_from_real_builders() {
         let text = r#"{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":null,"Entrypoint":["/a"],
             "User":null,"WorkingDir":null,"StopSignal":null,"Labels":null,"Volumes":{"/data":{}},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":["sha256:0"]}}"#;
         let blob: ConfigBlob = serde_json::from_str(text).unwrap();

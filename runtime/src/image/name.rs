@@ -1,6 +1,6 @@
-//! Image names and the short forms that people write: `nginx` is `docker.io/library/nginx:latest`.
+//! Image name parsing and normalization: `nginx` is `docker.io/library/nginx:latest`.
 //!
-//! The first part is a registry when it has a dot, a colon, or is `localhost`; the grammar is the one of the OCI
+//! The first part is a registry if it has a dot or a colon, or is `localhost`. The grammar is that of the OCI
 //! distribution specification ("Pulling manifests").
 
 use std::fmt;
@@ -19,14 +19,14 @@ pub struct ImageName {
     pub repository: String,
     /// `latest` when neither tag nor digest was given.
     pub tag: Option<String>,
-    /// Counts before the tag.
+    /// Takes precedence over the tag.
     pub digest: Option<Digest>,
 }
 
 impl ImageName {
-    /// Reads a name in long or short form.
+    /// Parses a name in long or short form.
     pub fn parse(text: &str) -> Result<ImageName> {
-        let bad = |why: &str| Error::Invalid { what: "image name", value: text.into(), why: why.into() };
+        let bad = |reason: &str| Error::Invalid { what: "image name", value: text.into(), reason: reason.into() };
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(Digest::parse(digest)?)),
             None => (text, None),

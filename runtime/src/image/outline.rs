@@ -1,8 +1,9 @@
-//! A layer's tar without the content of its files. A node keeps layers unpacked only, and another node believes nothing but the digest of the tar: from
-//! the outline and the files, the tar is made again byte for byte.
+//! tar-split-style metadata ("outlines") for rebuilding an image layer's tar from its unpacked files. Nodes store
+//! layers only unpacked, and peers trust only the tar's digest, so the tar is rebuilt byte for byte from the outline
+//! and the files.
 //!
-//! An outline is gzip of records: the length of a path and a number of bytes (8 bytes each, little-endian), then the path of the file that has these
-//! bytes, or, where the path is empty, the bytes themselves.
+//! An outline is a gzip stream of records: a path length and a byte count (8 bytes each, little-endian), then the path
+//! of the file with those bytes or, if the path is empty, the bytes themselves.
 
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -19,17 +20,17 @@ use nix::fcntl::OFlag;
 
 use crate::sys;
 
-/// Before it is packed: enough for a quarter of a million files. A layer with more has no outline.
+/// Uncompressed size limit, enough for 250,000 files. A larger layer gets no outline.
 const OUTLINE_BYTES_MAX: usize = 256 << 20;
 
-/// Writes an outline while a tar is read. One that cannot be written is given up: the layer is good without it.
+/// Writes an outline while a tar is read. A write failure abandons the outline; the layer is still usable.
 #[derive(Default)]
 pub struct Outline(RefCell<State>);
 
 #[derive(Default)]
 struct State {
     out: Option<BufWriter<GzEncoder<File>>>,
-    /// So many of the next bytes are a file's.
+    /// How many of the next bytes are file content.
     content_bytes: u64,
     written_bytes: usize,
 }
@@ -40,19 +41,19 @@ impl Outline {
         Outline(RefCell::new(State { out, ..State::default() }))
     }
 
-    /// The tar, to be read without a buffer.
+    /// Wraps the tar stream. The result must be read unbuffered.
     pub fn follow(&self, tar: impl Read) -> impl Read {
-        Followed { tar, outline: self }
+        OutlineReader { tar, outline: self }
     }
 
-    /// The next bytes go into this file of the layer.
+    /// Marks the next bytes as the content of this file.
     pub fn file(&self, path: &Path, bytes: u64) {
         let mut state = self.0.borrow_mut();
         state.content_bytes = bytes;
         state.record(path.as_os_str().as_bytes(), bytes, &[]);
     }
 
-    /// Whether it was written as a whole.
+    /// Returns whether the outline was written completely.
     pub fn finish(self) -> bool {
         self.0.into_inner().out.and_then(|out| out.into_inner().ok()?.finish().ok()).is_some()
     }
@@ -69,12 +70,12 @@ impl State {
     }
 }
 
-struct Followed<'a, R> {
+struct OutlineReader<'a, R> {
     tar: R,
     outline: &'a Outline,
 }
 
-impl<R: Read> Read for Followed<'_, R> {
+impl<R: Read> Read for OutlineReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.tar.read(buffer)?;
         let mut state = self.outline.0.borrow_mut();
@@ -85,14 +86,15 @@ impl<R: Read> Read for Followed<'_, R> {
     }
 }
 
-/// Writes the tar of the unpacked `layer`. If that had one name twice, it is another tar, and its digest shows it.
-pub fn fill(outline: &Path, layer: &Path, to: &mut impl Write) -> io::Result<()> {
+/// Rebuilds the tar of the unpacked `layer`. If the original had duplicate names, the result differs, which its digest
+/// reveals.
+pub fn rebuild_tar(outline: &Path, layer: &Path, to: &mut impl Write) -> io::Result<()> {
     let (mut records, root) = (BufReader::new(GzDecoder::new(File::open(outline)?)), File::open(layer)?);
     while !records.fill_buf()?.is_empty() {
         let (path_bytes, bytes, mut path) = (number(&mut records)?, number(&mut records)?, Vec::new());
         match records.by_ref().take(path_bytes).read_to_end(&mut path)? {
             0 => io::copy(&mut records.by_ref().take(bytes), to)?,
-            _ => io::copy(&mut regular(&root, Path::new(OsStr::from_bytes(&path)))?.take(bytes), to)?,
+            _ => io::copy(&mut open_regular(&root, Path::new(OsStr::from_bytes(&path)))?.take(bytes), to)?,
         };
     }
     to.flush()
@@ -103,11 +105,12 @@ fn number(from: &mut impl Read) -> io::Result<u64> {
     from.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
 }
 
-/// A later entry of the tar may have put a link in the file's place, or the device of this machine's disk.
-fn regular(root: &File, path: &Path) -> io::Result<File> {
+/// Opens a regular file. A later tar entry may have replaced it with a link, or with a device node for this machine's
+/// disk.
+fn open_regular(root: &File, path: &Path) -> io::Result<File> {
     let found = File::from(sys::open_in_root(root.as_raw_fd(), path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?);
     if !found.metadata()?.is_file() {
-        return Err(io::Error::other(format!("{} is no regular file", path.display())));
+        return Err(io::Error::other(format!("{} is not a regular file", path.display())));
     }
     File::open(sys::fd_path(&found))
 }

@@ -1,7 +1,8 @@
-//! Images packed, as a server keeps them for others: of any platform, and whatever else registries hold. Nothing is unpacked, and nothing need run here.
+//! Blob-only image storage, as used by servers: images of any platform and other OCI artifacts. Nothing is unpacked or
+//! needs to be runnable here.
 //!
-//! What belongs together is said by the documents alone: an index names manifests, a manifest names blobs (OCI image specification, image-index.md and
-//! manifest.md).
+//! References come only from the documents: an index lists manifests, and a manifest lists blobs (OCI image
+//! specification, image-index.md and manifest.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,41 +10,41 @@ use std::io::Write;
 
 use serde::Deserialize;
 
-use super::below::Below;
+use super::closure_cache::ManifestClosure;
 use super::digest::Digest;
 use super::document::decode;
-use super::store::{Collected, ImageStore};
+use super::store::{GcStats, ImageStore};
 use super::{ConfigBlob, Descriptor, INDEX_TYPE, MANIFEST_TYPE, architecture, choose_for, nullable};
 use crate::error::{Context, Error, Result, on};
 
-/// How deep an index may name indexes.
+/// Maximum nesting of indexes.
 const DEPTH_MAX: usize = 4;
-/// What a manifest or index and all below it may name together.
-const NAMED_MAX: usize = 20_000;
+/// Maximum number of digests reachable from one manifest or index.
+const REFERENCES_MAX: usize = 20_000;
 
-/// What a manifest or an index says.
+/// A parsed manifest or index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Content {
+pub struct ManifestContent {
     /// `application/vnd.oci.image.manifest.v1+json` and so on.
     pub media_type: String,
-    /// Configuration and layers, but for those that only their maker may hand out.
+    /// Configuration and layers, except non-distributable ones.
     pub blobs: Vec<Digest>,
-    /// Of an index: what it names.
+    /// The manifests that an index lists.
     pub manifests: Vec<Digest>,
-    /// What this is about: a signature names the image that it signs.
+    /// The manifest that this refers to, such as the image that a signature signs.
     pub subject: Option<Digest>,
-    /// What kind of thing it is, where it is no image.
+    /// The artifact type, if it is not an image.
     pub artifact_type: String,
-    /// Free for people.
+    /// Arbitrary metadata.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// An image in a few words.
+/// An image's id, size and creation time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Summary {
-    /// The image's identity: the digest of its configuration. Of what no machine of that architecture can run, that of its manifest.
+pub struct ImageSummary {
+    /// The digest of its configuration, or of its manifest if it has no variant for the architecture.
     pub id: Digest,
-    /// All blobs below it, in bytes.
+    /// Total size of all referenced blobs.
     pub size_bytes: u64,
     /// As its builder wrote it.
     pub created: String,
@@ -63,17 +64,18 @@ struct Document {
     annotations: BTreeMap<String, String>,
 }
 
-impl Content {
-    /// Reads a manifest or an index.
+impl ManifestContent {
+    /// Parses a manifest or an index.
     ///
     /// # Errors
-    /// It is neither, or it names something by no digest.
-    pub fn read(text: &[u8]) -> Result<Content> {
-        let format = |why: String| Error::Format { what: "the manifest".into(), why };
+    /// It is neither, or it contains an invalid digest.
+    pub fn read(text: &[u8]) -> Result<ManifestContent> {
+        let format = |why: String| Error::Format { what: "the manifest".into(), reason: why };
         let document: Document = decode(text).map_err(format)?;
         if document.config.is_none() && document.manifests.is_none() {
             return Err(format(
-                "it has neither a configuration nor manifests; older forms than Docker's second are not taken".into(),
+                "it has neither a configuration nor manifests; formats older than Docker schema 2 are not supported"
+                    .into(),
             ));
         }
         let default = if document.manifests.is_some() { INDEX_TYPE } else { MANIFEST_TYPE };
@@ -82,9 +84,10 @@ impl Content {
         let ours =
             |entry: &&Descriptor| !["foreign", "nondistributable"].iter().any(|word| entry.media_type.contains(word));
         let blobs: Vec<_> = document.config.iter().chain(document.layers.iter().filter(ours)).cloned().collect();
-        // A manifest is of the kind that its configuration is, where it does not say (OCI distribution specification, "Listing Referrers").
+        // The artifact type defaults to the configuration's media type (OCI distribution specification, "Listing
+        // Referrers").
         let kind = document.config.filter(|_| document.artifact_type.is_empty()).map(|config| config.media_type);
-        Ok(Content {
+        Ok(ManifestContent {
             media_type: if document.media_type.is_empty() { default.into() } else { document.media_type },
             blobs: digests(&blobs)?,
             manifests: digests(document.manifests.as_deref().unwrap_or_default())?,
@@ -96,30 +99,30 @@ impl Content {
 }
 
 impl ImageStore {
-    /// What the manifest or index of this digest says.
-    pub fn content(&self, manifest: &Digest) -> Result<Content> {
-        Content::read(&self.document_text(manifest)?)
+    /// Reads and parses a stored manifest or index.
+    pub fn content(&self, manifest: &Digest) -> Result<ManifestContent> {
+        ManifestContent::read(&self.document_text(manifest)?)
     }
 
-    /// How long a blob is; none when it is not here.
+    /// The size of a blob; `None` if it is missing.
     pub fn blob_bytes(&self, blob: &Digest) -> Option<u64> {
         fs::metadata(self.blob_path(blob)).ok().map(|file| file.len())
     }
 
-    /// A blob, to be read.
+    /// Opens a blob for reading.
     pub fn open_blob(&self, blob: &Digest) -> Result<fs::File> {
         let path = self.blob_path(blob);
         fs::File::open(&path).context(on("read", &path))
     }
 
-    /// A manifest or index with everything that it names, and that these name.
+    /// The digests of a manifest or index and everything it references, transitively.
     ///
     /// # Errors
-    /// One of the documents is not here or cannot be read, or they name too much.
-    pub fn all_below(&self, root: &Digest) -> Result<Below> {
-        match self.known().of(root) {
+    /// A document is missing or unreadable, or there are too many references.
+    pub fn closure(&self, root: &Digest) -> Result<ManifestClosure> {
+        match self.closures().get(root) {
             Some(below) => Ok(below),
-            None => Ok(self.known().remember(root, self.walk(root)?)),
+            None => Ok(self.closures().insert(root, self.walk(root)?)),
         }
     }
 
@@ -132,8 +135,8 @@ impl ImageStore {
                 let content = self.content(manifest)?;
                 found.extend(content.blobs);
                 next.extend(content.manifests.into_iter().filter(|manifest| found.insert(manifest.clone())));
-                if found.len() > NAMED_MAX {
-                    return Err(wrong(root, &format!("it names more than {NAMED_MAX} blobs")));
+                if found.len() > REFERENCES_MAX {
+                    return Err(invalid_manifest(root, &format!("it names more than {REFERENCES_MAX} blobs")));
                 }
             }
             level = next;
@@ -141,26 +144,26 @@ impl ImageStore {
                 return Ok(found);
             }
         }
-        Err(wrong(root, &format!("its indexes are more than {DEPTH_MAX} deep")))
+        Err(invalid_manifest(root, &format!("its indexes are more than {DEPTH_MAX} deep")))
     }
 
-    /// Whether a manifest or index is here with all that belongs to it.
-    pub fn is_whole(&self, root: &Digest) -> bool {
+    /// Whether a manifest or index and everything it references are stored.
+    pub fn is_complete(&self, root: &Digest) -> bool {
         self.has_blob(root) && self.check(root).is_ok()
     }
 
-    /// The same, in words.
+    /// Like [`ImageStore::is_complete`], but returns the reason.
     ///
     /// # Errors
-    /// Something that belongs to it is not here, or cannot be read.
+    /// A referenced blob is missing or unreadable.
     pub fn check(&self, root: &Digest) -> Result<()> {
-        match self.all_below(root)?.iter().find(|digest| !self.has_blob(digest)) {
+        match self.closure(root)?.iter().find(|digest| !self.has_blob(digest)) {
             None => Ok(()),
-            Some(missing) => Err(wrong(root, &format!("it names {missing}, which is not there"))),
+            Some(missing) => Err(invalid_manifest(root, &format!("it names {missing}, which is not there"))),
         }
     }
 
-    /// The manifest of an index that a machine of this architecture can run; of a manifest, itself.
+    /// The manifest in an index for this architecture, or `root` itself if it is a manifest.
     pub fn manifest_for(&self, root: &Digest, architecture: &str) -> Result<Option<Digest>> {
         let mut manifest = root.clone();
         for _ in 0..DEPTH_MAX {
@@ -172,43 +175,44 @@ impl ImageStore {
         Ok(None)
     }
 
-    /// What to tell of the image that a manifest or index stands for on machines of this architecture (or, without one, of this machine's).
-    pub fn summary(&self, root: &Digest, of: Option<&str>) -> Result<Summary> {
+    /// Summarizes the image that a manifest or index resolves to for an architecture (by default this machine's).
+    pub fn summary(&self, root: &Digest, of: Option<&str>) -> Result<ImageSummary> {
         let manifest = self.manifest_for(root, of.unwrap_or(architecture()))?;
         let config = match &manifest {
             Some(manifest) => self.content(manifest)?.blobs.into_iter().next(),
             None => None,
         };
         let created = config.as_ref().and_then(|config| self.document::<ConfigBlob>(config).ok());
-        let size_bytes = self.all_below(root)?.iter().filter_map(|digest| self.blob_bytes(digest)).sum();
-        Ok(Summary {
+        let size_bytes = self.closure(root)?.iter().filter_map(|digest| self.blob_bytes(digest)).sum();
+        Ok(ImageSummary {
             id: config.unwrap_or_else(|| root.clone()),
             size_bytes,
             created: created.map(|blob| blob.created).unwrap_or_default(),
         })
     }
 
-    /// Writes a manifest or index with all that belongs to it as an OCI archive, under these names. `without`: what the receiver has.
-    pub fn send_out(
+    /// Writes a manifest or index and everything it references as an OCI archive under these names. `without`: blobs
+    /// that the receiver already has.
+    pub fn export_closure(
         &self,
         root: &Digest,
         names: &[String],
         without: &BTreeSet<Digest>,
         target: impl Write,
     ) -> Result<()> {
-        let blobs: Vec<Digest> = self.all_below(root)?.difference(without).cloned().collect();
+        let blobs: Vec<Digest> = self.closure(root)?.difference(without).cloned().collect();
         self.write_layout(root, names, &blobs, target)
     }
 
-    /// Removes every blob but these, and whatever was unpacked: for a store that keeps images for others only. Things may be added to it meanwhile:
-    /// `is_kept` is asked right before a blob goes, and must know of those too.
-    pub fn keep_only(&self, is_kept: impl Fn(&Digest) -> bool) -> Result<Collected> {
-        self.collect_all_but(|hex| Digest::parse(&format!("sha256:{hex}")).is_ok_and(|blob| is_kept(&blob)))
+    /// Removes all unpacked layers and every blob that `is_kept` rejects; for blob-only stores. Blobs may be added
+    /// concurrently, so `is_kept` is called right before each deletion and must include those.
+    pub fn keep_only(&self, is_kept: impl Fn(&Digest) -> bool) -> Result<GcStats> {
+        self.collect_all_except(|hex| Digest::parse(&format!("sha256:{hex}")).is_ok_and(|blob| is_kept(&blob)))
     }
 }
 
-fn wrong(root: &Digest, why: &str) -> Error {
-    Error::Format { what: format!("the manifest {root}"), why: why.into() }
+fn invalid_manifest(root: &Digest, why: &str) -> Error {
+    Error::Format { what: format!("the manifest {root}"), reason: why.into() }
 }
 
 #[cfg(test)]
@@ -219,7 +223,8 @@ mod tests {
     fn manifests() {
         let digest = |byte: &str| format!("sha256:{}", byte.repeat(64));
         let check = |text: &str, expect: Option<(&str, usize, usize, bool, &str)>| {
-            let got = Content::read(text.replace("@a", &digest("a")).replace("@b", &digest("b")).as_bytes()).ok();
+            let got =
+                ManifestContent::read(text.replace("@a", &digest("a")).replace("@b", &digest("b")).as_bytes()).ok();
             let got = got.as_ref().map(|c| {
                 (c.media_type.as_str(), c.blobs.len(), c.manifests.len(), c.subject.is_some(), c.artifact_type.as_str())
             });
@@ -242,7 +247,7 @@ mod tests {
         );
         check(r#"{"config":{"digest":"sha256:../../etc/passwd"}}"#, None);
         check(r#"{"schemaVersion":1,"fsLayers":[]}"#, None);
-        // A few bytes each, and much memory.
+        // Small in bytes, but large in memory.
         check(&format!(r#"{{"manifests":[],"more":[{}0]}}"#, "{},".repeat(70_000)), None);
         check("[]", None);
         check("", None);

@@ -1,21 +1,21 @@
-//! What a store needs of other machines that may have a layer. Who they are and how they are reached is not the runtime's to know.
+//! Interface for fetching layers from peer nodes. Discovery and transport are implemented outside the runtime.
 
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
-/// Other machines. None of them is believed.
+/// Other nodes, all untrusted.
 pub trait Peers: Send + Sync {
-    /// One that says it has the layer of this name ([`super::LayerRecord::dir_name`]), within a few seconds.
-    fn offer<'a>(&'a self, layer: &'a str) -> BoxFuture<'a, Option<Offer>>;
+    /// Finds, within a few seconds, a peer that claims to have this layer ([`super::LayerRecord::dir_name`]).
+    fn offer<'a>(&'a self, layer: &'a str) -> BoxFuture<'a, Option<LayerOffer>>;
 
-    /// A peer did not give what it had offered.
-    fn failed(&self, peer: &str, why: &str);
+    /// Reports that a peer failed to deliver an offered layer.
+    fn failed(&self, peer: &str, reason: &str);
 }
 
-/// A layer on its way.
-pub struct Offer {
-    /// From whom.
+/// A layer stream from a peer.
+pub struct LayerOffer {
+    /// The peer's name.
     pub peer: String,
-    /// Not packed.
+    /// The uncompressed tar.
     pub tar: Box<dyn AsyncRead + Send + Unpin>,
 }

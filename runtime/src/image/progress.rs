@@ -1,45 +1,45 @@
-//! How far an image has come, counted by all who bring a part of it.
+//! Image pull progress, shared by concurrent downloads.
 
 use std::sync::{Mutex, PoisonError};
 
-/// How far a pull has come with the layers that were not here.
+/// Progress of a pull, counting only layers that were missing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Those that have come.
+pub struct PullProgress {
+    /// Completed layers.
     pub layers: u64,
-    /// Those of them that other nodes gave.
-    pub layers_of_peers: u64,
-    /// All of them.
+    /// Completed layers that came from peers.
+    pub layers_from_peers: u64,
+    /// Total layers to fetch.
     pub layers_total: u64,
-    /// Packed bytes that have come.
+    /// Compressed bytes received.
     pub bytes: u64,
-    /// All of them.
+    /// Total compressed bytes to fetch.
     pub bytes_total: u64,
 }
 
-/// Tells somebody of each change.
-pub struct Meter<'a> {
-    progress: Mutex<Progress>,
-    tell: &'a (dyn Fn(Progress) + Sync),
+/// Tracks progress and reports each change to a callback.
+pub struct ProgressMeter<'a> {
+    progress: Mutex<PullProgress>,
+    report: &'a (dyn Fn(PullProgress) + Sync),
 }
 
-impl<'a> Meter<'a> {
-    /// Before anything is known.
-    pub fn new(tell: &'a (dyn Fn(Progress) + Sync)) -> Meter<'a> {
-        Meter { progress: Mutex::default(), tell }
+impl<'a> ProgressMeter<'a> {
+    /// Starts with all counts at zero.
+    pub fn new(report: &'a (dyn Fn(PullProgress) + Sync)) -> ProgressMeter<'a> {
+        ProgressMeter { progress: Mutex::default(), report }
     }
 
-    /// Changes the count, and tells of it.
-    pub fn count(&self, change: impl FnOnce(&mut Progress)) {
+    /// Updates the progress and reports it.
+    pub fn count(&self, change: impl FnOnce(&mut PullProgress)) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut progress);
-        (self.tell)(*progress);
+        (self.report)(*progress);
     }
 
-    /// Layers of these lengths are to come; their sum.
+    /// Sets the totals from the layer sizes, and returns their sum.
     pub(super) fn begin(&self, sizes: impl ExactSizeIterator<Item = u64>) -> u64 {
         let (layers_total, bytes_total) = (sizes.len() as u64, sizes.fold(0, u64::saturating_add));
-        self.count(|progress| *progress = Progress { layers_total, bytes_total, ..Progress::default() });
+        self.count(|progress| *progress = PullProgress { layers_total, bytes_total, ..PullProgress::default() });
         bytes_total
     }
 }

@@ -1,23 +1,23 @@
-//! Pushing to a registry (OCI distribution specification, "Push"): what it has already is not sent again.
+//! Image push (OCI distribution specification, "Push"). Blobs that the registry already has are skipped.
 
-use super::advice::{Attempt, told};
+use super::advice::{Attempt, explain};
 use super::credentials::Credentials;
 use super::digest::Digest;
-use super::distribution::{Fault, Repository};
+use super::distribution::{RegistryError, Repository};
 use super::name::ImageName;
 use super::store::ImageStore;
 use crate::error::{Error, Result};
 
 impl ImageStore {
-    /// Sends a manifest or index with all that belongs to it to a registry, under a name there.
+    /// Pushes a manifest or index and everything it references under the name `to`.
     pub async fn push(&self, root: &Digest, to: &ImageName, credentials: Option<&Credentials>) -> Result<()> {
         let _writing = self.writing();
         let origin = self.hosts().origin(to)?;
         let attempt = Attempt { registry: &to.registry, with_password: credentials.is_some(), pushing: true };
-        let fault = |fault: Fault| Error::Push { image: to.to_string(), why: told(attempt, &fault) };
+        let fault = |fault: RegistryError| Error::Push { image: to.to_string(), reason: explain(attempt, &fault) };
         let repository = Repository::new(&origin, credentials.cloned()).map_err(fault)?.for_pushing();
-        repository.sign_in().await.map_err(fault)?;
-        // An index comes after the manifests that it names.
+        repository.authenticate().await.map_err(fault)?;
+        // An index is pushed after the manifests that it lists.
         let mut order = vec![root.clone()];
         let mut at = 0;
         while let Some(manifest) = order.get(at).cloned() {
@@ -45,7 +45,11 @@ impl ImageStore {
         Ok(())
     }
 
-    async fn push_blob(&self, repository: &Repository, blob: &Digest) -> Result<std::result::Result<(), Fault>> {
+    async fn push_blob(
+        &self,
+        repository: &Repository,
+        blob: &Digest,
+    ) -> Result<std::result::Result<(), RegistryError>> {
         match repository.has_blob(blob.as_str()).await {
             Ok(false) => {}
             known => return Ok(known.map(drop)),

@@ -1,11 +1,11 @@
-//! The content store: blobs by digest, unpacked layers by the digest of their tar, and an index of images.
+//! The image content store: blobs by digest, unpacked layers by the digest of their tar, and an index of images.
 //!
-//! References are counted from what refers: an image counts for its blobs and layers while it has a name or a container
-//! pins it. [`ImageStore::collect`] removes what counts zero; nothing else removes content, but that a node drops packed layers. An image enters the
-//! index only after its layers reached the disk, so a power cut leaves a whole image or none.
+//! An image references its blobs and layers while it has a name or a container pins it. [`ImageStore::collect`] removes
+//! unreferenced content; the only other removal is a node deleting the blobs of unpacked layers. An image enters the
+//! index only after its layers are synced, so a power failure leaves a complete image or none.
 //!
-//! Processes may share a store. Each works in a directory of its own, changes the index in its turn, and reads it again when another has changed it;
-//! nothing is collected while more than one is there.
+//! Processes may share a store. Each has a private working directory, changes the index under a lock, and reloads it
+//! after another process changes it. Garbage collection does not run while more than one process has the store open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,34 +15,34 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use super::below::Known;
+use super::closure_cache::ClosureCache;
 use super::credentials::Credentials;
 use super::digest::{Digest, Hashing};
 use super::document::decode;
-use super::hosts::Hosts;
-use super::index::{Access, ImageRecord, Index, IndexFile, LayerRecord};
+use super::hosts::RegistryHosts;
+use super::index::{ImageRecord, Index, IndexFile, LayerRecord, PullAccess};
 use super::name::ImageName;
 use super::{ConfigBlob, Manifest, architecture, choose_for};
 use crate::error::{Context, Error, Result, on};
-use crate::owned::{OwnDir, turn};
+use crate::owned::{ProcessDir, lock_dir};
 use crate::private;
 
-/// Manifests and configurations are read into memory; a larger one is not a document.
+/// Size limit for manifests and configurations, which are read into memory.
 pub(super) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 
-/// `VOLUME` paths of an image that runs with a read-only root.
+/// Maximum number of `VOLUME` paths of an image that runs with a read-only root.
 const VOLUMES_MAX: usize = 256;
 
-/// What a collection freed.
+/// The result of a garbage collection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Collected {
+pub struct GcStats {
     /// Images that had neither name nor container.
     pub images: usize,
     /// Layers and blobs that no image refers to any more.
     pub objects: usize,
     /// Bytes of the removed blobs.
     pub bytes: u64,
-    /// It was not done, or not to its end, because an import or pull was going on, or another process uses the store.
+    /// It was skipped or cut short, because an import or pull was in progress, or another process uses the store.
     pub busy: bool,
 }
 
@@ -50,20 +50,20 @@ pub struct Collected {
 #[derive(Clone)]
 pub struct ImageStore {
     inner: Arc<Inner>,
-    /// Whose images names mean, and are taken in.
+    /// The architecture for which names are resolved and images are added.
     architecture: &'static str,
 }
 
 struct Inner {
     dir: PathBuf,
-    /// Where this process puts what is not finished.
-    own: OwnDir,
-    hosts: Mutex<Hosts>,
+    /// This process's directory for temporary files.
+    own: ProcessDir,
+    hosts: Mutex<RegistryHosts>,
     state: Mutex<State>,
-    known: Known,
-    /// Bytes of the disk that are for others.
-    left: AtomicU64,
-    /// Packed layers go when they are unpacked.
+    closures: ClosureCache,
+    /// Bytes of disk space that must stay free.
+    reserved_bytes: AtomicU64,
+    /// Layer blobs are deleted once unpacked.
     unpacked_only: AtomicBool,
 }
 
@@ -72,19 +72,19 @@ struct State {
     file: IndexFile,
     /// Containers by image id.
     pins: BTreeMap<Digest, usize>,
-    /// Imports and pulls that have put content there which no image refers to yet.
+    /// Number of imports and pulls in progress, whose content no image refers to yet.
     writers: usize,
     temporary: u64,
 }
 
-/// Keeps an image while a container uses it.
+/// Protects an image from garbage collection while a container uses it.
 pub struct Pin {
     store: ImageStore,
     record: ImageRecord,
 }
 
 impl Pin {
-    /// Layer directories below [`ImageStore::layers_dir`], the top one first, as overlayfs wants them.
+    /// Layer directories below [`ImageStore::layers_dir`], top first, as overlayfs expects.
     pub fn layers(&self) -> Vec<String> {
         self.record.layers.iter().rev().map(LayerRecord::dir_name).collect()
     }
@@ -93,8 +93,8 @@ impl Pin {
     pub(crate) fn volumes(&self) -> Result<Vec<String>> {
         let volumes = &self.record.config.volumes;
         if volumes.len() > VOLUMES_MAX {
-            let why = format!("it declares {} volumes; rebuild it with at most {VOLUMES_MAX}", volumes.len());
-            return Err(Error::Invalid { what: "image", value: self.record.id.to_string(), why });
+            let reason = format!("it declares {} volumes; rebuild it with at most {VOLUMES_MAX}", volumes.len());
+            return Err(Error::Invalid { what: "image", value: self.record.id.to_string(), reason });
         }
         Ok(volumes.keys().cloned().collect())
     }
@@ -107,7 +107,7 @@ impl Drop for Pin {
             *count -= 1;
             if *count == 0 {
                 state.pins.remove(&self.record.id);
-                // Who looks for images that nobody uses finds here since when; a file that cannot be changed keeps an older time.
+                // Records the time of last use for image garbage collection. On failure the older time remains.
                 let file = fs::File::open(self.store.blob_path(&self.record.id));
                 let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
             }
@@ -115,19 +115,19 @@ impl Drop for Pin {
     }
 }
 
-/// Holds off collection while content is being added.
-pub struct Writing {
+/// Blocks garbage collection while content is being added.
+pub struct WriteGuard {
     store: ImageStore,
 }
 
-impl Drop for Writing {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
         self.store.state().writers -= 1;
     }
 }
 
 impl ImageStore {
-    /// Opens a store, making its directories when absent. `insecure`: registries (`host:port`) without TLS.
+    /// Opens a store, creating its directories if needed. `insecure`: registries (`host:port`) without TLS.
     pub fn open(dir: &Path, insecure: &[String]) -> Result<ImageStore> {
         private::dir(dir).context(on("make", dir))?;
         for name in ["blobs/sha256", "layers", "outlines", "tmp"] {
@@ -136,11 +136,11 @@ impl ImageStore {
         }
         let temporary = dir.join("tmp");
         let clear = |path: &Path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-        let own = OwnDir::among(&temporary, clear).context(on("clean", &temporary))?;
+        let own = ProcessDir::create_in(&temporary, clear).context(on("clean", &temporary))?;
         let mut state = State::default();
         state.file.refresh(dir)?;
         if !state.file.is_guarded {
-            let _turn = turn(dir).context(on("lock", dir))?;
+            let _lock = lock_dir(dir).context(on("lock", dir))?;
             state.file.refresh(dir)?;
             // A full disk must not keep the owner from starting, and the next change writes the guard too.
             let _ = state.file.save(dir);
@@ -148,21 +148,22 @@ impl ImageStore {
         let inner = Inner {
             dir: dir.to_owned(),
             own,
-            hosts: Mutex::new(Hosts { insecure: insecure.to_vec(), ..Hosts::default() }),
+            hosts: Mutex::new(RegistryHosts { insecure: insecure.to_vec(), ..RegistryHosts::default() }),
             state: Mutex::new(state),
-            known: Known::default(),
-            left: AtomicU64::default(),
+            closures: ClosureCache::default(),
+            reserved_bytes: AtomicU64::default(),
             unpacked_only: AtomicBool::default(),
         };
         Ok(ImageStore { inner: Arc::new(inner), architecture: architecture() })
     }
 
-    /// The same store for the images of another architecture (`arm64`), which have names of their own: to be built on, not to be run.
-    pub fn of_architecture(&self, architecture: &'static str) -> ImageStore {
+    /// The same store for another architecture (`arm64`), with a separate set of names. Its images are for builds, not
+    /// for running.
+    pub fn for_architecture(&self, architecture: &'static str) -> ImageStore {
         ImageStore { inner: self.inner.clone(), architecture }
     }
 
-    /// This machine's, unless [`ImageStore::of_architecture`] said another.
+    /// This machine's architecture, unless overridden by [`ImageStore::for_architecture`].
     pub fn architecture(&self) -> &'static str {
         self.architecture
     }
@@ -175,18 +176,18 @@ impl ImageStore {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state with the newest index.
-    fn newest(&self) -> MutexGuard<'_, State> {
+    /// Locks the state after reloading the index.
+    fn refreshed_state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state();
         if let Err(error) = state.file.refresh(&self.inner.dir) {
-            tracing::warn!("the index of images cannot be read again, what is known counts: {error}");
+            tracing::warn!("cannot reload the image index; using the cached one: {error}");
         }
         state
     }
 
-    /// Changes the newest index, one process after the other, and writes it if it is another one then.
+    /// Updates the latest index under the inter-process lock, and saves it if it changed.
     fn change<T>(&self, work: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
-        let _turn = turn(&self.inner.dir).context(on("lock", &self.inner.dir))?;
+        let _lock = lock_dir(&self.inner.dir).context(on("lock", &self.inner.dir))?;
         let mut state = self.state();
         state.file.refresh(&self.inner.dir)?;
         let before = state.file.index.clone();
@@ -197,7 +198,7 @@ impl ImageStore {
         Ok(done)
     }
 
-    pub(super) fn hosts(&self) -> MutexGuard<'_, Hosts> {
+    pub(super) fn hosts(&self) -> MutexGuard<'_, RegistryHosts> {
         self.inner.hosts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -205,12 +206,12 @@ impl ImageStore {
         &self.inner.dir
     }
 
-    pub(super) fn known(&self) -> &Known {
-        &self.inner.known
+    pub(super) fn closures(&self) -> &ClosureCache {
+        &self.inner.closures
     }
 
-    pub(super) fn left(&self) -> &AtomicU64 {
-        &self.inner.left
+    pub(super) fn reserved_bytes(&self) -> &AtomicU64 {
+        &self.inner.reserved_bytes
     }
 
     pub(super) fn unpacked_only(&self) -> &AtomicBool {
@@ -222,21 +223,21 @@ impl ImageStore {
         self.inner.dir.join("layers")
     }
 
-    /// Where layers that other nodes may have keep their outlines, under the same names.
+    /// Directory of the outlines of shareable layers, under the layers' names.
     pub(super) fn outlines_dir(&self) -> PathBuf {
         self.inner.dir.join("outlines")
     }
 
     /// Every image, by name.
     pub fn list(&self) -> Vec<ImageRecord> {
-        let mut images = self.newest().file.index.images.clone();
+        let mut images = self.refreshed_state().file.index.images.clone();
         images.sort_by(|a, b| a.names.cmp(&b.names).then_with(|| a.id.cmp(&b.id)));
         images
     }
 
     /// An image by id, by name in any form, or by `repository@digest`.
     pub fn resolve(&self, text: &str) -> Option<ImageRecord> {
-        let state = self.newest();
+        let state = self.refreshed_state();
         let images = &state.file.index.images;
         if let Some(image) = images.iter().find(|image| image.id.as_str() == text) {
             return Some(image.clone());
@@ -258,11 +259,12 @@ impl ImageStore {
         find(&name).or_else(|| find(&name.without_library()?)).cloned()
     }
 
-    /// The configurations (by digest) and layers (by directory name) that only private images of other repositories than `family` have.
+    /// The configurations (by digest) and layers (by directory name) that only private images of other repositories
+    /// than `family` have.
     ///
     /// A manifest can name any digest, so these have to be downloaded again to prove that its source has them.
     pub(super) fn private_content(&self, family: &str, credentials: &[Credentials]) -> BTreeSet<String> {
-        let state = self.newest();
+        let state = self.refreshed_state();
         let is_open = |image: &&ImageRecord| image.pulled.contains_key(family) || image.is_open(credentials);
         let (open, private): (Vec<_>, Vec<_>) = state.file.index.images.iter().partition(is_open);
         let content = |images: Vec<&ImageRecord>| -> BTreeSet<String> {
@@ -272,17 +274,17 @@ impl ImageStore {
         &content(private) - &content(open)
     }
 
-    /// Keeps an image (by id or name) for a container.
+    /// Pins an image (by id or name) for a container.
     pub fn pin(&self, image: &str) -> Result<Pin> {
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
         *self.state().pins.entry(record.id.clone()).or_default() += 1;
         Ok(Pin { store: self.clone(), record })
     }
 
-    /// Call before adding content, and keep it until the image is in the index.
-    pub fn writing(&self) -> Writing {
+    /// Call before adding content, and hold the guard until the image is in the index.
+    pub fn writing(&self) -> WriteGuard {
         self.state().writers += 1;
-        Writing { store: self.clone() }
+        WriteGuard { store: self.clone() }
     }
 
     pub(super) fn temporary(&self) -> PathBuf {
@@ -314,10 +316,10 @@ impl ImageStore {
         let mut hashing = Hashing::new(file);
         io::copy(&mut source, &mut hashing).context(on("write", temporary))?;
         let (_, digest, bytes) = hashing.finish();
-        self.keep_blob(temporary, digest, expected).map(|digest| (digest, bytes))
+        self.commit_blob(temporary, digest, expected).map(|digest| (digest, bytes))
     }
 
-    pub(super) fn keep_blob(&self, temporary: &Path, digest: Digest, expected: Option<&Digest>) -> Result<Digest> {
+    pub(super) fn commit_blob(&self, temporary: &Path, digest: Digest, expected: Option<&Digest>) -> Result<Digest> {
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
             return Err(Error::Digest {
                 what: "a blob".into(),
@@ -330,19 +332,19 @@ impl ImageStore {
         Ok(digest)
     }
 
-    /// Reads a manifest or configuration, checking it against its name.
+    /// Reads a manifest or configuration and verifies its digest.
     pub(super) fn document<T: serde::de::DeserializeOwned>(&self, digest: &Digest) -> Result<T> {
         decode(&self.document_text(digest)?)
-            .map_err(|why| Error::Format { what: format!("the document {digest}"), why })
+            .map_err(|reason| Error::Format { what: format!("the document {digest}"), reason })
     }
 
-    /// The text of a manifest or configuration, checked against its name.
+    /// The raw bytes of a manifest or configuration, verified against its digest.
     pub fn document_text(&self, digest: &Digest) -> Result<Vec<u8>> {
         let path = self.blob_path(digest);
         let size = fs::metadata(&path).context(on("read", &path))?.len();
         if size > DOCUMENT_BYTES_MAX {
-            let why = format!("it has {size} bytes, more than {DOCUMENT_BYTES_MAX}");
-            return Err(Error::Format { what: format!("the document {digest}"), why });
+            let reason = format!("it has {size} bytes, more than {DOCUMENT_BYTES_MAX}");
+            return Err(Error::Format { what: format!("the document {digest}"), reason });
         }
         let bytes = fs::read(&path).context(on("read", &path))?;
         let actual = Digest::of(&bytes);
@@ -356,29 +358,30 @@ impl ImageStore {
         Ok(bytes)
     }
 
-    /// Puts an image whose blobs are all stored into the index: layers are unpacked and checked. An index manifest
-    /// stands for the image in it that this machine can run.
+    /// Adds an image whose blobs are all stored to the index, unpacking and verifying its layers. An index manifest
+    /// resolves to this machine's platform.
     pub fn add(&self, manifest: &Digest, names: &[ImageName]) -> Result<ImageRecord> {
         self.add_pulled(manifest, names, BTreeMap::new())
     }
 
-    /// The same for an image that was pulled: with what, by repository.
+    /// Like [`ImageStore::add`], also recording the pull credentials by repository.
     pub(super) fn add_pulled(
         &self,
         manifest: &Digest,
         names: &[ImageName],
-        pulled: BTreeMap<String, Access>,
+        pulled: BTreeMap<String, PullAccess>,
     ) -> Result<ImageRecord> {
         let record = ImageRecord { pulled, ..self.read_image(manifest)? };
         let layers = record.layers.clone();
         self.unpack_layers(&layers)?;
-        self.enter(record, names).inspect(|_| self.drop_packed(&layers))
+        self.enter(record, names).inspect(|_| self.remove_layer_blobs(&layers))
     }
 
-    /// What a manifest and its configuration say of an image, if this machine can run it.
+    /// Builds an image record from a manifest and its configuration. Fails if this machine cannot run it.
     pub(super) fn read_image(&self, manifest: &Digest) -> Result<ImageRecord> {
         let (manifest_digest, manifest) = self.image_manifest(manifest, 0)?;
-        let format = |why: &str| Error::Format { what: format!("the manifest {manifest_digest}"), why: why.into() };
+        let format =
+            |reason: &str| Error::Format { what: format!("the manifest {manifest_digest}"), reason: reason.into() };
         let config = manifest.config.as_ref().ok_or_else(|| format("it names no configuration"))?;
         let id = Digest::parse(&config.digest)?;
         let blob: ConfigBlob = self.document(&id)?;
@@ -389,7 +392,7 @@ impl ImageStore {
             )));
         }
         if blob.rootfs.diff_ids.len() != manifest.layers.len() {
-            return Err(format("its configuration lists another number of layers"));
+            return Err(format("its configuration lists a different number of layers"));
         }
         let layers: Vec<LayerRecord> = blob
             .rootfs
@@ -425,22 +428,22 @@ impl ImageStore {
         }
         let chosen = choose_for(&manifest.manifests, self.architecture).ok_or_else(|| Error::Format {
             what: format!("the index {digest}"),
-            why: format!("it has no image for linux/{}", self.architecture),
+            reason: format!("it has no image for linux/{}", self.architecture),
         })?;
         self.image_manifest(&Digest::parse(&chosen.digest)?, depth + 1)
     }
 
     fn enter(&self, record: ImageRecord, names: &[ImageName]) -> Result<ImageRecord> {
-        self.change(|state| Ok(state.file.index.enter(record, names)))
+        self.change(|state| Ok(state.file.index.insert(record, names)))
     }
 
-    /// Gives an image one more name.
+    /// Adds a name to an image.
     pub fn tag(&self, image: &str, name: &str) -> Result<ImageRecord> {
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
         self.enter(record, &[ImageName::parse(name)?])
     }
 
-    /// Takes a name (or, by id, all names) away. Content goes with the next collection, when no container uses it.
+    /// Removes a name (or, by id, all names). The next garbage collection deletes the content if no container uses it.
     pub fn remove(&self, image: &str) -> Result<()> {
         let record = self.resolve(image).ok_or_else(|| Error::NotFound { kind: "image", name: image.into() })?;
         let name = ImageName::parse(image).map(|name| name.to_string()).unwrap_or_default();
@@ -460,36 +463,36 @@ impl ImageStore {
     }
 
     /// Removes images that have no name, no repository and no container, and then the content that no image refers to.
-    pub fn collect(&self) -> Result<Collected> {
-        self.collect_but(&[])
+    pub fn collect(&self) -> Result<GcStats> {
+        self.collect_except(&[])
     }
 
-    /// The same, sparing layers that the caller knows of, with their blobs.
-    pub fn collect_but(&self, spared: &[LayerRecord]) -> Result<Collected> {
+    /// Like [`ImageStore::collect`], but retains the given layers and their blobs.
+    pub fn collect_except(&self, spared: &[LayerRecord]) -> Result<GcStats> {
         self.collect_also(spared, None)
     }
 
-    /// Images that no container uses: the one that nobody has used for longest first.
+    /// Images that no container uses, least recently used first.
     pub fn unused(&self) -> Vec<ImageRecord> {
-        let state = self.newest();
+        let state = self.refreshed_state();
         let used = |image: &&ImageRecord| state.pins.contains_key(&image.id);
         let mut unused: Vec<_> = state.file.index.images.iter().filter(|image| !used(image)).cloned().collect();
-        // When the last container let go of it, or else when it came.
+        // The time it was last unpinned, or else added.
         let time = |id: &Digest| fs::metadata(self.blob_path(id)).and_then(|metadata| metadata.modified()).ok();
         unused.sort_by_cached_key(|image| (time(&image.id), image.id.clone()));
         unused
     }
 
-    /// Removes an image with all its names, and everything else that a collection finds. One that a container uses stays.
-    pub fn discard(&self, image: &Digest) -> Result<Collected> {
+    /// Removes an image with all its names, unless a container uses it, and collects garbage.
+    pub fn discard(&self, image: &Digest) -> Result<GcStats> {
         self.collect_also(&[], Some(image))
     }
 
-    fn collect_also(&self, spared: &[LayerRecord], discarded: Option<&Digest>) -> Result<Collected> {
+    fn collect_also(&self, spared: &[LayerRecord], discarded: Option<&Digest>) -> Result<GcStats> {
         let dir = &self.inner.dir;
-        let busy = Collected { busy: true, ..Collected::default() };
-        let Some(_alone) = self.inner.own.alone().context(on("lock", dir))? else { return Ok(busy) };
-        let turn = turn(dir).context(on("lock", dir))?;
+        let busy = GcStats { busy: true, ..GcStats::default() };
+        let Some(_exclusive) = self.inner.own.try_exclusive().context(on("lock", dir))? else { return Ok(busy) };
+        let turn = lock_dir(dir).context(on("lock", dir))?;
         let mut state = self.state();
         if state.writers > 0 {
             return Ok(busy);
@@ -505,24 +508,24 @@ impl ImageStore {
         if images > 0 {
             file.save(dir)?;
         }
-        let (blobs, layers) = referred(&file.index, spared);
-        let gone = self.take_out(&mut state, blobs, layers)?;
-        // To delete can take long, and whoever starts a container waits for these.
+        let (blobs, layers) = referenced(&file.index, spared);
+        let gone = self.move_aside(&mut state, blobs, layers)?;
+        // Deletion can be slow, and container starts wait for these locks.
         drop((state, turn));
-        let mut freed = Collected { images, ..Collected::default() };
+        let mut freed = GcStats { images, ..GcStats::default() };
         gone.iter().try_for_each(|path| delete(path, &mut freed))?;
         Ok(freed)
     }
 
-    /// Forgets every image, and removes what was unpacked, and every blob but these (by the digits of their digests).
-    pub(super) fn collect_all_but(&self, is_kept: impl Fn(&str) -> bool) -> Result<Collected> {
+    /// Clears the index, and removes all unpacked layers and every blob whose hex digest `is_kept` rejects.
+    pub(super) fn collect_all_except(&self, is_kept: impl Fn(&str) -> bool) -> Result<GcStats> {
         let dir = &self.inner.dir;
-        let _turn = turn(dir).context(on("lock", dir))?;
-        let mut freed = Collected::default();
+        let _lock = lock_dir(dir).context(on("lock", dir))?;
+        let mut freed = GcStats::default();
         {
             let mut state = self.state();
             if state.writers > 0 {
-                return Ok(Collected { busy: true, ..freed });
+                return Ok(GcStats { busy: true, ..freed });
             }
             state.file.refresh(dir)?;
             freed.images = std::mem::take(&mut state.file.index.images).len();
@@ -535,9 +538,9 @@ impl ImageStore {
         Ok(freed)
     }
 
-    /// Removes from a folder what is not kept, while others go on. Each thing is taken out of its place in a moment when nobody adds anything, and
-    /// deleted after that, which can take long.
-    fn clear(&self, dir: &Path, is_kept: impl Fn(&str) -> bool, freed: &mut Collected) -> Result<()> {
+    /// Removes unreferenced entries of a directory without blocking other work. Each is moved aside while no writer is
+    /// active, and then deleted, which can be slow.
+    fn clear(&self, dir: &Path, is_kept: impl Fn(&str) -> bool, freed: &mut GcStats) -> Result<()> {
         let gone = self.temporary();
         for entry in fs::read_dir(dir).context(on("list", dir))?.flatten() {
             let state = self.state();
@@ -555,8 +558,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Takes everything but these out of its place; where it is now.
-    fn take_out(&self, state: &mut State, blobs: BTreeSet<String>, layers: BTreeSet<String>) -> Result<Vec<PathBuf>> {
+    /// Moves everything except these blobs and layers aside, and returns the new paths.
+    fn move_aside(&self, state: &mut State, blobs: BTreeSet<String>, layers: BTreeSet<String>) -> Result<Vec<PathBuf>> {
         let mut gone = Vec::new();
         let blobs_dir = self.inner.dir.join("blobs/sha256");
         for (dir, keep) in [(blobs_dir, &blobs), (self.outlines_dir(), &layers), (self.layers_dir(), &layers)] {
@@ -575,7 +578,7 @@ impl ImageStore {
 }
 
 /// Deletes a blob or an unpacked layer, and counts it.
-fn delete(path: &Path, freed: &mut Collected) -> Result<()> {
+fn delete(path: &Path, freed: &mut GcStats) -> Result<()> {
     let metadata = fs::symlink_metadata(path).context(on("read", path))?;
     if metadata.is_dir() {
         fs::remove_dir_all(path).context(on("remove", path))?;
@@ -588,7 +591,7 @@ fn delete(path: &Path, freed: &mut Collected) -> Result<()> {
 }
 
 /// The names of the blobs and unpacked layers that images and the caller refer to.
-fn referred(index: &Index, spared: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
+fn referenced(index: &Index, spared: &[LayerRecord]) -> (BTreeSet<String>, BTreeSet<String>) {
     let mut blobs: BTreeSet<String> = spared.iter().map(|layer| layer.blob.hex().to_owned()).collect();
     let mut layers: BTreeSet<String> = spared.iter().map(LayerRecord::dir_name).collect();
     for image in &index.images {

@@ -1,8 +1,8 @@
-//! A layer's tar as a directory that overlayfs can stand on.
+//! Unpacks a layer's tar into an overlayfs lower directory.
 //!
-//! The archive is untrusted: every path is resolved below the target (a link in it cannot lead out), and nothing is
-//! ever followed at the last step. Deletions are spelt in names (`.wh.x`, `.wh..wh..opq`: OCI image specification, layer.md) and
-//! become what overlayfs reads: a 0/0 character device, the attribute `trusted.overlay.opaque`.
+//! The archive is untrusted: every path is resolved below the target (links cannot escape it), and the last component
+//! is never followed. Whiteouts (`.wh.x`, `.wh..wh..opq`: OCI image specification, layer.md) are converted to the
+//! overlayfs form: a 0/0 character device, or the attribute `trusted.overlay.opaque`.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -17,22 +17,22 @@ use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 use tar::{Archive, Entry, EntryType};
 
-use super::guard::{CONTENT_BYTES_MAX, Guard, PATH_BYTES_MAX, beyond};
+use super::guard::{CONTENT_BYTES_MAX, PATH_BYTES_MAX, TarGuard, limit_exceeded};
 use super::outline::Outline;
-use super::zstd::Frames;
+use super::zstd::MultiFrameDecoder;
 use crate::implicit_dirs;
-use crate::sys::{self, Make};
+use crate::sys::{self, EntryKind};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// So much is written between two looks at the disk.
-const LOOK_BYTES: u64 = 8 << 20;
-/// So much is written at once.
+/// Bytes written between free space checks.
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
+/// Write buffer size.
 const WRITE_BYTES: u64 = 256 << 10;
-/// What an entry takes of a disk beside its content, at most: a block.
+/// Maximum disk overhead per entry: one block.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Reads a tar, packed or not: gzip and zstd are told by their first bytes.
+/// Decompresses a stream if its magic bytes indicate gzip or zstd.
 pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut head = [0u8; 4];
     let mut have = 0;
@@ -42,38 +42,44 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + '
             count => have += count,
         }
     }
-    let whole = io::Cursor::new(head[..have].to_vec()).chain(source);
+    let stream = io::Cursor::new(head[..have].to_vec()).chain(source);
     if head[..2] == [0x1f, 0x8b] {
-        return Ok(Box::new(flate2::read::MultiGzDecoder::new(whole)));
+        return Ok(Box::new(flate2::read::MultiGzDecoder::new(stream)));
     }
     if head == [0x28, 0xb5, 0x2f, 0xfd] {
-        return Ok(Box::new(Frames::new(whole)));
+        return Ok(Box::new(MultiFrameDecoder::new(stream)));
     }
-    Ok(Box::new(whole))
+    Ok(Box::new(stream))
 }
 
-/// Unpacks a layer's plain tar below `target`, which exists and is empty, for as long as the disk `has_room`.
-pub fn unpack(source: impl Read, target: &Path, outline: &Outline, has_room: &dyn Fn() -> bool) -> io::Result<()> {
+/// Unpacks a layer's uncompressed tar into the existing, empty `target`. Fails once `has_space` returns false.
+pub fn unpack(source: impl Read, target: &Path, outline: &Outline, has_space: &dyn Fn() -> bool) -> io::Result<()> {
     let mut source = outline.follow(source);
-    unpack_as(&mut source, target, Some(outline), has_room)?;
-    // What follows the end mark counts for the digest.
+    unpack_as(&mut source, target, Some(outline), has_space)?;
+    // Bytes after the end-of-archive marker are part of the digest.
     io::copy(&mut source, &mut io::sink()).map(drop)
 }
 
-/// Unpacks any tar, packed or not, below `target`: no name in it has a meaning of its own. The same bounds hold as for layers, and nothing leaves `target`.
+/// Unpacks any tar, compressed or not, below `target`, without whiteout handling. The limits for layers apply, and
+/// nothing escapes `target`.
 ///
 /// # Errors
-/// It is no archive, is beyond a bound, or cannot be written.
+/// The input is not an archive, exceeds a limit, or cannot be written.
 pub fn extract(source: impl Read, target: &Path) -> io::Result<()> {
     unpack_as(decompress(source)?, target, None, &|| true)
 }
 
-fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room: &dyn Fn() -> bool) -> io::Result<()> {
+fn unpack_as(
+    source: impl Read,
+    target: &Path,
+    layer: Option<&Outline>,
+    has_space: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let root: OwnedFd = fs::File::open(target)?.into();
-    let mut tree = Tree { root, layer, parent: None, room_bytes: CONTENT_BYTES_MAX, has_room };
-    // Times of directories last: every file that is put into one changes them.
+    let mut tree = Tree { root, layer, parent: None, remaining_bytes: CONTENT_BYTES_MAX, has_space };
+    // Directory times are set last, because adding a file changes them.
     let mut directories: Vec<(PathBuf, i64)> = Vec::new();
-    let guard = Guard::new(source);
+    let guard = TarGuard::new(source);
     let pax = guard.pax();
     let mut archive = Archive::new(guard);
     for entry in archive.entries()? {
@@ -82,7 +88,7 @@ fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room
         if entry.path_bytes().len() > PATH_BYTES_MAX
             || entry.link_name_bytes().is_some_and(|name| name.len() > PATH_BYTES_MAX)
         {
-            return Err(beyond(&format!("a name of more than {PATH_BYTES_MAX} bytes")));
+            return Err(limit_exceeded(&format!("a name of more than {PATH_BYTES_MAX} bytes")));
         }
         let mtime = entry.header().mtime().unwrap_or(0) as i64;
         let kind = entry.header().entry_type();
@@ -104,13 +110,13 @@ fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room
 
 struct Tree<'a> {
     root: OwnedFd,
-    /// Of a layer, whose names may delete what lies below.
+    /// Set when unpacking a layer, which enables whiteouts.
     layer: Option<&'a Outline>,
-    /// The last directory that was opened: archives go directory by directory.
+    /// Caches the last opened directory, since archives are ordered by directory.
     parent: Option<(PathBuf, Rc<OwnedFd>)>,
-    /// How much content may still come.
-    room_bytes: u64,
-    has_room: &'a dyn Fn() -> bool,
+    /// Remaining content size limit.
+    remaining_bytes: u64,
+    has_space: &'a dyn Fn() -> bool,
 }
 
 impl Tree<'_> {
@@ -122,7 +128,7 @@ impl Tree<'_> {
         }
         let fd = Rc::new(match self.layer {
             Some(_) => implicit_dirs::create(&self.root, path)?,
-            None => sys::make_in_root(self.root.as_raw_fd(), path, Make::Dir)?,
+            None => sys::create_in_root(self.root.as_raw_fd(), path, EntryKind::Dir)?,
         });
         self.parent = Some((path.to_owned(), fd.clone()));
         Ok(fd)
@@ -140,7 +146,7 @@ impl Tree<'_> {
             return set_attribute(parent, OsStr::new("."), "trusted.overlay.opaque", b"y");
         }
         if let Some(hidden) = at.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer.is_some()) {
-            return hide(parent, OsStr::from_bytes(hidden));
+            return create_whiteout(parent, OsStr::from_bytes(hidden));
         }
         match metadata.kind {
             EntryType::Directory => {
@@ -151,13 +157,13 @@ impl Tree<'_> {
                 remove(parent, at)?;
                 symlinkat(metadata.target()?, parent, at)?;
             }
-            // It has owner, permissions and times already: those of what it is another name of.
+            // A hard link shares the owner, permissions and times of its target.
             EntryType::Link => return self.link(parent, at, &metadata),
             EntryType::Char => metadata.make_node(parent, at, SFlag::S_IFCHR)?,
             EntryType::Block => metadata.make_node(parent, at, SFlag::S_IFBLK)?,
             EntryType::Fifo => metadata.make_node(parent, at, SFlag::S_IFIFO)?,
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                // A file with holes is not as the tar has it.
+                // A sparse file's content differs from its bytes in the tar.
                 if let Some(outline) = self.layer.filter(|_| metadata.kind != EntryType::GNUSparse) {
                     outline.file(path, entry.size());
                 }
@@ -173,7 +179,7 @@ impl Tree<'_> {
         Ok(())
     }
 
-    /// Another name for a file that came before.
+    /// Creates a hard link to an earlier entry.
     fn link(&self, parent: &OwnedFd, at: &OsStr, metadata: &Metadata) -> io::Result<()> {
         remove(parent, at)?;
         let target = sys::clean(metadata.target()?);
@@ -189,27 +195,28 @@ impl Tree<'_> {
         let file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
         let mut file = io::BufWriter::with_capacity(content.size().min(WRITE_BYTES) as usize, file);
         loop {
-            let written = io::copy(&mut content.by_ref().take(LOOK_BYTES), &mut file)?;
+            let written = io::copy(&mut content.by_ref().take(SPACE_CHECK_BYTES), &mut file)?;
             self.count(written)?;
-            if written < LOOK_BYTES {
+            if written < SPACE_CHECK_BYTES {
                 return file.flush();
             }
         }
     }
 
-    /// Counts what was written, not what was read: a few bytes of an archive can stand for any number.
+    /// Counts bytes written rather than read, because a few archive bytes can expand to any size.
     fn count(&mut self, bytes: u64) -> io::Result<()> {
-        let before = self.room_bytes;
-        let too_much = || beyond(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether"));
-        self.room_bytes = before.checked_sub(bytes).ok_or_else(too_much)?;
-        if before.div_ceil(LOOK_BYTES) != self.room_bytes.div_ceil(LOOK_BYTES) && !(self.has_room)() {
+        let before = self.remaining_bytes;
+        let too_much = || limit_exceeded(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether"));
+        self.remaining_bytes = before.checked_sub(bytes).ok_or_else(too_much)?;
+        if before.div_ceil(SPACE_CHECK_BYTES) != self.remaining_bytes.div_ceil(SPACE_CHECK_BYTES) && !(self.has_space)()
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
     }
 }
 
-/// What an entry says of its file, beside the content.
+/// An entry's file metadata.
 struct Metadata {
     kind: EntryType,
     mode: Mode,
@@ -236,7 +243,7 @@ impl Metadata {
         })
     }
 
-    /// Where a link leads.
+    /// The link target.
     fn target(&self) -> io::Result<&Path> {
         self.link.as_deref().ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
@@ -246,7 +253,7 @@ impl Metadata {
         Ok(mknodat(parent, at, kind, self.mode, self.device)?)
     }
 
-    /// Gives a file that was made its owner, attributes, permissions and times.
+    /// Sets a new file's owner, attributes, permissions and times.
     fn apply(&self, parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
         let (uid, gid) = self.owner;
         fchownat(parent, at, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
@@ -255,7 +262,7 @@ impl Metadata {
             let _ = set_attribute(parent, at, attribute, value);
         }
         if self.kind != EntryType::Symlink {
-            // After the owner, whose change takes set-user-ID bits away.
+            // After chown, which clears set-user-ID bits.
             fchmodat(parent, at, self.mode, FchmodatFlags::FollowSymlink)?;
         }
         set_time(parent, at, self.mtime);
@@ -263,7 +270,7 @@ impl Metadata {
     }
 }
 
-/// Makes a directory, or leaves the one that is there with what is in it.
+/// Creates a directory, leaving an existing one and its contents.
 fn make_directory(parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
     match mkdirat(parent, at, Mode::from_bits_truncate(0o755)) {
         Err(nix::Error::EEXIST) if is_directory(parent, at) => Ok(()),
@@ -275,17 +282,17 @@ fn make_directory(parent: &OwnedFd, at: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Deletes a name of the layers below, as overlayfs reads it.
-fn hide(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    // `.` and `..` are directories outside of what this entry may speak of.
+/// Creates an overlayfs whiteout for a name in lower layers.
+fn create_whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    // `.` and `..` are outside the scope of this entry.
     if matches!(name.as_bytes(), b"" | b"." | b"..") {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it deletes no name that a directory can have"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid whiteout name"));
     }
     remove(parent, name)?;
     Ok(mknodat(parent, name, SFlag::S_IFCHR, Mode::empty(), 0)?)
 }
 
-/// Sets an attribute of a name in a directory, never of what a link points to.
+/// Sets an extended attribute on a directory entry without following symlinks.
 fn set_attribute(dir: &OwnedFd, name: &OsStr, attribute: &str, value: &[u8]) -> io::Result<()> {
     let mut path = OsString::from(sys::fd_path(dir));
     path.push("/");
@@ -338,7 +345,7 @@ mod tests {
             header.set_mode(0o755);
             header.set_uid(0);
             header.set_gid(0);
-            // Raw, because a hostile archive does not ask for permission.
+            // Written raw, because the library would reject these malicious paths.
             header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
             let body = match kind {
                 EntryType::Regular => content.as_bytes(),
@@ -356,7 +363,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn layers_stay_inside_and_delete_by_name() {
+    fn confines_layers_and_converts_whiteouts() {
         let dir = std::env::temp_dir().join(format!("skiff-unpack-{}", std::process::id()));
         let target = dir.join("layer");
         fs::create_dir_all(&target).unwrap();
@@ -385,7 +392,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn hostile_names_are_refused() {
+    fn rejects_malicious_names() {
         let dir = std::env::temp_dir().join(format!("skiff-hostile-{}", std::process::id()));
         let target = dir.join("layer");
         fs::create_dir_all(dir.join("beside")).unwrap();
@@ -400,7 +407,7 @@ mod tests {
             check(&[("a/b", EntryType::Regular, "x"), (name, EntryType::Regular, "")], false);
         }
         check(&[("a/.wh....", EntryType::Regular, "")], true);
-        // A link out leads nowhere: it is resolved within the layer, where nothing of that name is.
+        // An escaping link is resolved within the layer, where no such name exists.
         check(&[("l", EntryType::Symlink, ".."), ("l/.wh.beside", EntryType::Regular, "")], true);
         check(&[("h", EntryType::Link, "../beside")], false);
         check(&[("l", EntryType::Symlink, "/"), ("h", EntryType::Link, "l/../../beside")], false);
@@ -408,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_or_not() {
+    fn detects_compression() {
         use std::io::Write;
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(b"hello").unwrap();

@@ -1,23 +1,24 @@
-//! A blob that somebody sends piece by piece. Its digest is computed while it comes, so that it is not read again; what is never finished goes with the value.
+//! Chunked blob uploads into the store. The digest is computed incrementally, so the blob is not read again. An
+//! unfinished upload is deleted on drop.
 
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
-use super::commit::Scratch;
+use super::commit::ScratchDir;
 use super::digest::{Digest, Hashing};
 use super::store::ImageStore;
 use crate::error::{Context, Result, on};
 
-/// What has come of a blob.
+/// A blob upload in progress.
 pub struct Upload {
     store: ImageStore,
-    scratch: Scratch,
+    scratch: ScratchDir,
     file: Hashing<fs::File>,
 }
 
 impl ImageStore {
-    /// A blob of which nothing has come yet.
+    /// Starts an upload.
     ///
     /// # Errors
     /// The store cannot be written.
@@ -30,12 +31,12 @@ impl ImageStore {
 }
 
 impl Upload {
-    /// Where it will be.
+    /// The destination store.
     pub fn store(&self) -> &ImageStore {
         &self.store
     }
 
-    /// How much has come.
+    /// Bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.file.bytes
     }
@@ -44,30 +45,30 @@ impl Upload {
         self.scratch.path().join("blob")
     }
 
-    /// Adds a piece. When that fails (the disk is full, say), the upload is of no more use.
+    /// Appends a chunk. After a failure, such as a full disk, the upload is unusable.
     pub fn write(&mut self, piece: &[u8]) -> Result<()> {
         self.file.write_all(piece).context(|| "write a blob".into())
     }
 
-    /// Puts it into the store, if its digest is what was said.
+    /// Verifies the digest and moves the blob into the store.
     ///
     /// # Errors
-    /// [`crate::Error::Digest`]: other bytes came than were meant.
-    pub fn keep(self, expected: &Digest) -> Result<()> {
-        self.keep_as("the upload", expected)
+    /// [`crate::Error::Digest`]: the content does not match `expected`.
+    pub fn commit(self, expected: &Digest) -> Result<()> {
+        self.commit_as("the upload", expected)
     }
 
-    /// It as a file without a name, if its digest is what was said.
+    /// Verifies the digest and returns the content as an unlinked file.
     pub(super) fn into_file(self, what: &str, expected: &Digest) -> Result<fs::File> {
         let path = self.path();
-        self.file.finish().1.must_be(expected, what)?;
+        self.file.finish().1.verify(expected, what)?;
         fs::File::open(&path).context(on("read", &path))
     }
 
-    /// As [`Upload::keep`], with what an error calls it.
-    pub(super) fn keep_as(self, what: &str, expected: &Digest) -> Result<()> {
+    /// Like [`Upload::commit`], with a description for errors.
+    pub(super) fn commit_as(self, what: &str, expected: &Digest) -> Result<()> {
         let path = self.path();
-        self.file.finish().1.must_be(expected, what)?;
+        self.file.finish().1.verify(expected, what)?;
         let place = self.store.blob_path(expected);
         fs::rename(&path, &place).context(on("store", &place))
     }
@@ -80,7 +81,7 @@ mod tests {
     use std::io::Read as _;
 
     #[test]
-    fn a_blob_in_pieces() {
+    fn uploads_blob_in_chunks() {
         let dir = std::env::temp_dir().join(format!("skiff-upload-{}", std::process::id()));
         let store = ImageStore::open(&dir, &[]).unwrap();
         let left = || {
@@ -99,14 +100,14 @@ mod tests {
         let mut upload = begin();
         assert_eq!((upload.bytes(), left()), (3, 1));
         upload.write(b"def").unwrap();
-        upload.keep(&digest).unwrap();
+        upload.commit(&digest).unwrap();
         let mut text = String::new();
         store.open_blob(&digest).unwrap().read_to_string(&mut text).unwrap();
         assert_eq!(text, "abcdef");
         let other = Digest::of(b"abc!");
-        assert!(matches!(begin().keep(&other), Err(Error::Digest { .. })) && store.blob_bytes(&other).is_none());
+        assert!(matches!(begin().commit(&other), Err(Error::Digest { .. })) && store.blob_bytes(&other).is_none());
         drop(begin());
-        assert_eq!(left(), 0, "what was not finished is gone");
+        assert_eq!(left(), 0, "unfinished uploads are removed");
         drop(store);
         fs::remove_dir_all(dir).unwrap();
     }

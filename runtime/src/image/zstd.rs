@@ -1,20 +1,20 @@
-//! Zstandard as layers have it: any number of frames, and between them frames to be skipped (RFC 8878, 3.1). Podman's `zstd:chunked` gives each file a
-//! frame of its own; the library reads one.
+//! Multi-frame Zstandard decoder, including skippable frames (RFC 8878, 3.1). Podman's `zstd:chunked` uses one frame
+//! per file, and the library reads only one frame.
 
 use std::io::{self, BufRead, Read};
 
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-/// The content of all frames, one after the other.
-pub struct Frames<R> {
+/// Reads the concatenated content of all frames.
+pub struct MultiFrameDecoder<R> {
     source: io::BufReader<R>,
     decoder: FrameDecoder,
 }
 
-impl<R: Read> Frames<R> {
-    pub fn new(source: R) -> Frames<R> {
-        Frames { source: io::BufReader::new(source), decoder: FrameDecoder::new() }
+impl<R: Read> MultiFrameDecoder<R> {
+    pub fn new(source: R) -> MultiFrameDecoder<R> {
+        MultiFrameDecoder { source: io::BufReader::new(source), decoder: FrameDecoder::new() }
     }
 
     fn next_frame(&mut self) -> io::Result<()> {
@@ -22,12 +22,12 @@ impl<R: Read> Frames<R> {
             Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
                 io::copy(&mut (&mut self.source).take(length.into()), &mut io::sink()).map(drop)
             }
-            begun => begun.map_err(io::Error::other),
+            result => result.map_err(io::Error::other),
         }
     }
 }
 
-impl<R: Read> Read for Frames<R> {
+impl<R: Read> Read for MultiFrameDecoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.decoder.can_collect() == 0 {
             if !self.decoder.is_finished() {
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn frames() {
         let check = |parts: &[&[u8]], expect: Option<&str>| {
-            assert_eq!(io::read_to_string(Frames::new(&parts.concat()[..])).ok().as_deref(), expect);
+            assert_eq!(io::read_to_string(MultiFrameDecoder::new(&parts.concat()[..])).ok().as_deref(), expect);
         };
         let [one, two] = ["one", "two"].map(|text| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest));
         let skipped = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'n', b'o'];

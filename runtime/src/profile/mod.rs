@@ -1,30 +1,32 @@
-//! System call filters of one's own: from the JSON of the OCI runtime specification (config-linux, "Seccomp") to the program that the kernel takes.
+//! Custom seccomp profiles: compiles the JSON of the OCI runtime specification (config-linux, "Seccomp") to a BPF
+//! program.
 //!
-//! A profile has many answers where the filters of crates without C have two, so the program is written here: rule after rule, the strictest first. What cannot be
-//! done as it is written is refused. Names that this machine has no call for are passed over, since one profile serves many architectures; that opens
-//! nothing, because calls newer than our list answer "not implemented", and those of another architecture end the process.
+//! A profile has many actions while pure-Rust crates support two, so the program is generated here, rule by rule,
+//! strictest first. Anything that cannot be enforced as written is rejected. Unknown system call names are skipped,
+//! since one profile serves many architectures. That allows nothing extra: calls newer than our list return `ENOSYS`,
+//! and calls of another architecture kill the process.
 
-mod calls;
+mod syscalls;
 
 use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use calls::LAST_KNOWN;
+use syscalls::LAST_KNOWN;
 
-/// Where a filter finds things (`seccomp_data` in seccomp(2)).
+/// Field offsets in `seccomp_data` (seccomp(2)).
 const NUMBER: u32 = 0;
 const ARCH: u32 = 4;
 const ARGUMENTS: u32 = 16;
 
-/// A profile, ready for the kernel.
+/// A compiled profile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeccompProfile {
     flags: libc::c_ulong,
     program: Vec<Instruction>,
 }
 
-/// Operation, how many to skip if it holds and if not, constant: `sock_filter`.
+/// A `sock_filter`: opcode, jump if true, jump if false, constant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(C)]
 struct Instruction(u16, u8, u8, u32);
@@ -66,17 +68,17 @@ struct Comparison {
 pub struct InvalidProfile(String);
 
 impl SeccompProfile {
-    /// Reads one.
+    /// Parses and compiles a profile.
     ///
     /// # Errors
-    /// What is wrong with it or cannot be done, as a sentence.
+    /// The profile is invalid or uses an unsupported feature.
     pub fn parse(json: &[u8]) -> Result<SeccompProfile, InvalidProfile> {
         SeccompProfile::compile(json).map_err(InvalidProfile)
     }
 
     fn compile(json: &[u8]) -> Result<SeccompProfile, String> {
         let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-        let (mut program, calls) = (known_calls_only()?, calls::numbers());
+        let (mut program, calls) = (known_calls_only()?, syscalls::numbers());
         let mut rules = Vec::new();
         for rule in document.syscalls.iter().flatten() {
             rules.push((action(&rule.action, rule.errno_ret)?, rule));
@@ -94,21 +96,21 @@ impl SeccompProfile {
                 }
             }
         }
-        program.push(answer(action(&document.default_action, document.default_errno_ret)?));
+        program.push(verdict(action(&document.default_action, document.default_errno_ret)?));
         let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|one| all | one))?;
         Ok(SeccompProfile { flags, program })
     }
 
     /// A filter for native and 32-bit programs that allows every known call except the denied ones.
     pub(crate) fn denying(denials: &[(&str, Denial)]) -> Result<SeccompProfile, String> {
-        let (native, _) = calls::native().ok_or("the system calls of this architecture are not known")?;
+        let (native, _) = syscalls::native().ok_or("the system calls of this architecture are not known")?;
         let mut program = vec![load(ARCH)];
-        for (arch, numbers) in [(native, calls::numbers())].into_iter().chain(calls::compat()) {
+        for (arch, numbers) in [(native, syscalls::numbers())].into_iter().chain(syscalls::compat()) {
             let mut section = vec![load(NUMBER)];
             if arch != native && cfg!(target_arch = "aarch64") {
                 // ARM's private calls, such as set_tls and cacheflush.
                 let range = [jump(BPF_JGE, 0xf_0001, 0, 2), jump(BPF_JGT, 0xf_0006, 1, 0)];
-                section.extend(range.into_iter().chain([answer(libc::SECCOMP_RET_ALLOW)]));
+                section.extend(range.into_iter().chain([verdict(libc::SECCOMP_RET_ALLOW)]));
             }
             section.extend([jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]);
             for (name, denial) in denials {
@@ -116,15 +118,15 @@ impl SeccompProfile {
                 section.push(jump(BPF_JEQ, *number, 0, body.len() as u8));
                 section.extend(body);
             }
-            section.push(answer(libc::SECCOMP_RET_ALLOW));
+            section.push(verdict(libc::SECCOMP_RET_ALLOW));
             program.extend([jump(BPF_JEQ, arch, 1, 0), jump(libc::BPF_JA, section.len() as u32, 0, 0)]);
             program.extend(section);
         }
-        program.push(answer(libc::SECCOMP_RET_KILL_PROCESS));
+        program.push(verdict(libc::SECCOMP_RET_KILL_PROCESS));
         Ok(SeccompProfile { flags: 0, program })
     }
 
-    /// Puts it in force for the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN.
+    /// Permanently installs the filter in the calling thread. Needs no_new_privs or CAP_SYS_ADMIN.
     pub(crate) fn install(&self) -> std::io::Result<()> {
         let program =
             libc::sock_fprog { len: self.program.len() as u16, filter: self.program.as_ptr().cast_mut().cast() };
@@ -134,7 +136,8 @@ impl SeccompProfile {
     }
 }
 
-/// When the default filter denies a call. Conditions are on the low 32 bits of the first argument, and deny with `EPERM`.
+/// When the default filter denies a call. Conditions are on the low 32 bits of the first argument, and deny with
+/// `EPERM`.
 #[derive(Clone, Copy)]
 pub(crate) enum Denial {
     /// With this error number.
@@ -147,7 +150,7 @@ pub(crate) enum Denial {
 impl Denial {
     /// Instructions that always end with a verdict.
     fn body(self) -> Vec<Instruction> {
-        let (deny, allow) = (failure(libc::EPERM), answer(libc::SECCOMP_RET_ALLOW));
+        let (deny, allow) = (failure(libc::EPERM), verdict(libc::SECCOMP_RET_ALLOW));
         let (test, values, matched, otherwise) = match &self {
             Denial::Always(errno) => return vec![failure(*errno)],
             Denial::AnyBitOf(bits) => (BPF_JSET, std::slice::from_ref(bits), deny, allow),
@@ -160,19 +163,21 @@ impl Denial {
 }
 
 impl Rule {
-    /// What runs for each of its calls. Comparisons must all hold; but where two are of one argument, profiles mean that any may.
+    /// The instructions to run for each of the rule's calls. All comparisons must hold, unless two test the same
+    /// argument, in which case any may.
     fn bodies(&self, action: u32) -> Result<Vec<Vec<Instruction>>, String> {
         if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
-            return Err("includes and excludes are Docker's, not of OCI profiles: keep the rules that are to hold, without them".into());
+            return Err("includes and excludes are Docker extensions, not part of OCI profiles: remove them and list only the rules that apply".into());
         }
         let all = self.args.as_deref().unwrap_or_default();
         if all.is_empty() {
-            return Ok(vec![vec![answer(action)]]);
+            return Ok(vec![vec![verdict(action)]]);
         }
         let repeats = all.iter().enumerate().any(|(at, one)| all[..at].iter().any(|other| other.index == one.index));
         let body = |comparisons: &[Comparison]| {
-            // From the end, so that each knows how far it is to the last instruction, with which the next rule begins.
-            comparisons.iter().try_fold(vec![answer(action), load(NUMBER)], |rest, comparison| {
+            // Built backwards, so that each comparison knows its distance to the last instruction, which starts the
+            // next rule.
+            comparisons.iter().try_fold(vec![verdict(action), load(NUMBER)], |rest, comparison| {
                 Ok([comparison.or_skip(rest.len() as u8 - 1)?, rest].concat())
             })
         };
@@ -181,7 +186,8 @@ impl Rule {
 }
 
 impl Comparison {
-    /// Goes on if it holds, and skips so many more if not. A filter sees 64 bits as two halves.
+    /// Falls through if the comparison holds, and otherwise skips `skip` more instructions. BPF compares 64 bits as two
+    /// halves.
     fn or_skip(&self, skip: u8) -> Result<Vec<Instruction>, String> {
         if self.index > 5 {
             return Err(format!("no system call has an argument {}", self.index));
@@ -231,7 +237,7 @@ fn action(name: &str, errno: Option<u16>) -> Result<u32, String> {
 
 fn flag(name: &str) -> Result<libc::c_ulong, String> {
     match name {
-        // There is one thread when the filter comes.
+        // The process is single-threaded when the filter is installed.
         "SECCOMP_FILTER_FLAG_TSYNC" => Ok(0),
         "SECCOMP_FILTER_FLAG_LOG" => Ok(libc::SECCOMP_FILTER_FLAG_LOG),
         "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => Ok(libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW),
@@ -239,15 +245,15 @@ fn flag(name: &str) -> Result<libc::c_ulong, String> {
     }
 }
 
-/// How every filter begins; the call's number is loaded after it.
+/// The prologue of every filter, which leaves the call's number loaded.
 fn known_calls_only() -> Result<Vec<Instruction>, String> {
-    let (arch, _) = calls::native().ok_or("the system calls of this architecture are not known")?;
-    let foreign = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), answer(libc::SECCOMP_RET_KILL_PROCESS)];
+    let (arch, _) = syscalls::native().ok_or("the system calls of this architecture are not known")?;
+    let foreign = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), verdict(libc::SECCOMP_RET_KILL_PROCESS)];
     Ok([foreign, [load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]].concat())
 }
 
 fn failure(errno: i32) -> Instruction {
-    answer(libc::SECCOMP_RET_ERRNO | errno as u32)
+    verdict(libc::SECCOMP_RET_ERRNO | errno as u32)
 }
 
 fn load(offset: u32) -> Instruction {
@@ -258,7 +264,7 @@ fn jump(test: u32, value: u32, yes: u8, no: u8) -> Instruction {
     Instruction((BPF_JMP | test) as u16, yes, no, value)
 }
 
-fn answer(action: u32) -> Instruction {
+fn verdict(action: u32) -> Instruction {
     Instruction(BPF_RET as u16, 0, 0, action)
 }
 
@@ -275,7 +281,7 @@ mod tests {
         json!({"names": ["of_another_machine", "getppid"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno, "args": args})
     }
 
-    /// What the kernel answers to a thread with these rules; 0 where the call is made.
+    /// The errno that a thread with these rules gets; 0 if the call is allowed.
     fn errno(rules: &[Value], first: u64, second: u64) -> i32 {
         let profile = parse(rules).unwrap();
         let call = move || {
@@ -308,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_together() {
+    fn combines_rules() {
         let is = |index: u32, value: u64| json!({"index": index, "op": "SCMP_CMP_EQ", "value": value});
         let check = |rules: &[Value], expect: [i32; 4]| {
             assert_eq!([(1, 1), (1, 2), (2, 2), (3, 3)].map(|(a, b)| errno(rules, a, b)), expect, "{rules:?}");
@@ -319,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused() {
+    fn rejects_unsupported_profiles() {
         let check = |rules: &[Value], part: &str| assert!(parse(rules).unwrap_err().contains(part), "{part}");
         check(&[json!({"name": "read", "action": "SCMP_ACT_LOG"})], "names");
         check(&[json!({"names": [], "action": "SCMP_ACT_NOTIFY"})], "SCMP_ACT_NOTIFY");

@@ -1,4 +1,5 @@
-//! Images, volumes and specs as untrusted input: the classes of published container runtime advisories.
+//! Container confinement tests with untrusted images, volumes and specs, based on published container runtime
+//! advisories.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -6,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use libtest_mimic::Failed;
 use skiff_runtime::{ContainerSpec, Device, ImageBuilder, ImageConfig, Mount, Pod, PodSpec, Security};
 
-use super::fixture::{Fixture, Test, equal, holds, shell_image, with};
+use super::fixture::{Fixture, Test, ensure_that, equal, shell_image, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("confinement::kernel_mount_points_must_be_directories", kernel_mount_points_must_be_directories),
@@ -25,17 +26,17 @@ pub const TESTS: &[Test] = &[
 async fn rejected(pod: &Pod, spec: ContainerSpec, reason: &str) -> Result<(), Failed> {
     let id = spec.id.clone();
     let error = pod.start_container(spec).await.err().map(|error| error.to_string()).unwrap_or_default();
-    holds(&format!("{id} is rejected with {reason:?} ({error})"), error.contains(reason))
+    ensure_that(&format!("{id} is rejected with {reason:?} ({error})"), error.contains(reason))
 }
 
-/// A container of an image that is built for it.
+/// Builds the image and returns a container spec that uses it.
 fn container_of(fixture: &Fixture, image: ImageBuilder, id: &str, script: &str) -> Result<ContainerSpec, Failed> {
     let image = image.build(fixture.runtime.images(), &format!("localhost/{id}:1"))?.id.to_string();
     Ok(ContainerSpec { image, ..fixture.container(id, script) })
 }
 
 fn kernel_mount_points_must_be_directories() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("links").await?;
         for name in ["proc", "sys", "dev"] {
             let image = ImageBuilder::new().dir("/elsewhere", 0o755).link(name, "/elsewhere");
@@ -46,7 +47,7 @@ fn kernel_mount_points_must_be_directories() -> Result<(), Failed> {
 }
 
 fn mounts_cannot_replace_proc_or_the_root() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("targets").await?;
         let image = || ImageBuilder::new().link("/to-root", "/").link("/to-proc", "/proc/sys");
         for (id, reason) in [("to-root", "the container's root"), ("to-proc", "in /proc")] {
@@ -62,9 +63,9 @@ fn mounts_cannot_replace_proc_or_the_root() -> Result<(), Failed> {
     })
 }
 
-/// In a shared PID namespace, process 1 is a child of the helper.
+/// In a shared PID namespace, PID 1 is a child of the helper.
 fn paths_do_not_follow_links_in_proc() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let spec = PodSpec { id: "shared".into(), share_process_namespace: true, ..PodSpec::default() };
         let pod = fixture.runtime.create_pod(spec).await?;
         for (number, cwd) in ["/proc/1/root", "/proc/1/cwd", "/proc/self/fd/4"].into_iter().enumerate() {
@@ -83,7 +84,7 @@ fn paths_do_not_follow_links_in_proc() -> Result<(), Failed> {
 }
 
 fn a_program_inherits_nothing() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("clean").await?;
         let script = "ls /proc/self/fd; \
             while read k v; do case $k in CapInh:|CapAmb:|Groups:) echo $v;; esac; done </proc/self/status; \
@@ -95,18 +96,18 @@ fn a_program_inherits_nothing() -> Result<(), Failed> {
         // Descriptor 3 is the directory that ls reads.
         let expect = format!("0\n1\n2\n3\n7\n{none}\n{none}\nmasked\n/sys\n/sys/fs/cgroup\n/proc/sys\n");
         equal(fixture.run(&pod, spec).await?.1, expect)?;
-        // Descriptor 4 is one of the helper's: it must be gone before the program's path is resolved.
+        // Descriptor 4 belongs to the helper and must be closed before the program's path is resolved.
         let spec = ContainerSpec { args: vec!["/proc/self/fd/4".into()], ..fixture.container("by-fd", "") };
         rejected(&pod, spec, "no such file").await?;
         let binary = fs::File::open(format!("/proc/{}/exe", pod.helper_pid()?))?;
         let seals = nix::fcntl::fcntl(&binary, nix::fcntl::FcntlArg::F_GET_SEALS)?;
-        holds("/proc/self/exe cannot be overwritten", seals & libc::F_SEAL_WRITE != 0)?;
+        ensure_that("/proc/self/exe cannot be overwritten", seals & libc::F_SEAL_WRITE != 0)?;
         Ok(pod.delete().await?)
     })
 }
 
 fn ids_above_the_limit_do_not_run() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("ids").await?;
         for (id, user) in [("user", "4294967295"), ("group", "1000:4294967295")] {
             let security = Security { user: user.into(), ..Security::default() };
@@ -117,7 +118,7 @@ fn ids_above_the_limit_do_not_run() -> Result<(), Failed> {
 }
 
 fn a_terminal_needs_the_real_multiplexer() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let (pod, dev) = (fixture.pod("terminal").await?, fixture.dir.join("dev"));
         fs::create_dir(&dev)?;
         symlink("/etc/passwd", dev.join("ptmx"))?;
@@ -128,7 +129,7 @@ fn a_terminal_needs_the_real_multiplexer() -> Result<(), Failed> {
 }
 
 fn links_in_a_volume_create_nothing_outside() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("sub-paths").await?;
         let (volume, outside) = (fixture.dir.join("volume"), fixture.dir.join("outside"));
         fs::create_dir(&volume)?;
@@ -154,7 +155,7 @@ fn links_in_a_volume_create_nothing_outside() -> Result<(), Failed> {
 }
 
 fn image_volumes_stay_writable() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("volumes").await?;
         let volumes = ["/", "/data", "/new", "/proc", "/proc/sys"].map(|path| (path.to_owned(), serde_json::json!({})));
         let config = ImageConfig { volumes: volumes.into(), ..ImageConfig::default() };
@@ -168,7 +169,7 @@ fn image_volumes_stay_writable() -> Result<(), Failed> {
 }
 
 fn implicit_directories_inherit_their_mode() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let (pod, store) = (fixture.pod("layers").await?, fixture.runtime.images());
         let lower = shell_image()?.dir("/srv/deep", 0o700).dir("/opt", 0o700).build(store, "localhost/lower:1")?;
         let upper = ImageBuilder::new().file("/tmp/x", "", 0o644).file("/opt/x", "", 0o644).dir("/opt", 0o750);
@@ -180,7 +181,7 @@ fn implicit_directories_inherit_their_mode() -> Result<(), Failed> {
     })
 }
 
-/// An i386 program that calls `unshare(0)` and exits with its error number.
+/// An i386 program that calls `unshare(0)` and exits with the errno.
 #[cfg(target_arch = "x86_64")]
 fn program_32_bit() -> Vec<u8> {
     let code: &[u8] = b"\xb8\x36\x01\0\0\x31\xdb\xcd\x80\x89\xc3\xf7\xdb\xb8\x01\0\0\0\xcd\x80";
@@ -193,7 +194,7 @@ fn program_32_bit() -> Vec<u8> {
 
 #[cfg(target_arch = "x86_64")]
 fn the_default_filter_covers_32_bit_programs() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let pod = fixture.pod("i386").await?;
         for (id, seccomp_unconfined, expect) in [("unconfined", true, 0), ("default", false, libc::EPERM)] {
             let mut spec = container_of(fixture, ImageBuilder::new().file("/p", program_32_bit(), 0o755), id, "")?;

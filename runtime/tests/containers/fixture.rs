@@ -1,4 +1,4 @@
-//! A runtime in a directory of its own with one image, gone when the test is over, also when it fails.
+//! Test fixture: a runtime with one image in a temporary directory, removed even if the test fails.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub struct Fixture {
 pub type Test = (&'static str, fn() -> Result<(), Failed>);
 
 /// Runs a test against a fresh runtime.
-pub fn with(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
+pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let dir = std::env::temp_dir().join(format!("skiff-runtime-{}-{number}", std::process::id()));
@@ -92,13 +92,13 @@ impl Fixture {
         self.dir.join("logs").join(format!("{id}.log"))
     }
 
-    /// The text that a container wrote, without the log's own words.
+    /// Returns a container's output without the CRI log prefixes.
     pub fn log(&self, id: &str) -> String {
         let text = std::fs::read_to_string(self.log_path(id)).unwrap_or_default();
         text.lines().filter_map(|line| line.splitn(4, ' ').nth(3)).fold(String::new(), |all, line| all + line + "\n")
     }
 
-    /// Runs a container to its end and gives its state and output.
+    /// Runs a container to completion and returns its state and output.
     pub async fn run(&self, pod: &Pod, spec: ContainerSpec) -> Result<(ContainerState, String), Failed> {
         let id = spec.id.clone();
         pod.start_container(spec).await?;
@@ -106,7 +106,7 @@ impl Fixture {
         Ok((state, self.log(&id)))
     }
 
-    /// Runs a program in a container and gives its exit code and output.
+    /// Runs a script in a container and returns its exit code and output.
     pub async fn exec(&self, pod: &Pod, container: &str, script: &str) -> Result<(i32, String), Failed> {
         let args = ["sh", "-c", script].map(str::to_owned).to_vec();
         let spec = ExecSpec { container: container.into(), args, ..ExecSpec::default() };
@@ -119,8 +119,8 @@ impl Fixture {
     }
 }
 
-/// Waits until a container's program runs.
-pub async fn running(pod: &Pod, id: &str) -> Result<(), Failed> {
+/// Waits until a container is running.
+pub async fn wait_until_running(pod: &Pod, id: &str) -> Result<(), Failed> {
     let mut states = pod.watch();
     states.wait_for(|state| state.containers.iter().any(|c| c.id == id && c.phase == Phase::Running)).await?;
     Ok(())
@@ -130,6 +130,6 @@ pub fn equal<T: PartialEq + std::fmt::Debug>(got: T, expect: T) -> Result<(), Fa
     if got == expect { Ok(()) } else { Err(format!("got {got:?}, expected {expect:?}").into()) }
 }
 
-pub fn holds(what: &str, holds: bool) -> Result<(), Failed> {
-    if holds { Ok(()) } else { Err(format!("not so: {what}").into()) }
+pub fn ensure_that(what: &str, ensure_that: bool) -> Result<(), Failed> {
+    if ensure_that { Ok(()) } else { Err(format!("check failed: {what}").into()) }
 }

@@ -1,4 +1,4 @@
-//! Images in and out: archives, names, collection, a registry on 127.0.0.1.
+//! Image store tests: import, export, tags, garbage collection and pulls from a registry on 127.0.0.1.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -9,23 +9,23 @@ use libtest_mimic::Failed;
 use skiff_runtime::image::{Credentials, Digest, ImageName};
 use skiff_runtime::{Error, ImageBuilder, ImageStore};
 
-use super::fixture::{IMAGE, Test, equal, holds, with};
+use super::fixture::{IMAGE, Test, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
-    ("images::out_and_in_again", out_and_in_again),
+    ("images::export_import_round_trip", export_import_round_trip),
     ("images::collection_counts_references", collection_counts_references),
-    ("images::images_go_by_their_last_use", images_go_by_their_last_use),
+    ("images::evicts_least_recently_used_images", evicts_least_recently_used_images),
     ("images::processes_share_a_store", processes_share_a_store),
     ("images::docker_save", docker_save),
-    ("images::damage_is_found", damage_is_found),
+    ("images::detects_corrupt_archive", detects_corrupt_archive),
     ("images::pull_from_a_registry", pull_from_a_registry),
     ("images::pull_with_a_token", pull_with_a_token),
     ("images::hostile_registries_exhaust_nothing", hostile_registries_exhaust_nothing),
-    ("images::credentials_count_for_who_has_them", credentials_count_for_who_has_them),
+    ("images::private_images_require_matching_credentials", private_images_require_matching_credentials),
 ];
 
-fn out_and_in_again() -> Result<(), Failed> {
-    with(async |fixture| {
+fn export_import_round_trip() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
         let mut archive = Vec::new();
         fixture.runtime.images().export(IMAGE, &mut archive)?;
         let other = ImageStore::open(&fixture.dir.join("other"), &[])?;
@@ -34,18 +34,21 @@ fn out_and_in_again() -> Result<(), Failed> {
         equal(images.len(), 1)?;
         equal(&images[0].id, &original.id)?;
         equal(images[0].names.as_slice(), &[IMAGE.to_owned()])?;
-        holds("by id", other.resolve(original.id.as_str()).is_some())?;
-        holds("by digest", other.resolve(&format!("localhost/shell@{}", original.manifest)).is_some())?;
+        ensure_that("by id", other.resolve(original.id.as_str()).is_some())?;
+        ensure_that("by digest", other.resolve(&format!("localhost/shell@{}", original.manifest)).is_some())?;
         other.tag(IMAGE, "nginx:1")?;
-        holds("by short name", other.resolve("nginx:1").is_some())?;
+        ensure_that("by short name", other.resolve("nginx:1").is_some())?;
         let again = ImageStore::open(&fixture.dir.join("other"), &[])?;
         equal(again.list().len(), 1)?;
-        holds("not an archive", matches!(other.import(&b"junk"[..]), Err(Error::Format { .. } | Error::Io { .. })))
+        ensure_that(
+            "not an archive",
+            matches!(other.import(&b"junk"[..]), Err(Error::Format { .. } | Error::Io { .. })),
+        )
     })
 }
 
 fn collection_counts_references() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let images = fixture.runtime.images();
         let small = ImageBuilder::new().file("/only", "x", 0o644).build(images, "small")?;
         equal(images.collect()?.images, 0)?;
@@ -54,18 +57,18 @@ fn collection_counts_references() -> Result<(), Failed> {
         equal(images.collect()?.images, 0)?;
         drop(pin);
         let writing = images.writing();
-        holds("not while something comes in", images.collect()?.busy)?;
+        ensure_that("no garbage collection during an import", images.collect()?.busy)?;
         drop(writing);
         let freed = images.collect()?;
         equal((freed.images, freed.objects), (1, 4))?;
-        holds("gone", images.resolve(small.id.as_str()).is_none())?;
+        ensure_that("gone", images.resolve(small.id.as_str()).is_none())?;
         let (state, _) = fixture.run(&fixture.pod("p").await?, fixture.container("c", "true")).await?;
         equal(state.exit_code, 0)
     })
 }
 
-fn images_go_by_their_last_use() -> Result<(), Failed> {
-    with(async |fixture| {
+fn evicts_least_recently_used_images() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
         let images = ImageStore::open(&fixture.dir.join("few"), &[])?;
         let build = |name: &str| ImageBuilder::new().file("/name", name, 0o644).build(&images, name);
         let (first, second, third) = (build("first")?, build("second")?, build("third")?);
@@ -87,9 +90,9 @@ fn images_go_by_their_last_use() -> Result<(), Failed> {
     })
 }
 
-/// Two stores in one directory are what two processes have.
+/// Two stores in one directory simulate two processes.
 fn processes_share_a_store() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let one = fixture.runtime.images();
         let two = ImageStore::open(&fixture.dir.join("images"), &[])?;
         let small = ImageBuilder::new().file("/only", "x", 0o644).build(&two, "small")?;
@@ -99,15 +102,15 @@ fn processes_share_a_store() -> Result<(), Failed> {
         equal(one.list().len(), 3)?;
         equal(two.resolve("other").map(|record| record.names.len()), Some(2))?;
         two.remove("third")?;
-        holds("nothing goes while somebody else is there", one.collect()?.busy && two.collect()?.busy)?;
-        holds("it is still there", one.list().len() == 3)?;
+        ensure_that("no garbage collection while the store is shared", one.collect()?.busy && two.collect()?.busy)?;
+        ensure_that("it is still there", one.list().len() == 3)?;
         drop(two);
         equal(one.collect()?.images, 1)
     })
 }
 
 fn docker_save() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let mut layer = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
         header.set_size(2);
@@ -134,20 +137,20 @@ fn docker_save() -> Result<(), Failed> {
     })
 }
 
-fn damage_is_found() -> Result<(), Failed> {
-    with(async |fixture| {
+fn detects_corrupt_archive() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
         let mut archive = Vec::new();
         fixture.runtime.images().export(IMAGE, &mut archive)?;
         let at = archive.len() / 2;
         archive[at] ^= 1;
         let other = ImageStore::open(&fixture.dir.join("other"), &[])?;
         let error = other.import(&archive[..]).err().map(|error| error.to_string()).unwrap_or_default();
-        holds(&format!("{error:?} names the digests"), error.contains("digest"))?;
+        ensure_that(&format!("{error:?} names the digests"), error.contains("digest"))?;
         equal(other.list().len(), 0)
     })
 }
 
-/// Serves one image's blobs as a registry does, on a thread, for as long as the test runs. `authorization`: what requests must carry.
+/// Serves one image as a registry on a background thread. Requests must carry `authorization`, if set.
 fn registry(
     blobs: std::path::PathBuf,
     manifest: String,
@@ -167,11 +170,11 @@ fn registry(
             let name = path.rsplit('/').next().unwrap_or_default();
             let hex = if name == "v1" { manifest.as_str() } else { name.trim_start_matches("sha256:") };
             let known = authorization.is_none_or(|wanted| text.contains(wanted));
-            let answer = if path == "/v2/" { Some(Vec::new()) } else { std::fs::read(blobs.join(hex)).ok() };
+            let respond = if path == "/v2/" { Some(Vec::new()) } else { std::fs::read(blobs.join(hex)).ok() };
             let error = |code: &str, text: &str| {
                 format!(r#"{{"errors":[{{"code":"{code}","message":"{text}"}}]}}"#).into_bytes()
             };
-            let (status, body) = match answer {
+            let (status, body) = match respond {
                 _ if !known => {
                     ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"test\"", error("UNAUTHORIZED", "sign in"))
                 }
@@ -190,7 +193,7 @@ fn registry(
 }
 
 fn pull_from_a_registry() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let images = fixture.runtime.images();
         let record = images.resolve(IMAGE).ok_or("no image")?;
         let address = registry(fixture.dir.join("images/blobs/sha256"), record.manifest.hex().into(), None)?;
@@ -198,7 +201,10 @@ fn pull_from_a_registry() -> Result<(), Failed> {
         let pulled = other.pull(&format!("{address}/shell:v1"), None).await?;
         equal(&pulled.id, &record.id)?;
         equal(pulled.names.as_slice(), &[format!("{address}/shell:v1")])?;
-        holds("it is everybody's", pulled.open_to(&ImageName::parse(&format!("{address}/shell:v1"))?, &[]))?;
+        ensure_that(
+            "the image needs no credentials",
+            pulled.is_accessible_to(&ImageName::parse(&format!("{address}/shell:v1"))?, &[]),
+        )?;
         match other.pull(&format!("{address}/shell:absent"), None).await {
             Err(Error::Pull { not_found: true, .. }) => Ok(()),
             other => Err(format!("expected no such image, got {other:?}").into()),
@@ -206,9 +212,9 @@ fn pull_from_a_registry() -> Result<(), Failed> {
     })
 }
 
-/// What one pod's credentials brought here is not another's, until the registry gives it to that one too.
-fn credentials_count_for_who_has_them() -> Result<(), Failed> {
-    with(async |fixture| {
+/// An image pulled with one pod's credentials is unavailable to another pod until the registry authorizes that pod too.
+fn private_images_require_matching_credentials() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
         let record = fixture.runtime.images().resolve(IMAGE).ok_or("no image")?;
         let blobs = fixture.dir.join("images/blobs/sha256");
         // user:right
@@ -221,23 +227,23 @@ fn credentials_count_for_who_has_them() -> Result<(), Failed> {
         other.pull(&text, Some(&right)).await?;
         let check = |store: &ImageStore, known: &[Credentials], expect: bool| {
             let record = store.resolve(&text).ok_or("no image")?;
-            equal((known.len(), record.open_to(&name, known)), (known.len(), expect))
+            equal((known.len(), record.is_accessible_to(&name, known)), (known.len(), expect))
         };
         check(&other, &[], false)?;
         check(&other, std::slice::from_ref(&wrong), false)?;
         check(&other, &[wrong.clone(), right.clone()], true)?;
-        // Every blob is here: the registry is asked all the same.
-        holds("the registry refuses nobody", other.pull(&text, None).await.is_err())?;
-        holds("the registry refuses a wrong password", other.pull(&text, Some(&wrong)).await.is_err())?;
+        // Every blob is cached, but the registry is still contacted.
+        ensure_that("the registry rejects anonymous pulls", other.pull(&text, None).await.is_err())?;
+        ensure_that("the registry rejects a wrong password", other.pull(&text, Some(&wrong)).await.is_err())?;
         check(&other, &[wrong], false)?;
-        // It is remembered.
+        // The restriction persists after the store is reopened.
         drop(other);
         let other = ImageStore::open(&fixture.dir.join("other"), &[])?;
         check(&other, &[], false)?;
         check(&other, std::slice::from_ref(&right), true)?;
         let kept = std::fs::read_to_string(fixture.dir.join("other/images.json"))?;
-        holds("no password is kept", !kept.contains("right"))?;
-        // What was here before, from elsewhere, is everybody's and stays so.
+        ensure_that("no password is stored", !kept.contains("right"))?;
+        // An image that was already imported stays available to all pods.
         let mut archive = Vec::new();
         fixture.runtime.images().tag(IMAGE, &text)?;
         fixture.runtime.images().export(&text, &mut archive)?;
@@ -249,9 +255,9 @@ fn credentials_count_for_who_has_them() -> Result<(), Failed> {
     })
 }
 
-/// A registry that answers each connection by `answer`, from the head of the request; what it counts is how much was taken from it.
-fn answering(
-    answer: impl Fn(&str, &mut std::net::TcpStream) -> std::io::Result<()> + Send + 'static,
+/// Starts a registry that passes each connection and its request head to `respond`.
+fn scripted_registry(
+    respond: impl Fn(&str, &mut std::net::TcpStream) -> std::io::Result<()> + Send + 'static,
 ) -> Result<std::net::SocketAddr, Failed> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
@@ -261,14 +267,14 @@ fn answering(
             while !request.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
                 request.push(byte[0]);
             }
-            let _ = answer(&String::from_utf8_lossy(&request), &mut stream);
+            let _ = respond(&String::from_utf8_lossy(&request), &mut stream);
         }
     });
     Ok(address)
 }
 
-/// Sends what never ends, until nobody takes it any more.
-fn without_end(stream: &mut std::net::TcpStream, head: &str, sent: &AtomicUsize) -> std::io::Result<()> {
+/// Sends an endless body until the client disconnects.
+fn send_endless_body(stream: &mut std::net::TcpStream, head: &str, sent: &AtomicUsize) -> std::io::Result<()> {
     stream
         .write_all(format!("HTTP/1.1 {head}\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n").as_bytes())?;
     let piece = [&b"10000\r\n"[..], &[b' '; 0x10000], b"\r\n"].concat();
@@ -278,33 +284,33 @@ fn without_end(stream: &mut std::net::TcpStream, head: &str, sent: &AtomicUsize)
     }
 }
 
-/// Manifests, errors and tokens without end: each pull fails in words, after it took little.
+/// With endless manifests, errors and tokens, each pull fails with an error after a bounded read.
 fn hostile_registries_exhaust_nothing() -> Result<(), Failed> {
-    const MOST: usize = 32 << 20;
-    with(async |fixture| {
+    const MAX_BYTES: usize = 32 << 20;
+    with_fixture(async |fixture| {
         let store = ImageStore::open(&fixture.dir.join("other"), &[])?;
         let empty = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
         for (what, head, words) in [
             ("a manifest", "200 OK", "more than"),
             ("an error", "500 Internal Server Error", "500"),
-            ("a refusal", "404 Not Found", "404"),
+            ("an error response", "404 Not Found", "404"),
         ] {
             let sent = Arc::new(AtomicUsize::new(0));
             let count = sent.clone();
-            let address = answering(move |request, stream| match request.starts_with("GET /v2/ ") {
+            let address = scripted_registry(move |request, stream| match request.starts_with("GET /v2/ ") {
                 true => stream.write_all(empty.as_bytes()),
-                false => without_end(stream, head, &count),
+                false => send_endless_body(stream, head, &count),
             })?;
             let error =
                 store.pull(&format!("{address}/x:1"), None).await.err().map(|e| e.to_string()).unwrap_or_default();
-            holds(&format!("{what}: {error:?} says it"), error.contains(words))?;
-            holds(&format!("{what}: little was taken"), sent.load(Ordering::Relaxed) < MOST)?;
+            ensure_that(&format!("{what}: {error:?} gives the reason"), error.contains(words))?;
+            ensure_that(&format!("{what}: the download stopped early"), sent.load(Ordering::Relaxed) < MAX_BYTES)?;
         }
-        // A token without end, and a manifest whose length alone says too much.
+        // An endless token, and a manifest whose declared length exceeds the limit.
         let sent = Arc::new(AtomicUsize::new(0));
         let count = sent.clone();
-        let address = answering(move |request, stream| match request.starts_with("GET /token") {
-            true => without_end(stream, "200 OK", &count),
+        let address = scripted_registry(move |request, stream| match request.starts_with("GET /token") {
+            true => send_endless_body(stream, "200 OK", &count),
             false => {
                 let host = request.lines().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
                 let challenge = format!("WWW-Authenticate: Bearer realm=\"http://{host}/token\",service=\"s\"");
@@ -317,27 +323,27 @@ fn hostile_registries_exhaust_nothing() -> Result<(), Failed> {
             }
         })?;
         let error = store.pull(&format!("{address}/x:1"), None).await.err().map(|e| e.to_string()).unwrap_or_default();
-        holds(&format!("a token: {error:?} says it"), error.contains("more than"))?;
-        holds("a token: little was taken", sent.load(Ordering::Relaxed) < MOST)?;
-        let address = answering(move |request, stream| {
+        ensure_that(&format!("a token: {error:?} reports the limit"), error.contains("more than"))?;
+        ensure_that("a token: little was taken", sent.load(Ordering::Relaxed) < MAX_BYTES)?;
+        let address = scripted_registry(move |request, stream| {
             let length = if request.starts_with("GET /v2/ ") { 0 } else { u64::MAX / 2 };
             stream.write_all(
                 format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n").as_bytes(),
             )
         })?;
         let error = store.pull(&format!("{address}/x:1"), None).await.err().map(|e| e.to_string()).unwrap_or_default();
-        holds(&format!("a length: {error:?} says it"), error.contains("more than"))?;
+        ensure_that(&format!("a length: {error:?} reports the limit"), error.contains("more than"))?;
         equal(store.list().len(), 0)
     })
 }
 
-/// A registry that wants a token, which is to be had with a password, and only for this repository.
+/// The registry requires a token that is obtained with a password and scoped to this repository.
 fn pull_with_a_token() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let images = fixture.runtime.images();
         let record = images.resolve(IMAGE).ok_or("no image")?;
         let (blobs, manifest) = (fixture.dir.join("images/blobs/sha256"), record.manifest.hex().to_owned());
-        let address = answering(move |request, stream| {
+        let address = scripted_registry(move |request, stream| {
             let line = request.lines().next().unwrap_or_default();
             let path = line.split(' ').nth(1).unwrap_or_default();
             let has = |text: &str| request.lines().any(|l| l.eq_ignore_ascii_case(text));
@@ -364,8 +370,8 @@ fn pull_with_a_token() -> Result<(), Failed> {
         let user = |password: &str| Credentials { username: "user".into(), password: password.into() };
         let text = format!("{address}/shell:v1");
         let wrong = other.pull(&text, Some(&user("wrong"))).await.err().map(|e| e.to_string()).unwrap_or_default();
-        holds(&format!("{wrong:?} says why"), wrong.contains("DENIED"))?;
-        holds("nobody gets no token", other.pull(&text, None).await.is_err())?;
+        ensure_that(&format!("{wrong:?} gives the reason"), wrong.contains("DENIED"))?;
+        ensure_that("an anonymous client gets no token", other.pull(&text, None).await.is_err())?;
         equal(&other.pull(&text, Some(&user("right"))).await?.id, &record.id)
     })
 }

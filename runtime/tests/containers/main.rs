@@ -1,14 +1,15 @@
-//! Real containers, from an image made of the host's shell: needs root, and removes whatever it makes.
+//! Integration tests that run real containers from an image built from the host's shell. They need root and clean up
+//! after themselves.
 
 mod confinement;
 mod fixture;
-mod guarded;
 mod images;
-mod life;
+mod isolation;
+mod lifecycle;
+mod privileges;
 mod pulls;
-mod rights;
 mod speed;
-mod users;
+mod user_namespaces;
 
 use fixture::Test;
 use libtest_mimic::{Arguments, Trial};
@@ -21,13 +22,13 @@ fn main() {
     let mut trials = Vec::new();
     let tables: [&[Test]; _] = [
         confinement::TESTS,
-        guarded::TESTS,
+        isolation::TESTS,
         images::TESTS,
-        life::TESTS,
+        lifecycle::TESTS,
         pulls::TESTS,
-        rights::TESTS,
+        privileges::TESTS,
         speed::TESTS,
-        users::TESTS,
+        user_namespaces::TESTS,
     ];
     for (name, test) in tables.into_iter().flatten() {
         trials.push(Trial::test(*name, test).with_ignored_flag(missing));

@@ -1,15 +1,15 @@
-//! How long a container takes: printed, and held against a generous bound.
+//! Container start latency test: prints timings and checks them against a generous limit.
 
 use std::time::Instant;
 
 use libtest_mimic::Failed;
 
-use super::fixture::{Test, holds, with};
+use super::fixture::{Test, ensure_that, with_fixture};
 
 pub const TESTS: &[Test] = &[("speed::start_exit_delete", start_exit_delete)];
 
 fn start_exit_delete() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         const ROUNDS: usize = 30;
         let mut times: [Vec<u128>; 5] = Default::default();
         let mut memory_kb = (0, 0);
@@ -45,11 +45,11 @@ fn start_exit_delete() -> Result<(), Failed> {
             memory_kb.0,
             memory_kb.1
         );
-        holds("a pod lives and dies within half a second", times[4][ROUNDS / 2] < 500_000)
+        ensure_that("a pod lives and dies within half a second", times[4][ROUNDS / 2] < 500_000)
     })
 }
 
-/// Kilobytes of one kind in a process.
+/// Returns one `smaps_rollup` field of a process, in kB.
 fn memory(pid: i32, kind: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(kind)).unwrap_or_default();

@@ -1,9 +1,10 @@
-//! A container's whole life, `true` from its creation to its removal, by the runtime alone and by other runtimes in turn with it.
+//! Container lifecycle benchmark: runs `true` from creation to removal with Skiff's runtime, interleaved with other OCI
+//! runtimes.
 //!
-//! The others get less to do: a root that is there already instead of an overlay, and no filter of system calls.
+//! The other runtimes do less work: they use an existing root directory instead of an overlay, and no seccomp filter.
 
 use super::folder;
-use super::samples::{Samples, Table};
+use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use skiff_runtime::{ContainerSpec, ImageBuilder, ImageStore, Pod, PodSpec, Runtime, RuntimeConfig};
@@ -14,7 +15,7 @@ use std::time::Instant;
 pub const IMAGE: &str = "bench.local/busybox:1";
 pub const BUSYBOX: &str = "/bin/busybox";
 
-/// A folder that goes with this, and so does what a runtime has made from it.
+/// A temporary directory. Dropping it also removes the runtime's leftovers.
 struct Scratch(PathBuf);
 
 impl Drop for Scratch {
@@ -26,10 +27,10 @@ impl Drop for Scratch {
 
 pub fn image(store: &ImageStore) -> anyhow::Result<()> {
     let built = ImageBuilder::new().host_file(Path::new(BUSYBOX), BUSYBOX).build(store, IMAGE);
-    built.map(drop).context("making an image of /bin/busybox; install busybox-static")
+    built.map(drop).context("building an image from /bin/busybox; install busybox-static")
 }
 
-pub async fn measure(runs: usize, others: &[PathBuf], table: &mut Table) -> anyhow::Result<()> {
+pub async fn measure(runs: usize, others: &[PathBuf], table: &mut ResultTable) -> anyhow::Result<()> {
     let (dir, name) = (Scratch(folder("containers")), format!("skiff-bench-{}", std::process::id()));
     let runtime = Runtime::open(RuntimeConfig {
         state_dir: dir.0.join("state"),
@@ -62,7 +63,7 @@ pub async fn measure(runs: usize, others: &[PathBuf], table: &mut Table) -> anyh
         }
     }
     table.times("container: create, start, exit, delete", &within);
-    table.times("... with a pod of its own (helper, namespaces)", &alone);
+    table.times("... in a new pod (helper, namespaces)", &alone);
     for (other, samples) in others.iter().zip(&theirs) {
         table.times(&format!("... by {}, with namespaces", other.file_name().unwrap_or_default().display()), samples);
     }
@@ -76,7 +77,7 @@ async fn run(pod: &Pod, id: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What that runtime itself proposes, with `true` and without a terminal.
+/// Creates that runtime's default bundle, running `true` without a terminal.
 fn bundle(other: &Path, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir.join("rootfs/bin"))?;
     std::fs::copy(BUSYBOX, dir.join("rootfs/bin/busybox"))?;
@@ -87,11 +88,11 @@ fn bundle(other: &Path, dir: &Path) -> anyhow::Result<()> {
     Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
 }
 
-fn call(other: &Path, dir: &Path, words: &[&str]) -> anyhow::Result<()> {
-    let ended = Command::new(other).args(words).current_dir(dir).stdin(Stdio::null()).status();
+fn call(other: &Path, dir: &Path, args: &[&str]) -> anyhow::Result<()> {
+    let ended = Command::new(other).args(args).current_dir(dir).stdin(Stdio::null()).status();
     ensure!(
         ended.with_context(|| format!("running {}", other.display()))?.success(),
-        "{} {words:?} failed",
+        "{} {args:?} failed",
         other.display()
     );
     Ok(())

@@ -1,8 +1,9 @@
-//! What a thousand custom resource definitions cost, as a cloud provider's operator brings them: memory, time until they are served, and a start with all of them.
+//! CRD benchmark: memory, time until served and restart time with a thousand CRDs, as a cloud provider's operator
+//! installs.
 
 use super::folder;
-use super::samples::{Samples, Table};
-use super::server::Server;
+use super::samples::{ResultTable, Samples};
+use super::server::BenchServer;
 use anyhow::bail;
 use futures_util::future::try_join_all;
 use serde_json::{Map, Value, json};
@@ -11,17 +12,17 @@ use std::time::{Duration, Instant};
 
 const GROUP: &str = "bench.example.com";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// Clients that make them together.
+/// Number of concurrent clients.
 const CLIENTS: usize = 8;
 /// Fields of each schema, in groups of ten.
 const FIELDS: usize = 100;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn measure(count: usize, rest: Duration, table: &mut Table) -> anyhow::Result<()> {
-    let mut server = Server::start(&folder("definitions")).await?;
+pub async fn measure(count: usize, rest: Duration, table: &mut ResultTable) -> anyhow::Result<()> {
+    let mut server = BenchServer::start(&folder("definitions")).await?;
     tokio::time::sleep(rest).await;
     let before = server.used()?;
-    table.once("no definitions", format!("{:.0} MB", before.memory_mb));
+    table.once("no CRDs", format!("{:.0} MB", before.memory_mb));
     let begun = Instant::now();
     let made = (0..CLIENTS).map(|first| {
         let api = server.api.clone();
@@ -38,41 +39,38 @@ pub async fn measure(count: usize, rest: Duration, table: &mut Table) -> anyhow:
     let mut one = Samples::default();
     for n in count..count + 20 {
         server.api.post(DEFINITIONS, &definition(n)).await?;
-        let answered = Instant::now();
+        let responded = Instant::now();
         served(&server.api, n).await?;
-        one.add(answered.elapsed());
+        one.add(responded.elapsed());
     }
     tokio::time::sleep(rest).await;
     let after = server.used()?;
     let grown = after.memory_mb - before.memory_mb;
-    table.once(
-        &format!("{count} definitions made and served"),
-        format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()),
-    );
-    table.times("one more: answered until served", &one);
+    table.once(&format!("{count} CRDs created and served"), format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
+    table.times("one more CRD: response to served", &one);
     let begun = Instant::now();
-    server = server.start_again().await?;
+    server = server.restart().await?;
     served(&server.api, count - 1).await?;
     let took = begun.elapsed();
     tokio::time::sleep(rest).await;
     let grown = server.used()?.memory_mb - before.memory_mb;
-    table.once("started with all of them", format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
+    table.once("restart with all CRDs", format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
     Ok(())
 }
 
-/// Returns when objects of the kind are listed.
+/// Waits until the custom resource can be listed.
 async fn served(api: &Api, n: usize) -> anyhow::Result<()> {
     let (path, begun) = (format!("/apis/{GROUP}/v1/things{n}"), Instant::now());
     while api.get(&path).await.is_err() {
-        if begun.elapsed() > PATIENCE {
-            bail!("{path} is not served after {} s", PATIENCE.as_secs());
+        if begun.elapsed() > TIMEOUT {
+            bail!("{path} is not served after {} s", TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(())
 }
 
-/// A kind with a hundred fields in its spec, each with a text, as generated ones have.
+/// Builds a CRD with a hundred described spec fields, like a generated one.
 fn definition(n: usize) -> Value {
     let field = |n: usize| {
         let text = format!(

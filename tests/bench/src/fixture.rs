@@ -1,17 +1,17 @@
 //! Temporary directories and local clusters for benchmarks.
 
-use skiff_cli::commands::cluster::{Cluster, Shape};
+use skiff_cli::commands::cluster::{ClusterSpec, LocalCluster};
 use std::path::PathBuf;
 
-/// A folder of this run's own.
+/// Returns a temporary directory for this run.
 pub(crate) fn folder(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("skiff-bench-{name}-{}", std::process::id()))
 }
 
-/// A cluster that ends with this process, or when it is dropped.
-pub(crate) async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<Cluster> {
+/// Starts a cluster that stops when it is dropped or this process exits.
+pub(crate) async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<LocalCluster> {
     tell!("\n==> {name}: {servers} servers, {agents} agents");
-    Cluster::start(&Shape {
+    LocalCluster::start(&ClusterSpec {
         dir: folder(name),
         servers,
         agents,

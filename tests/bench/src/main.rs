@@ -1,6 +1,7 @@
 //! `skiff-bench`: the benchmarks of `docs/benchmarks.md`.
 //!
-//! Each benchmark starts a local cluster, repeats its measurement, prints medians and tails, and removes the cluster. It asserts nothing.
+//! Each benchmark starts a local cluster, repeats its measurement, prints medians and tails, and removes the cluster.
+//! It asserts nothing.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -23,75 +24,75 @@ mod traffic;
 mod up;
 
 use fixture::{cluster, folder};
-use samples::Table;
+use samples::ResultTable;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Measure this machine's clusters
+/// Run benchmarks on this machine
 #[derive(clap::Parser, Debug)]
 struct BenchArgs {
     /// The skiff binary to measure [default: the one beside this program]
     #[arg(long, value_name = "PATH")]
     skiff: Option<PathBuf>,
-    /// What to measure; everything but api, definitions, scale, containers, pods and traffic when nothing is named
+    /// Benchmarks to run [default: up, start, leader, node and idle]
     #[arg(value_enum)]
-    what: Vec<What>,
-    /// How often, in place of each measurement's own number
+    what: Vec<Benchmark>,
+    /// Number of runs, overriding each benchmark's default
     #[arg(long)]
     runs: Option<usize>,
-    /// How long a cluster rests before it is looked at (api, definitions, idle, scale), seconds
+    /// Seconds that a cluster idles before it is measured (api, definitions, idle, scale)
     #[arg(long, default_value_t = 60)]
     rest_s: u64,
-    /// Fake nodes (scale: 5000); Node objects that are there beside the pods (api: none)
+    /// Number of fake nodes (scale: default 5000) or of Node objects (api: default 0)
     #[arg(long)]
     nodes: Option<usize>,
-    /// Pods of all Deployments together (scale)
+    /// Total number of pods across Deployments (scale)
     #[arg(long, default_value_t = 100_000)]
     pods: usize,
-    /// A server that runs already, whichever speaks the Kubernetes API (api)
+    /// Kubeconfig of an existing Kubernetes API server to measure (api)
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
-    /// A process of that server, whose time and memory are told; several times for several (api)
+    /// PID of a server process whose CPU time and memory are reported; may be repeated (api)
     #[arg(long = "pid")]
     pids: Vec<i32>,
-    /// Pods that are created, read, changed and deleted (api)
+    /// Number of pods to create, read, update and delete (api)
     #[arg(long, default_value_t = 5000)]
     objects: usize,
-    /// Clients that do so at the same time (api)
+    /// Number of concurrent clients (api)
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Milliseconds between two heartbeats of a fake node, at most 1000 (scale)
+    /// Heartbeat interval of a fake node in milliseconds, at most 1000 (scale)
     #[arg(long, default_value_t = 250)]
     beat_ms: u64,
-    /// An OCI runtime that does the same in the same run; several times for several (containers)
+    /// OCI runtime to compare against in the same run; may be repeated (containers)
     #[arg(long, value_name = "PROGRAM")]
     beside: Vec<PathBuf>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum Benchmark {
     /// `skiff up` with 1 server and 2 agents until all are Ready
     Up,
-    /// A pod from apply to Running, its image present
+    /// Pod start latency from apply to Running, with the image cached
     Start,
     /// kill -9 of the leader until the next acknowledged write
     Leader,
     /// Loss of a node until its endpoints are withdrawn and its pods replaced
     Node,
-    /// Memory and processor time of an idle server and idle agents
+    /// Memory and CPU time of an idle server and idle agents
     Idle,
-    /// What an API server answers in a second, and what that costs it
+    /// API server throughput and its CPU and memory cost
     Api,
-    /// A thousand kinds that users define
+    /// A thousand CRDs
     Definitions,
-    /// A container from its creation to its removal, without a cluster; needs /bin/busybox
+    /// Container lifecycle from creation to removal, without a cluster; needs /bin/busybox
     Containers,
-    /// One node with many pods: how many a second, what they cost, exec, claims; needs /bin/busybox
+    /// One node with many pods: churn, overhead, exec and PVCs; needs /bin/busybox
     Pods,
     /// One server with thousands of fake nodes and their pods
     Scale,
-    /// A million requests through rollouts, drains and deaths of the leader; nine minutes
+    /// A million requests during rollouts, drains and leader failures; takes nine minutes
     Traffic,
 }
 
@@ -106,11 +107,11 @@ fn main() -> anyhow::Result<ExitCode> {
     skiff_daemon::process::block_on(2, run(args))
 }
 
-/// Measures, one thing after the other. Whatever happens, clusters go when it ends.
+/// Runs the benchmarks in sequence. Their clusters are always removed.
 async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    let all = [What::Up, What::Start, What::Leader, What::Node, What::Idle];
+    let all = [Benchmark::Up, Benchmark::Start, Benchmark::Leader, Benchmark::Node, Benchmark::Idle];
     let what = if args.what.is_empty() { all.to_vec() } else { args.what.clone() };
-    let mut table = Table::default();
+    let mut table = ResultTable::default();
     let measured = tokio::select! {
         measured = measure(&what, &args, &mut table) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
@@ -120,20 +121,20 @@ async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::Result<()> {
+async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     let runs = |own: usize| args.runs.unwrap_or(own).max(1);
     for what in what {
         match what {
-            What::Up => up::measure(runs(10), table).await?,
-            What::Start => start::measure(runs(50), table).await?,
-            What::Containers => containers::measure(runs(200), &args.beside, table).await?,
-            What::Pods => pods::measure(runs(1000), table).await?,
-            What::Traffic => traffic::measure(runs(1_000_000), table).await?,
-            What::Leader => leader::measure(runs(100), table).await?,
-            What::Node => node::measure(runs(20), table).await?,
-            What::Idle => idle::measure(Duration::from_secs(args.rest_s), table).await?,
-            What::Api => {
-                let load = api::Load {
+            Benchmark::Up => up::measure(runs(10), table).await?,
+            Benchmark::Start => start::measure(runs(50), table).await?,
+            Benchmark::Containers => containers::measure(runs(200), &args.beside, table).await?,
+            Benchmark::Pods => pods::measure(runs(1000), table).await?,
+            Benchmark::Traffic => traffic::measure(runs(1_000_000), table).await?,
+            Benchmark::Leader => leader::measure(runs(100), table).await?,
+            Benchmark::Node => node::measure(runs(20), table).await?,
+            Benchmark::Idle => idle::measure(Duration::from_secs(args.rest_s), table).await?,
+            Benchmark::Api => {
+                let load = api::ApiLoad {
                     kubeconfig: args.kubeconfig.clone(),
                     pids: args.pids.clone(),
                     pods: args.objects.max(1),
@@ -143,13 +144,13 @@ async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::
                 };
                 api::measure(load, table).await?;
             }
-            What::Definitions => {
+            Benchmark::Definitions => {
                 definitions::measure(runs(1000), Duration::from_secs(args.rest_s), table).await?;
             }
-            What::Scale => {
+            Benchmark::Scale => {
                 let (nodes, &BenchArgs { pods, beat_ms, rest_s, .. }) = (args.nodes.unwrap_or(5000), args);
                 let (beat, rest) = (Duration::from_millis(beat_ms), Duration::from_secs(rest_s));
-                scale::measure(scale::Size { nodes, pods, beat, rest }, table).await?;
+                scale::measure(scale::ScaleParams { nodes, pods, beat, rest }, table).await?;
             }
         }
     }

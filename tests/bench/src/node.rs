@@ -1,52 +1,52 @@
-//! How long a lost node hurts: from the moment its agent is killed and its link is cut until no Service offers its pods, until the other nodes' rules say
-//! so too, and until its pods run elsewhere. The victim is always the node with the most pods; it returns before the next one goes.
+//! Node loss benchmark: time from killing an agent and cutting its link until its endpoints are withdrawn, other nodes
+//! apply that, and its pods run elsewhere. Each round kills the node with the most pods and then restores it.
 
 use super::cluster;
-use super::samples::{Samples, Table};
+use super::samples::{ResultTable, Samples};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use skiff_cli::commands::cluster::{is_ready, items};
-use skiff_cli::commands::demo::world::World;
+use skiff_cli::commands::demo::client::DemoClient;
 use skiff_cli::workload::image;
 use skiff_local::Direction;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICAS: usize = 6;
 
-pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
+pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("node", 3, 3).await?;
-    let (world, host) = (World::new(&cluster), &cluster.host);
-    image::hand_in(&cluster.api).await?;
+    let (world, host) = (DemoClient::new(&cluster), &cluster.host);
+    image::upload(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     world.patch_deployment(json!({"spec": {"replicas": REPLICAS}})).await?;
     let ready = || async { Ok(world.ready_web().await?.len() == REPLICAS) };
     let (mut withdrawn, mut followed) = (Samples::default(), Samples::default());
     let (mut replaced, mut returned) = (Samples::default(), Samples::default());
     for _ in 0..runs {
-        world.until("all pods are Ready", PATIENCE, ready).await?;
+        world.until("all pods are Ready", TIMEOUT, ready).await?;
         let victim = fullest(&world).await?;
         let lost = Instant::now();
         host.kill(&victim, Signal::SIGKILL)?;
         host.cut(&victim, Direction::Both)?;
         let at = AtomicU64::new(0);
         let gone = || async {
-            let (nodes, revision) = world.offered_nodes().await?;
+            let (nodes, revision) = world.endpoint_nodes().await?;
             at.store(revision, Ordering::Relaxed);
             Ok(!nodes.contains(&victim))
         };
-        world.until("its endpoints are withdrawn", PATIENCE, gone).await?;
+        world.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
         withdrawn.add(lost.elapsed());
-        let taken_in = || async { world.all_have_taken_in(at.load(Ordering::Relaxed), &victim).await };
-        world.until("the other nodes follow", PATIENCE, taken_in).await?;
+        let applied = || async { world.all_have_applied(at.load(Ordering::Relaxed), &victim).await };
+        world.until("the other nodes have applied the change", TIMEOUT, applied).await?;
         followed.add(lost.elapsed());
         let elsewhere = || async {
             let pods = world.ready_web().await?;
             Ok(pods.iter().filter(|p| p["spec"]["nodeName"] != victim.as_str()).count() == REPLICAS)
         };
-        world.until("replacements are Ready", PATIENCE, elsewhere).await?;
+        world.until("replacements are Ready", TIMEOUT, elsewhere).await?;
         replaced.add(lost.elapsed());
         let back = Instant::now();
         host.heal(&victim)?;
@@ -56,7 +56,7 @@ pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
             let all = items(&nodes).filter(|n| is_ready(n)).count() == 3;
             Ok(all && world.pods("app%3Dweb").await?.len() == REPLICAS)
         };
-        world.until("the node is back and the spares are gone", PATIENCE, adopted).await?;
+        world.until("the node is back and the surplus pods are gone", TIMEOUT, adopted).await?;
         returned.add(back.elapsed());
     }
     table.times("node lost to endpoints withdrawn", &withdrawn);
@@ -66,8 +66,8 @@ pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
     cluster.host.shutdown()
 }
 
-/// The node that most pods of `web` run on.
-async fn fullest(world: &World<'_>) -> anyhow::Result<String> {
+/// Returns the node that runs the most `web` pods.
+async fn fullest(world: &DemoClient<'_>) -> anyhow::Result<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for pod in world.ready_web().await? {
         *counts.entry(pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned()).or_default() += 1;

@@ -1,15 +1,15 @@
-//! One node with many pods: how many come and go in a second, what they cost while they rest, how long an exec takes among them, and claims.
+//! Pod density benchmark on one node: churn rate, idle overhead, exec latency and PVC lifecycle.
 
 use super::cluster;
 use super::containers::{BUSYBOX, IMAGE, image};
-use super::idle::{processor_time, pss_kib};
-use super::samples::{Samples, Table};
+use super::idle::{cpu_time, pss_kib};
+use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, bail, ensure};
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skiff_cli::commands::cluster::{Cluster, items};
+use skiff_cli::commands::cluster::{LocalCluster, items};
 use skiff_client::Api;
 use skiff_runtime::ImageStore;
 use std::ops::Range;
@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
-const PATIENCE: Duration = Duration::from_secs(120);
-/// A node has no addresses for more; further pods are in its own network.
-const WITH_ADDRESS: usize = 250;
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// A node has only this many pod IPs; further pods use the host network.
+const PODS_WITH_IP: usize = 250;
 const CLIENTS: usize = 8;
-/// Before an idle agent is looked at, and for how long then.
+/// The settling time and the measurement window for an idle agent.
 const REST: [Duration; 2] = [Duration::from_secs(11), Duration::from_secs(10)];
 
-/// `most`: how many pods there are in the end; a tenth of them come and go at a time.
-pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
+/// `most` is the final number of pods; a tenth of them are created and deleted at a time.
+pub async fn measure(most: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("pods", 1, 1).await?;
     let (api, some) = (&cluster.api, most.div_ceil(10));
     let (store, archive) = (ImageStore::open(&cluster.dir.join("image"), &[])?, cluster.dir.join("image.tar"));
@@ -35,7 +35,7 @@ pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
     std::fs::remove_file(archive)?;
     std::fs::remove_dir_all(cluster.dir.join("image"))?;
     let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
-    let agent = cluster.host.outer_pid(agent.context("the agent does not run")?)?;
+    let agent = cluster.host.outer_pid(agent.context("the agent is not running")?)?;
 
     run(api, 0..some, pod).await?;
     table.once(&format!("agent with {some} idle pods: PSS, share of a core"), idle(agent).await?);
@@ -48,13 +48,17 @@ pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
         remove(api, PODS).await?;
     }
     let rate = (5 * some) as f64 / begun.elapsed().as_secs_f64();
-    table.once(&format!("pods made, Running with network, and gone: 5 times {some}"), format!("{rate:.0} a second"));
-    table.once(&format!("{some} claims made, bound, mounted and gone"), format!("{:.1?}", claims(api, some).await?));
+    table.once(
+        &format!("pods created, Running with network, and deleted: 5 times {some}"),
+        format!("{rate:.0} a second"),
+    );
+    table
+        .once(&format!("{some} PVCs created, bound, mounted and deleted"), format!("{:.1?}", claims(api, some).await?));
 
     let begun = Instant::now();
     run(api, 0..most, pod).await?;
     table.once(
-        &format!("{most} pods Running ({} with an address)", most.min(WITH_ADDRESS)),
+        &format!("{most} pods Running ({} with an address)", most.min(PODS_WITH_IP)),
         format!("{:.1?}", begun.elapsed()),
     );
     let each = |kib: u64| kib as f64 * 1024.0 / 1e6 / most as f64;
@@ -66,11 +70,11 @@ pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
     cluster.host.shutdown()
 }
 
-/// Bound from the start. Its shell ends when it is asked to.
+/// Builds a pod that is already bound to a node and exits on SIGTERM.
 fn pod(n: usize) -> Value {
     let command = [BUSYBOX, "sh", "-c", "trap exit TERM; /bin/busybox sleep 9999 & wait"];
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("p{n}")}, "spec": {
-        "nodeName": "a1", "hostNetwork": n >= WITH_ADDRESS, "terminationGracePeriodSeconds": 1,
+        "nodeName": "a1", "hostNetwork": n >= PODS_WITH_IP, "terminationGracePeriodSeconds": 1,
         "containers": [{"name": "c", "image": IMAGE, "command": command}]}})
 }
 
@@ -96,7 +100,7 @@ async fn claims(api: &Api, count: usize) -> anyhow::Result<Duration> {
 
 async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) -> Value) -> anyhow::Result<()> {
     let client = async |first: usize| {
-        let mut line = api.line().await?;
+        let mut line = api.open_connection().await?;
         for n in numbers.clone().skip(first).step_by(CLIENTS) {
             line.fetch("POST", path, "application/json", object(n).to_string().into()).await?;
         }
@@ -112,7 +116,7 @@ async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyho
     let (mut missing, mut pending) = (numbers.len(), Vec::new());
     let seen = async {
         while missing > 0 {
-            let frame = tokio::time::timeout(PATIENCE, watch.frame()).await.ok().flatten();
+            let frame = tokio::time::timeout(TIMEOUT, watch.frame()).await.ok().flatten();
             pending.extend(
                 frame.with_context(|| format!("{missing} pods are not Running"))??.into_data().unwrap_or_default(),
             );
@@ -125,16 +129,16 @@ async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyho
     tokio::try_join!(create(api, PODS, numbers, pod), seen).map(drop)
 }
 
-/// A pod's object goes when its node has removed all of it.
+/// Deletes a collection and waits. A pod object disappears only after its node has cleaned up.
 async fn remove(api: &Api, path: &str) -> anyhow::Result<()> {
     api.delete(path, &json!({})).await?;
     until_none(api, path).await
 }
 
 async fn until_none(api: &Api, path: &str) -> anyhow::Result<()> {
-    let (begun, mut line) = (Instant::now(), api.line().await?);
+    let (begun, mut line) = (Instant::now(), api.open_connection().await?);
     while items(&line.call("GET", &format!("{path}?limit=1"), "", Default::default()).await?).next().is_some() {
-        ensure!(begun.elapsed() < PATIENCE, "some of {path} do not go");
+        ensure!(begun.elapsed() < TIMEOUT, "some of {path} were not deleted");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -142,9 +146,9 @@ async fn until_none(api: &Api, path: &str) -> anyhow::Result<()> {
 
 async fn idle(agent: i32) -> anyhow::Result<String> {
     tokio::time::sleep(REST[0]).await;
-    let before = processor_time(agent)?;
+    let before = cpu_time(agent)?;
     tokio::time::sleep(REST[1]).await;
-    let share = 100.0 * processor_time(agent)?.saturating_sub(before).div_duration_f64(REST[1]);
+    let share = 100.0 * cpu_time(agent)?.saturating_sub(before).div_duration_f64(REST[1]);
     Ok(format!("{:.1} MB, {share:.2} %", pss_kib(agent)? as f64 * 1024.0 / 1e6))
 }
 
@@ -165,7 +169,7 @@ async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
     Ok(samples)
 }
 
-fn helpers_kib(cluster: &Cluster) -> anyhow::Result<u64> {
+fn helpers_kib(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let command = format!("skiff-pod\0{}/", cluster.dir.display());
     let is_helper =
         |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|its| its.starts_with(&command));

@@ -1,8 +1,8 @@
-//! Samples of one quantity, and the table that they end in.
+//! Benchmark samples, percentiles and the result table.
 
 use std::time::Duration;
 
-/// What was measured, in the order in which it was measured; times are milliseconds.
+/// Samples in measurement order; times are in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<f64>);
 
@@ -11,7 +11,7 @@ impl Samples {
         self.0.push(took.as_secs_f64() * 1000.0);
     }
 
-    /// The smallest sample that at least `share` (0 to 1) of all samples do not exceed: the nearest-rank percentile. Zero when there are none.
+    /// Returns the nearest-rank percentile for `share` (0 to 1), or zero without samples.
     fn percentile(&self, share: f64) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
@@ -20,14 +20,14 @@ impl Samples {
     }
 }
 
-/// One line for each quantity.
+/// The result table, with one row per quantity.
 #[derive(Default)]
-pub struct Table {
+pub struct ResultTable {
     lines: Vec<[String; 5]>,
 }
 
-impl Table {
-    /// A quantity that was sampled.
+impl ResultTable {
+    /// Adds a row of percentiles.
     pub fn times(&mut self, what: &str, samples: &Samples) {
         let ms = |share: f64| match samples.percentile(share) {
             ms @ ..20.0 => format!("{ms:.1} ms"),
@@ -36,7 +36,7 @@ impl Table {
         self.line([what.into(), samples.0.len().to_string(), ms(0.5), ms(0.99), ms(1.0)]);
     }
 
-    /// A quantity that was measured once.
+    /// Adds a row with a single measurement.
     pub fn once(&mut self, what: &str, measured: String) {
         self.line([what.into(), "1".into(), measured, String::new(), String::new()]);
     }

@@ -1,42 +1,43 @@
-//! The server that is measured: a process of its own, with its data on disk, and what the kernel says of its time and memory.
+//! Starts the Skiff server under benchmark as a separate process with on-disk data, and measures its CPU and memory
+//! usage.
 
-use super::idle::{processor_time, pss_kib};
+use super::idle::{cpu_time, pss_kib};
 use anyhow::{Context as _, bail};
 use skiff_client::Api;
-use skiff_server::Files;
+use skiff_server::ServerFiles;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Room for the ranges (/24) of 16,384 nodes.
+/// Large enough for the /24 pod CIDRs of 16,384 nodes.
 const CLUSTER_CIDR: &str = "10.128.0.0/10";
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A server with nothing beside it. It ends, and its data goes, when this is dropped.
-pub struct Server {
+/// A standalone server. Dropping it kills the process and deletes its data.
+pub struct BenchServer {
     process: Child,
     dir: PathBuf,
     pub api: Api,
 }
 
-/// What the server has used so far.
+/// Cumulative CPU time and current memory usage.
 #[derive(Clone, Copy)]
-pub struct Used {
-    pub processor: Duration,
-    /// Proportional share of memory, MB.
+pub struct ProcessUsage {
+    pub cpu_time: Duration,
+    /// Proportional set size in MB.
     pub memory_mb: f64,
 }
 
-impl Used {
-    /// What processes have used together.
+impl ProcessUsage {
+    /// Sums the usage of several processes.
     ///
     /// # Errors
-    /// One does not run any more.
-    pub fn of(pids: &[i32]) -> anyhow::Result<Used> {
-        let mut used = Used { processor: Duration::ZERO, memory_mb: 0.0 };
+    /// Fails if a process has exited.
+    pub fn of(pids: &[i32]) -> anyhow::Result<ProcessUsage> {
+        let mut used = ProcessUsage { cpu_time: Duration::ZERO, memory_mb: 0.0 };
         for pid in pids {
-            used.processor += processor_time(*pid)?;
+            used.cpu_time += cpu_time(*pid)?;
             used.memory_mb += pss_kib(*pid)? as f64 * 1024.0 / 1e6;
         }
         Ok(used)
@@ -48,13 +49,13 @@ fn free_port() -> anyhow::Result<u16> {
     Ok(listener.local_addr()?.port())
 }
 
-impl Server {
-    /// Founds a cluster in `dir`, which is made, and returns when its server answers.
-    pub async fn start(dir: &Path) -> anyhow::Result<Server> {
-        std::fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+impl BenchServer {
+    /// Creates `dir`, bootstraps a cluster in it, and returns when the server responds.
+    pub async fn start(dir: &Path) -> anyhow::Result<BenchServer> {
+        std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let (port, peer_port) = (free_port()?, free_port()?);
         let log_path = dir.join("server.log");
-        let log = std::fs::File::create(&log_path).with_context(|| format!("making {}", log_path.display()))?;
+        let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
         let own = skiff_daemon::process::binary().context("finding this binary")?;
         let mut command = Command::new(own);
         command.args(["server", "--no-agent", "--name", "s1", "--advertise", "127.0.0.1", "--data-dir"]).arg(dir);
@@ -62,32 +63,32 @@ impl Server {
         command.args(["--peer-port", &peer_port.to_string(), "--cluster-cidr", CLUSTER_CIDR]);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let process = command.spawn().context("starting the server")?;
-        let kubeconfig = Files::new(dir.to_owned())?.admin_kubeconfig();
-        let mut starting = Starting { process: Some(process), dir: dir.to_owned() };
+        let kubeconfig = ServerFiles::new(dir.to_owned())?.admin_kubeconfig();
+        let mut starting = StartupGuard { process: Some(process), dir: dir.to_owned() };
         let begun = Instant::now();
         loop {
             if let Ok(api) = Api::from_kubeconfig(&kubeconfig)
                 && api.get("/api/v1/namespaces/default").await.is_ok()
             {
                 let process = starting.process.take().context("the server's process is gone")?;
-                return Ok(Server { process, dir: dir.to_owned(), api });
+                return Ok(BenchServer { process, dir: dir.to_owned(), api });
             }
             let ended = starting.process.as_mut().and_then(|process| process.try_wait().transpose());
-            if ended.is_some() || begun.elapsed() > PATIENCE {
+            if ended.is_some() || begun.elapsed() > START_TIMEOUT {
                 let log = std::fs::read_to_string(&log_path).unwrap_or_default();
-                let last = log.lines().last().unwrap_or("it said nothing").to_owned();
-                bail!("the server does not answer after {:.1} s: {last}", begun.elapsed().as_secs_f64());
+                let last = log.lines().last().unwrap_or("its log is empty").to_owned();
+                bail!("the server does not respond after {:.1} s: {last}", begun.elapsed().as_secs_f64());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Ends the server as a crash would, and starts it again with the data that it had.
-    pub async fn start_again(mut self) -> anyhow::Result<Server> {
+    /// Kills the server and restarts it with the same data.
+    pub async fn restart(mut self) -> anyhow::Result<BenchServer> {
         let dir = std::mem::take(&mut self.dir);
-        self.process.kill().context("ending the server")?;
-        self.process.wait().context("waiting for the server's end")?;
-        Server::start(&dir).await
+        self.process.kill().context("killing the server")?;
+        self.process.wait().context("waiting for the server to exit")?;
+        BenchServer::start(&dir).await
     }
 
     pub fn pid(&self) -> i32 {
@@ -95,44 +96,44 @@ impl Server {
     }
 
     /// # Errors
-    /// The server does not run any more.
-    pub fn used(&self) -> anyhow::Result<Used> {
-        Used::of(&[self.pid()])
+    /// Fails if the server has exited.
+    pub fn used(&self) -> anyhow::Result<ProcessUsage> {
+        ProcessUsage::of(&[self.pid()])
     }
 
-    /// The cluster's files: its authority above all.
-    pub fn files(&self) -> anyhow::Result<Files> {
-        Files::new(self.dir.clone())
+    /// Returns the cluster's files, including its CA.
+    pub fn files(&self) -> anyhow::Result<ServerFiles> {
+        ServerFiles::new(self.dir.clone())
     }
 }
 
-impl Drop for Server {
+impl Drop for BenchServer {
     fn drop(&mut self) {
-        end(&mut self.process, &self.dir);
+        kill_and_clean_up(&mut self.process, &self.dir);
     }
 }
 
-/// A server that does not answer yet: ends like one that does.
-struct Starting {
+/// A guard that cleans up a server that is still starting.
+struct StartupGuard {
     process: Option<Child>,
     dir: PathBuf,
 }
 
-impl Drop for Starting {
+impl Drop for StartupGuard {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
-            end(process, &self.dir);
+            kill_and_clean_up(process, &self.dir);
         }
     }
 }
 
-fn end(process: &mut Child, dir: &Path) {
+fn kill_and_clean_up(process: &mut Child, dir: &Path) {
     let _ = process.kill();
     let _ = process.wait();
     if dir.as_os_str().is_empty() {
         return;
     }
     if let Err(e) = std::fs::remove_dir_all(dir) {
-        tell!("    {} stays: {e}", dir.display());
+        tell!("    could not remove {}: {e}", dir.display());
     }
 }

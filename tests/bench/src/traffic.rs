@@ -1,26 +1,27 @@
-//! Whether a request is lost while everything moves: 2,000 a second to one Service, each on a connection of its own, through rollouts, changes of scale,
-//! drains of a node and deaths of the leader, round after round.
+//! Request loss benchmark: 2,000 requests a second to one Service, each on a new connection, during repeated rollouts,
+//! scaling, node drains and leader failures.
 
 use super::cluster;
-use super::samples::Table;
+use super::samples::ResultTable;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use skiff_cli::commands::cluster::is_ready;
+use skiff_cli::commands::demo::client::{DemoClient, now_ms};
 use skiff_cli::commands::demo::traffic::{CLIENTS, between};
-use skiff_cli::commands::demo::world::{World, now_ms};
 use skiff_cli::workload::image;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(90);
-/// Servers go before pods on one machine: asked as often as the demo asks, they leave these too little of two cores.
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Polling interval. Servers have CPU priority over pods, so polling at the demo's rate would starve the pods on two
+/// cores.
 const PAUSE: Duration = Duration::from_millis(150);
-/// No client runs on it.
+/// The node to drain; no client runs on it.
 const DRAINED: &str = "a3";
 
-pub async fn measure(requests: usize, table: &mut Table) -> anyhow::Result<()> {
+pub async fn measure(requests: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     let cluster = cluster("traffic", 3, 3).await?;
-    let world = World { pause: PAUSE, ..World::new(&cluster) };
-    image::hand_in(&cluster.api).await?;
+    let world = DemoClient { pause: PAUSE, ..DemoClient::new(&cluster) };
+    image::upload(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     settled(&world, 3).await?;
     let service = world.api.get("/api/v1/namespaces/default/services/web").await?;
@@ -29,35 +30,37 @@ pub async fn measure(requests: usize, table: &mut Table) -> anyhow::Result<()> {
         .replace(r#""100""#, r#""1000", "--timeout-ms", "5000""#);
     world.apply(&clients).await?;
     for client in CLIENTS {
-        world.until("the client runs", PATIENCE, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
+        world.until("the client is running", TIMEOUT, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
     }
     let (from, begun, mut rounds) = (now_ms(), Instant::now(), 0);
     let traffic = loop {
         rounds += 1;
         round(&world, rounds).await?;
         let traffic = between(&world, from, now_ms()).await?;
-        tell!("    round {rounds}: {} answered, {} failed {:?}", traffic.ok, traffic.failed, traffic.errors);
+        tell!("    round {rounds}: {} succeeded, {} failed {:?}", traffic.ok, traffic.failed, traffic.errors);
         if traffic.ok + traffic.failed >= requests as u64 {
             break traffic;
         }
     };
     let rate = traffic.ok as f64 / begun.elapsed().as_secs_f64();
-    table.once(&format!("requests answered in {rounds} rounds"), format!("{}, {rate:.0}/s", traffic.ok));
+    table.once(&format!("requests served in {rounds} rounds"), format!("{}, {rate:.0}/s", traffic.ok));
     table.once("requests failed", traffic.failed.to_string());
-    table.once("the slowest", format!("{} ms", traffic.slowest_ms));
+    table.once("slowest request", format!("{} ms", traffic.slowest_ms));
     cluster.host.shutdown()
 }
 
-async fn round(world: &World<'_>, number: usize) -> anyhow::Result<()> {
+async fn round(world: &DemoClient<'_>, number: usize) -> anyhow::Result<()> {
     let template = json!({"metadata": {"annotations": {"round": number.to_string()}}});
     let leader = world.cluster.leader().await?;
     world.patch_deployment(json!({"spec": {"replicas": 6, "template": template}})).await?;
-    world.until("a new pod is Ready", PATIENCE, || async { Ok(world.ready_web().await?.len() > 3) }).await?;
+    world.until("a new pod is Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() > 3) }).await?;
     world.cluster.host.kill(&leader, Signal::SIGKILL)?;
     settled(world, 6).await?;
     world.cluster.host.restart(&leader)?;
     world
-        .until("it serves again", PATIENCE, || async { world.cluster.has(&leader, skiff_types::keys::LEADER_LEASE) })
+        .until("the old leader is serving again", TIMEOUT, || async {
+            world.cluster.has(&leader, skiff_types::keys::LEADER_LEASE)
+        })
         .await?;
     cordon(world, true).await?;
     for pod in world.ready_web().await?.iter().filter(|pod| pod["spec"]["nodeName"] == DRAINED) {
@@ -71,13 +74,13 @@ async fn round(world: &World<'_>, number: usize) -> anyhow::Result<()> {
     settled(world, 3).await
 }
 
-async fn cordon(world: &World<'_>, is_closed: bool) -> anyhow::Result<()> {
+async fn cordon(world: &DemoClient<'_>, is_closed: bool) -> anyhow::Result<()> {
     let patch = json!({"spec": {"unschedulable": is_closed}});
     world.api.patch(&format!("/api/v1/nodes/{DRAINED}"), "application/merge-patch+json", &patch).await.map(drop)
 }
 
-/// Waits until there are so many pods and no others, all of the newest template and available.
-async fn settled(world: &World<'_>, replicas: usize) -> anyhow::Result<()> {
+/// Waits until exactly `replicas` pods exist, all updated and available.
+async fn settled(world: &DemoClient<'_>, replicas: usize) -> anyhow::Result<()> {
     let done = || async {
         let deployment = world.deployment().await?;
         let status = &deployment["status"];
@@ -87,5 +90,5 @@ async fn settled(world: &World<'_>, replicas: usize) -> anyhow::Result<()> {
             && world.ready_web().await?.len() == replicas
             && world.pods("app%3Dweb").await?.len() == replicas)
     };
-    world.until(&format!("{replicas} pods are available"), PATIENCE, done).await.map(drop)
+    world.until(&format!("{replicas} pods are available"), TIMEOUT, done).await.map(drop)
 }

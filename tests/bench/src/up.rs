@@ -1,13 +1,13 @@
-//! How long `skiff up` takes, as somebody who types it sees it: the process from its start to its end, on an empty folder.
+//! Benchmark of the time that `skiff up` takes to start a local cluster in an empty directory.
 
 use super::folder;
-use super::samples::{Samples, Table};
+use super::samples::{ResultTable, Samples};
 use anyhow::{Context as _, ensure};
 use std::path::Path;
 use std::time::Instant;
 use tokio::process::Command;
 
-pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
+pub async fn measure(runs: usize, table: &mut ResultTable) -> anyhow::Result<()> {
     tell!("\n==> up: 1 server, 2 agents, until all are Ready");
     let mut samples = Samples::default();
     for _ in 0..runs {
@@ -15,7 +15,7 @@ pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
         let begun = Instant::now();
         let up = skiff(&["up", "--servers", "1", "--agents", "2"], &dir).await;
         let took = begun.elapsed();
-        // In any case: a cluster of which something came up is there.
+        // Always clean up, because a failed start may leave a partial cluster.
         skiff(&["down"], &dir).await?;
         up?;
         samples.add(took);
@@ -24,9 +24,9 @@ pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn skiff(words: &[&str], dir: &Path) -> anyhow::Result<()> {
+async fn skiff(args: &[&str], dir: &Path) -> anyhow::Result<()> {
     let own = skiff_daemon::process::binary().context("finding this binary")?;
-    let output = Command::new(own).args(words).arg("--dir").arg(dir).output().await.context("running skiff")?;
-    ensure!(output.status.success(), "skiff {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(own).args(args).arg("--dir").arg(dir).output().await.context("running skiff")?;
+    ensure!(output.status.success(), "skiff {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

@@ -1,9 +1,11 @@
-//! PostgreSQL and MariaDB as StatefulSets, on volumes that can move: they outlive their pods, their node's agent and their node.
+//! Tests PostgreSQL and MariaDB as StatefulSets on movable volumes. The data survives the loss of pods, the agent and
+//! the node.
 //!
-//! Beside each a writer adds a row, and notes outside the volume how many there are then. A row that was acknowledged and lost would have a number noted twice.
+//! A writer next to each adds a row and records the row count outside the volume. A lost acknowledged row would make a
+//! count appear twice.
 
 use super::hostile::restart;
-use super::site::Site;
+use super::site::CsiFixture;
 use crate::first_hour::software;
 use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
@@ -20,8 +22,8 @@ const DATABASES: [(&str, u32, &str); 2] = [
 
 pub fn survive(local: &Local) -> anyhow::Result<()> {
     software::images(local)?;
-    let (site, cluster) = (Site::begin(local, "databases")?, local.cluster()?);
-    site.explained(|| {
+    let (site, cluster) = (CsiFixture::begin(local, "databases")?, local.cluster()?);
+    site.with_diagnostics(|| {
         site.k.run("cordon a2")?;
         site.create(&DATABASES.map(|database| set(&site, database)))?;
         count_on(&site, "a1")?;
@@ -50,8 +52,8 @@ pub fn survive(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until both have written some more on a node.
-fn count_on(site: &Site<'_>, node: &str) -> anyhow::Result<()> {
+/// Waits until both have written more rows on a node.
+fn count_on(site: &CsiFixture<'_>, node: &str) -> anyhow::Result<()> {
     DATABASES.iter().try_for_each(|(name, ..)| {
         let count = || site.read(name).matches(node).count();
         let before = count();
@@ -60,7 +62,7 @@ fn count_on(site: &Site<'_>, node: &str) -> anyhow::Result<()> {
     })
 }
 
-fn set(site: &Site<'_>, (name, user, client): (&str, u32, &str)) -> Value {
+fn set(site: &CsiFixture<'_>, (name, user, client): (&str, u32, &str)) -> Value {
     let words = [
         "POSTGRES_PASSWORD",
         "PGPASSWORD",
@@ -77,7 +79,7 @@ fn set(site: &Site<'_>, (name, user, client): (&str, u32, &str)) -> Value {
     let writer = format!("while sleep 0.3; do ({rows}) | {client} >> /pool/{name}; done");
     let (image, labels) = (format!("scenarios.local/{name}:1"), json!({"app": name}));
     let place = if name == "mariadb" { "/var/lib/mysql" } else { "/data" };
-    // Behind a shell, which passes no signal on: the end of a pod is a crash of its database.
+    // The shell forwards no signals, so terminating the pod crashes its database.
     let containers = json!([
         {"name": "database", "image": image, "env": env, "command": ["sh", "-c", "/entrypoint.sh; exit"],
             "securityContext": {"runAsUser": user}, "volumeMounts": [{"name": "data", "mountPath": place}]},

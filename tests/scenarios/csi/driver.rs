@@ -1,22 +1,23 @@
-//! The driver of the scenarios: this same program in a privileged pod, which hands each call to `driver.sh`. Beside it stand registrars, good and bad.
+//! The test CSI driver: this binary in a privileged pod, delegating each call to `driver.sh`. It also runs valid and
+//! invalid registrars.
 
 use futures_util::Stream;
+use skiff_csi::convert::StringMap;
 use skiff_csi::csi::controller_server::{Controller, ControllerServer};
 use skiff_csi::csi::identity_server::{Identity, IdentityServer};
 use skiff_csi::csi::node_server::{Node, NodeServer};
 use skiff_csi::csi::*;
 use skiff_csi::registration::registration_server::{Registration, RegistrationServer};
 use skiff_csi::registration::{self, PluginInfo, RegistrationStatus};
-use skiff_csi::terms::Texts;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 const SOCKET: &str = "/var/lib/kubelet/plugins/disks.test/csi.sock";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Becomes the driver if the program was started as one.
+/// Runs as the driver if the binary was started as one.
 pub fn maybe_run() {
     if std::env::args().nth(1).as_deref() == Some("--csi-driver") {
         panic!("the driver ended: {:?}", crate::local::block_on(serve()));
@@ -42,7 +43,7 @@ fn listen(path: String) -> std::io::Result<impl Stream<Item = std::io::Result<Un
     Ok(futures_util::stream::poll_fn(move |cx| listener.poll_accept(cx).map(|one| Some(one.map(|(stream, _)| stream)))))
 }
 
-async fn act(method: &str, id: &str, secrets: Texts, more: &[(&str, String)]) -> Answer<Nothing> {
+async fn act(method: &str, id: &str, secrets: StringMap, more: &[(&str, String)]) -> RpcResult<Nothing> {
     let mut shell = tokio::process::Command::new("/usr/bin/bash");
     shell.args(["-c", include_str!("driver.sh"), method]).env("ID", id).envs(secrets).envs(more.to_vec());
     let output = shell.kill_on_drop(true).output().await?;
@@ -53,7 +54,7 @@ async fn act(method: &str, id: &str, secrets: Texts, more: &[(&str, String)]) ->
     }
 }
 
-fn can(numbers: &[i32]) -> Response<Capabilities> {
+fn capabilities_response(numbers: &[i32]) -> Response<Capabilities> {
     let capabilities = numbers.iter().map(|&number| Capability { rpc: Some(Numbered { number }) }).collect();
     Response::new(Capabilities { capabilities })
 }
@@ -65,12 +66,15 @@ struct Registrar {
 
 #[tonic::async_trait]
 impl Registration for Registrar {
-    async fn get_info(&self, _: Request<registration::Nothing>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<registration::Nothing>) -> RpcResult<PluginInfo> {
         let (name, endpoint, supported_versions) = (self.name.into(), SOCKET.into(), vec!["1.0.0".into()]);
         Ok(Response::new(PluginInfo { r#type: self.kind.into(), name, endpoint, supported_versions }))
     }
 
-    async fn notify_registration_status(&self, request: Request<RegistrationStatus>) -> Answer<registration::Nothing> {
+    async fn notify_registration_status(
+        &self,
+        request: Request<RegistrationStatus>,
+    ) -> RpcResult<registration::Nothing> {
         let it = request.into_inner();
         println!("{} registered: {}", self.name, it.plugin_registered);
         Ok(Response::new(registration::Nothing {}))
@@ -81,22 +85,22 @@ struct Disks;
 
 #[tonic::async_trait]
 impl Identity for Disks {
-    async fn get_plugin_info(&self, _: Request<Nothing>) -> Answer<GetPluginInfoResponse> {
+    async fn get_plugin_info(&self, _: Request<Nothing>) -> RpcResult<GetPluginInfoResponse> {
         Ok(Response::new(GetPluginInfoResponse { name: "disks.test".into() }))
     }
 
-    async fn get_plugin_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
-        Ok(can(&[1, 2]))
+    async fn get_plugin_capabilities(&self, _: Request<Nothing>) -> RpcResult<Capabilities> {
+        Ok(capabilities_response(&[1, 2]))
     }
 }
 
 #[tonic::async_trait]
 impl Controller for Disks {
-    async fn controller_get_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
-        Ok(can(&[1, 2, 5, 7, 9]))
+    async fn controller_get_capabilities(&self, _: Request<Nothing>) -> RpcResult<Capabilities> {
+        Ok(capabilities_response(&[1, 2, 5, 7, 9]))
     }
 
-    async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<CreateVolumeResponse> {
+    async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> RpcResult<CreateVolumeResponse> {
         let it = request.into_inner();
         let capacity_bytes = it.capacity_range.unwrap_or_default().required_bytes;
         let from = it.volume_content_source.clone().and_then(|from| from.snapshot.or(from.volume)).unwrap_or_default();
@@ -112,7 +116,7 @@ impl Controller for Disks {
         Ok(Response::new(CreateVolumeResponse { volume: Some(volume) }))
     }
 
-    async fn delete_volume(&self, request: Request<DeleteVolumeRequest>) -> Answer<Nothing> {
+    async fn delete_volume(&self, request: Request<DeleteVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
         act("DeleteVolume", &it.volume_id, it.secrets, &[]).await
     }
@@ -120,13 +124,16 @@ impl Controller for Disks {
     async fn controller_publish_volume(
         &self,
         request: Request<ControllerPublishVolumeRequest>,
-    ) -> Answer<ControllerPublishVolumeResponse> {
+    ) -> RpcResult<ControllerPublishVolumeResponse> {
         let it = request.into_inner();
         act("ControllerPublishVolume", &it.volume_id, it.secrets, &[("AT", it.node_id.clone())]).await?;
         Ok(Response::new(ControllerPublishVolumeResponse { publish_context: [("attached".into(), it.node_id)].into() }))
     }
 
-    async fn controller_unpublish_volume(&self, request: Request<ControllerUnpublishVolumeRequest>) -> Answer<Nothing> {
+    async fn controller_unpublish_volume(
+        &self,
+        request: Request<ControllerUnpublishVolumeRequest>,
+    ) -> RpcResult<Nothing> {
         let it = request.into_inner();
         act("ControllerUnpublishVolume", &it.volume_id, it.secrets, &[("AT", it.node_id)]).await
     }
@@ -134,16 +141,16 @@ impl Controller for Disks {
     async fn controller_expand_volume(
         &self,
         request: Request<ControllerExpandVolumeRequest>,
-    ) -> Answer<ControllerExpandVolumeResponse> {
+    ) -> RpcResult<ControllerExpandVolumeResponse> {
         let it = request.into_inner();
         let capacity_bytes = it.capacity_range.unwrap_or_default().required_bytes;
         act("ControllerExpandVolume", &it.volume_id, it.secrets, &[("SIZE", capacity_bytes.to_string())]).await?;
         Ok(Response::new(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: true }))
     }
 
-    async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> Answer<CreateSnapshotResponse> {
+    async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> RpcResult<CreateSnapshotResponse> {
         let it = request.into_inner();
-        // Ready when it is asked for again.
+        // The snapshot is ready on the second request.
         let ready_to_use = std::path::Path::new(&std::env::var("POOL").unwrap()).join("disks").join(&it.name).exists();
         let creation_time = Some(Timestamp { seconds: 1_800_000_000, nanos: 1 });
         let snapshot = Snapshot { snapshot_id: it.name.clone(), ready_to_use, creation_time, ..Default::default() };
@@ -151,7 +158,7 @@ impl Controller for Disks {
         Ok(Response::new(CreateSnapshotResponse { snapshot: Some(snapshot) }))
     }
 
-    async fn delete_snapshot(&self, request: Request<DeleteSnapshotRequest>) -> Answer<Nothing> {
+    async fn delete_snapshot(&self, request: Request<DeleteSnapshotRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
         act("DeleteSnapshot", &it.snapshot_id, it.secrets, &[]).await
     }
@@ -159,14 +166,14 @@ impl Controller for Disks {
 
 #[tonic::async_trait]
 impl Node for Disks {
-    async fn node_get_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
-        Ok(can(&[1, 2, 3]))
+    async fn node_get_capabilities(&self, _: Request<Nothing>) -> RpcResult<Capabilities> {
+        Ok(capabilities_response(&[1, 2, 3]))
     }
 
     async fn node_get_volume_stats(
         &self,
         request: Request<NodeGetVolumeStatsRequest>,
-    ) -> Answer<NodeGetVolumeStatsResponse> {
+    ) -> RpcResult<NodeGetVolumeStatsResponse> {
         let found = nix::sys::statvfs::statvfs(request.get_ref().volume_path.as_str()).map_err(std::io::Error::from)?;
         let [total, available] =
             [found.blocks(), found.blocks_free()].map(|blocks| (blocks * found.fragment_size()) as i64);
@@ -175,7 +182,7 @@ impl Node for Disks {
         }))
     }
 
-    async fn node_get_info(&self, _: Request<Nothing>) -> Answer<NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<Nothing>) -> RpcResult<NodeGetInfoResponse> {
         let node = std::env::var("NODE").unwrap();
         let accessible_topology = Some(Topology { segments: [("disks.test/rack".into(), node.clone())].into() });
         Ok(Response::new(NodeGetInfoResponse {
@@ -185,7 +192,7 @@ impl Node for Disks {
         }))
     }
 
-    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> Answer<Nothing> {
+    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
         let mount = it.volume_capability.and_then(|used| used.mount).unwrap_or_default();
         let given = it.secrets.into_iter().chain(it.publish_context).collect();
@@ -198,12 +205,12 @@ impl Node for Disks {
         .await
     }
 
-    async fn node_unstage_volume(&self, request: Request<NodeUnstageVolumeRequest>) -> Answer<Nothing> {
+    async fn node_unstage_volume(&self, request: Request<NodeUnstageVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
-        act("NodeUnstageVolume", &it.volume_id, Texts::new(), &[("STAGING", it.staging_target_path)]).await
+        act("NodeUnstageVolume", &it.volume_id, StringMap::new(), &[("STAGING", it.staging_target_path)]).await
     }
 
-    async fn node_publish_volume(&self, request: Request<NodePublishVolumeRequest>) -> Answer<Nothing> {
+    async fn node_publish_volume(&self, request: Request<NodePublishVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
         act(
             "NodePublishVolume",
@@ -218,12 +225,12 @@ impl Node for Disks {
         .await
     }
 
-    async fn node_unpublish_volume(&self, request: Request<NodeUnpublishVolumeRequest>) -> Answer<Nothing> {
+    async fn node_unpublish_volume(&self, request: Request<NodeUnpublishVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
-        act("NodeUnpublishVolume", &it.volume_id, Texts::new(), &[("TARGET", it.target_path)]).await
+        act("NodeUnpublishVolume", &it.volume_id, StringMap::new(), &[("TARGET", it.target_path)]).await
     }
 
-    async fn node_expand_volume(&self, request: Request<NodeExpandVolumeRequest>) -> Answer<Nothing> {
+    async fn node_expand_volume(&self, request: Request<NodeExpandVolumeRequest>) -> RpcResult<Nothing> {
         let it = request.into_inner();
         act("NodeExpandVolume", &it.volume_id, it.secrets, &[("TARGET", it.volume_path)]).await
     }

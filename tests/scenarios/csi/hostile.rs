@@ -1,14 +1,15 @@
-//! A driver that is mute, slow, loud, lies and crashes: it is named in an event, nothing is lost or left, and the node goes on.
+//! Tests a CSI driver that is unresponsive, slow, verbose, wrong or crashing. An event names it, nothing is lost or
+//! leaked, and the node keeps working.
 
-use super::site::{Site, claim, pod};
+use super::site::{CsiFixture, claim, pod};
 use crate::local::wait_until;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::fs;
 
-/// The driver has a fault (`METHOD.HOW`) for as long as `work` takes.
-fn with(site: &Site<'_>, fault: &str, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+/// Injects a driver fault (`METHOD.HOW`) while `work` runs.
+fn with(site: &CsiFixture<'_>, fault: &str, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let _ = fs::remove_file(site.pool.join("hanging"));
     fs::write(site.pool.join(fault), "")?;
     let done = work();
@@ -16,37 +17,41 @@ fn with(site: &Site<'_>, fault: &str, work: impl FnOnce() -> anyhow::Result<()>)
     done
 }
 
-fn hangs(site: &Site<'_>) -> anyhow::Result<()> {
+fn hangs(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     wait_until("the driver is called", || Ok(site.pool.join("hanging").exists()))
 }
 
-/// Kills a process of the cluster, and starts it again.
-pub fn restart(site: &Site<'_>, name: &str) -> anyhow::Result<()> {
+/// Kills and restarts a cluster process.
+pub fn restart(site: &CsiFixture<'_>, name: &str) -> anyhow::Result<()> {
     let cluster = site.k.local.cluster()?;
     cluster.host.kill(name, Signal::SIGKILL)?;
     wait_until("it runs again", || cluster.host.restart(name).map(|_| true))
 }
 
-pub fn registrars(site: &Site<'_>) -> anyhow::Result<()> {
-    let log = site.system.will_say("logs ds/disks", &["../up registered: false", "inline.test registered: true"])?;
-    ensure!(!log.contains("other.test"), "a plugin of another sort is not ours to answer: {log}");
+pub fn registrars(site: &CsiFixture<'_>) -> anyhow::Result<()> {
+    let log =
+        site.system.wait_for_output("logs ds/disks", &["../up registered: false", "inline.test registered: true"])?;
+    ensure!(!log.contains("other.test"), "a plugin of another type should be ignored: {log}");
     site.k
-        .will_say("get events -A --field-selector reason=FailedDriverRegistration", &["is no name of a driver"])
+        .wait_for_output(
+            "get events -A --field-selector reason=FailedDriverRegistration",
+            &["is not a valid driver name"],
+        )
         .map(drop)
 }
 
-/// What these leave at the driver is found at the end.
-pub fn controller(site: &Site<'_>) -> anyhow::Result<()> {
+/// Anything that these leak at the driver is detected at the end.
+pub fn controller(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     site.create(&[claim("mean", "mean", json!({}))])?;
-    site.told("mean", "made a smaller volume")?;
+    site.wait_for_event("mean", "created a volume smaller")?;
     site.k.run("delete pvc mean --timeout=60s")?;
     with(site, "CreateVolume.shouts", || {
         site.create(&[claim("loud", "moving", json!({}))])?;
-        let said = site.told("loud", "[2Jloud")?;
+        let said = site.wait_for_event("loud", "[2Jloud")?;
         ensure!(!said.contains("\\u001b") && !said.contains(&"0".repeat(1000)), "{said}");
         site.k.run("delete pvc loud --timeout=60s").map(drop)
     })?;
-    // The claim is deleted while its volume is being made, and the answer is lost.
+    // The claim is deleted during provisioning, and the response is lost.
     fs::write(site.pool.join("CreateVolume.crashes"), "")?;
     with(site, "CreateVolume.hangs", || {
         site.create(&[claim("slow", "moving", json!({}))])?;
@@ -58,26 +63,26 @@ pub fn controller(site: &Site<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn node(site: &Site<'_>) -> anyhow::Result<()> {
+pub fn node(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     with(site, "NodePublishVolume.lies", || {
         site.create(&[pod("fooled", "a2", "files")])?;
-        site.told("fooled", "nothing is mounted on the node")?;
-        // The next time it mounts, and dies before it answers.
+        site.wait_for_event("fooled", "nothing is mounted on the node")?;
+        // The next call mounts, and crashes before it responds.
         Ok(fs::write(site.pool.join("NodePublishVolume.crashes"), "")?)
     })?;
-    ensure!(site.within("fooled", "cat /data/file")? == "second");
+    ensure!(site.exec("fooled", "cat /data/file")? == "second");
     with(site, "NodeUnpublishVolume.lies", || {
         site.k.run("delete pod fooled --wait=false")?;
-        site.told("fooled", "is said to be unmounted, and is not").map(drop)
+        site.wait_for_event("fooled", "is still mounted after it was reported as unmounted").map(drop)
     })?;
     site.k.until("get pods", |all| !all.contains("fooled"))?;
 
-    // The agent dies between staging and publishing, and the pod is gone with its record when the next one comes.
+    // The agent dies between staging and publishing, and the pod and its record are gone when it restarts.
     with(site, "NodePublishVolume.hangs", || {
         site.create(&[pod("held", "a1", "files")])?;
         hangs(site)?;
         site.create(&[pod("beside", "a1", "plain")])?;
-        site.within("beside", "true")?;
+        site.exec("beside", "true")?;
         let uid = site.k.run("get pod held -o jsonpath={.metadata.uid}")?;
         site.k.run("delete pod held --force --grace-period=0")?;
         site.k.local.cluster()?.host.kill("a1", Signal::SIGSTOP)?;
@@ -85,6 +90,6 @@ pub fn node(site: &Site<'_>) -> anyhow::Result<()> {
         restart(site, "a1")
     })?;
     site.create(&[pod("last", "a2", "files")])?;
-    ensure!(site.within("last", "cat /data/file")? == "second");
+    ensure!(site.exec("last", "cat /data/file")? == "second");
     Ok(())
 }

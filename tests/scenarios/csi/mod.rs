@@ -1,4 +1,5 @@
-//! Volumes of a CSI driver, which is a DaemonSet and nothing more: real file systems on real block devices, which can move from node to node.
+//! Tests volumes of a CSI driver that is only a DaemonSet: real filesystems on real block devices that can move between
+//! nodes.
 
 pub mod databases;
 pub mod driver;
@@ -7,14 +8,14 @@ mod site;
 mod uses;
 
 use crate::local::Local;
-use site::Site;
+use site::CsiFixture;
 
-/// All that a driver is good for, and all that a bad one may do.
+/// Covers all driver features, and the faults of a misbehaving driver.
 pub fn a_driver(local: &Local) -> anyhow::Result<()> {
-    let site = Site::begin(local, "csi")?;
-    site.explained(|| {
+    let site = CsiFixture::begin(local, "csi")?;
+    site.with_diagnostics(|| {
         hostile::registrars(&site)?;
-        // They wait more than they work.
+        // They mostly wait, so run them concurrently.
         std::thread::scope(|scope| {
             let all = [uses::files, uses::devices, uses::inline].map(|one| {
                 let site = &site;

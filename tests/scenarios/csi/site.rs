@@ -1,4 +1,4 @@
-//! A cluster with the test's driver, and a namespace that uses it.
+//! Test fixture: a cluster with the test CSI driver installed, and a namespace that uses it.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -9,18 +9,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub struct Site<'l> {
+pub struct CsiFixture<'l> {
     pub k: Kubectl<'l>,
     pub system: Kubectl<'l>,
     pub pool: PathBuf,
     name: &'static str,
 }
 
-impl<'l> Site<'l> {
-    pub fn begin(local: &'l Local, name: &'static str) -> anyhow::Result<Site<'l>> {
+impl<'l> CsiFixture<'l> {
+    pub fn begin(local: &'l Local, name: &'static str) -> anyhow::Result<CsiFixture<'l>> {
         busybox::image(local)?;
         let (k, system) = (Kubectl::newest(local, name)?, Kubectl::newest(local, "kube-system")?);
-        let site = Site { k, system, pool: local.dir.join(name), name };
+        let site = CsiFixture { k, system, pool: local.dir.join(name), name };
         fs::create_dir_all(site.pool.join("disks"))?;
         let driver = include_str!("driver.yaml").replace("$POOL", &site.pool.to_string_lossy());
         let driver = driver.replace("$PROGRAM", &std::env::current_exe()?.to_string_lossy());
@@ -36,12 +36,12 @@ impl<'l> Site<'l> {
             class("pinned", "WaitForFirstConsumer"),
         ])?;
         let drivers = "get csinodes -o jsonpath={..drivers[*].name}";
-        site.explained(|| site.k.until(drivers, |all| all.matches(".test").count() == 4).map(drop))?;
+        site.with_diagnostics(|| site.k.until(drivers, |all| all.matches(".test").count() == 4).map(drop))?;
         Ok(site)
     }
 
-    /// A failure comes with what the cluster and the driver have to say.
-    pub fn explained(&self, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    /// Adds cluster and driver diagnostics to a failure.
+    pub fn with_diagnostics(&self, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
         work().with_context(|| {
             let lines = [
                 "get events -A --field-selector type=Warning",
@@ -57,20 +57,20 @@ impl<'l> Site<'l> {
         self.k.pipe("create --validate=false -f -", &list.to_string()).map(drop)
     }
 
-    /// Runs a script in a pod, once that is there.
-    pub fn within(&self, pod: &str, script: &str) -> anyhow::Result<String> {
+    /// Runs a script in a pod once it is Ready.
+    pub fn exec(&self, pod: &str, script: &str) -> anyhow::Result<String> {
         self.k.run(&format!("wait --for=condition=Ready pod/{pod} --timeout=60s"))?;
         Ok(self.k.run(&format!("exec {pod} -- sh -ec '{script}'"))?.trim().to_owned())
     }
 
-    /// Waits for an event about an object; all that were told of it.
-    pub fn told(&self, about: &str, words: &str) -> anyhow::Result<String> {
+    /// Waits for an event about an object, and returns all its events.
+    pub fn wait_for_event(&self, about: &str, expected: &str) -> anyhow::Result<String> {
         let (namespace, selector) = (self.name, format!("involvedObject.name={about}"));
         let line = ["get", "events", "-n", namespace, "--field-selector", &selector, "-o", "json"];
-        self.k.local.until(&line, |said| said.contains(words))
+        self.k.local.until(&line, |said| said.contains(expected))
     }
 
-    /// A file of the pool.
+    /// Reads a file in the pool.
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.pool.join(name)).unwrap_or_default()
     }
@@ -78,14 +78,14 @@ impl<'l> Site<'l> {
     /// The loop devices of the pool's files.
     fn devices(&self) -> Vec<String> {
         let all = Command::new("losetup").arg("--all").output().map(|said| text(&said.stdout)).unwrap_or_default();
-        // Of a container that has ended, the kernel shows the end of the path only.
+        // For an exited container, the kernel shows only the end of the path.
         let (calls, own) = (self.read("calls"), self.pool.join("own").display().to_string());
         let names: Vec<_> = calls.split_whitespace().filter(|word| word.starts_with("pvc-")).chain([&*own]).collect();
         let ours = all.lines().filter(|line| names.iter().any(|name| line.contains(name)));
         ours.filter_map(|line| line.split(':').next()).map(String::from).collect()
     }
 
-    /// With the namespace, all goes: in the API, at the driver, on the nodes and in the kernel.
+    /// Deletes the namespace and checks that nothing remains in the API, the driver, the nodes or the kernel.
     pub fn end(&self) -> anyhow::Result<()> {
         self.k.run(&format!("delete namespace {} --timeout=60s", self.name))?;
         let is_empty = |dir: PathBuf| wait_until(&format!("{dir:?} is empty"), || Ok(fs::read_dir(&dir)?.count() == 0));
@@ -102,16 +102,16 @@ impl<'l> Site<'l> {
     }
 }
 
-impl Drop for Site<'_> {
+impl Drop for CsiFixture<'_> {
     fn drop(&mut self) {
-        // After a failure pods and volumes are left, which only a driver that behaves can end: it goes last.
+        // After a failure, only a working driver can clean up the remaining pods and volumes, so it is removed last.
         for file in
             fs::read_dir(&self.pool).into_iter().flatten().flatten().filter(|file| file.path().extension().is_some())
         {
             let _ = fs::remove_file(file.path());
         }
         if self.k.run(&format!("get namespace {}", self.name)).is_ok() {
-            let _ = self.k.local.make_whole(1, 2);
+            let _ = self.k.local.repair(1, 2);
             let _ = self.k.run("delete pv own --ignore-not-found --wait=false");
             let _ = self.end();
         }
@@ -137,7 +137,7 @@ pub fn secrets(purposes: &[&str]) -> Value {
     all
 }
 
-/// Its name is a parameter, too.
+/// The class name is also passed as a parameter.
 fn class(name: &str, mode: &str) -> Value {
     let mut parameters = secrets(&[
         "provisioner",
@@ -153,7 +153,7 @@ fn class(name: &str, mode: &str) -> Value {
         "volumeBindingMode": mode, "allowVolumeExpansion": true, "mountOptions": ["noatime"], "parameters": parameters})
 }
 
-/// `spec`: what it has beside the usual.
+/// `spec` has the fields beyond the defaults.
 pub fn claim(name: &str, class: &str, mut spec: Value) -> Value {
     spec["storageClassName"] = class.into();
     spec["accessModes"] = json!(["ReadWriteOnce"]);
@@ -161,7 +161,7 @@ pub fn claim(name: &str, class: &str, mut spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
 }
 
-/// It has the claim at `/data`, and is not root.
+/// A non-root pod with the claim mounted at `/data`.
 pub fn pod(name: &str, node: &str, claim: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 1, "securityContext": {"runAsUser": 33, "fsGroup": 44},

@@ -1,6 +1,6 @@
-//! What people do with a driver's volumes: share, move, copy and enlarge them, use them raw, and have them for one pod.
+//! Tests CSI volume features: sharing, moving, snapshots and clones, expansion, raw block and inline volumes.
 
-use super::site::{Site, claim, pod, secrets};
+use super::site::{CsiFixture, claim, pod, secrets};
 use crate::local::text;
 use anyhow::ensure;
 use serde_json::{Value, json};
@@ -8,39 +8,39 @@ use std::process::Command;
 
 const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
 
-/// Two pods of a node share a volume; one on another node gets it after them, with what they wrote.
-pub fn files(site: &Site<'_>) -> anyhow::Result<()> {
+/// Two pods on a node share a volume. A pod on another node gets it afterwards, with their data.
+pub fn files(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     site.create(&[claim("files", "moving", json!({})), pod("one", "a1", "files"), pod("two", "a1", "files")])?;
-    let mount = site.within("one", "echo first > /data/file; grep /data /proc/mounts")?;
+    let mount = site.exec("one", "echo first > /data/file; grep /data /proc/mounts")?;
     ensure!(["/dev/loop", "ext4", "noatime"].iter().all(|part| mount.contains(part)), "{mount}");
-    figures(site)?;
+    usage_stats(site)?;
     site.create(&[pod("three", "a2", "files")])?;
-    site.told("three", "Multi-Attach error")?;
+    site.wait_for_event("three", "Multi-Attach error")?;
     site.k.run("delete pod one --timeout=60s")?;
-    ensure!(site.within("two", "cat /data/file")? == "first");
+    ensure!(site.exec("two", "cat /data/file")? == "first");
 
     let node = |name: &str| format!("--as system:node:{name} --as-group system:nodes");
     site.system.run(&format!("get secret of-nodes {}", node("a1")))?;
-    site.system.refused(&format!("get secret of-nodes {}", node("a3")), &["no relationship"])?;
-    site.system.refused(&format!("get secret of-controllers {}", node("a1")), &["no relationship"])?;
+    site.system.expect_failure(&format!("get secret of-nodes {}", node("a3")), &["no relationship"])?;
+    site.system.expect_failure(&format!("get secret of-controllers {}", node("a1")), &["no relationship"])?;
     let attached =
         site.k.run(r#"get volumeattachments -o jsonpath={.items[?(@.spec.nodeName=="a1")].metadata.name}"#)?;
-    site.k.refused(&format!("get volumeattachment {attached} {}", node("a2")), &["no relationship"])?;
+    site.k.expect_failure(&format!("get volumeattachment {attached} {}", node("a2")), &["no relationship"])?;
 
-    // Its object goes before it has ended.
+    // The object is deleted before the pod has stopped.
     site.k.run("delete pod two --force --grace-period=0")?;
-    ensure!(site.within("three", "cat /data/file")? == "first");
+    ensure!(site.exec("three", "cat /data/file")? == "first");
     ensure!(site.read("forced").is_empty(), "it was taken from a node that had it mounted");
     copies(site)
 }
 
-/// The node tells how full the volume is, and what else its pod has of disks and the network.
-fn figures(site: &Site<'_>) -> anyhow::Result<()> {
+/// The node reports the volume's usage, and the pod's other disk and network usage.
+fn usage_stats(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     let size: u64 =
-        site.within("one", "head -c 100000 /dev/urandom > /tmp/own; echo $(($(stat -f -c %b*%S /data)))")?.parse()?;
+        site.exec("one", "head -c 100000 /dev/urandom > /tmp/own; echo $(($(stat -f -c %b*%S /data)))")?.parse()?;
     let line =
         format!(r#"kubelet_volume_stats_capacity_bytes{{namespace="csi",persistentvolumeclaim="files"}} {size}"#);
-    site.k.will_say("get --raw /api/v1/nodes/a1/proxy/metrics", &[&line])?;
+    site.k.wait_for_output("get --raw /api/v1/nodes/a1/proxy/metrics", &[&line])?;
     let is_it = |pod: &Value| {
         let written = [&pod["containers"][0]["rootfs"], &pod["ephemeral-storage"]];
         written.iter().all(|one| one["usedBytes"].as_u64() >= Some(100_000))
@@ -54,10 +54,10 @@ fn figures(site: &Site<'_>) -> anyhow::Result<()> {
     site.k.until("get --raw /api/v1/nodes/a1/proxy/stats/summary", has_it).map(drop)
 }
 
-/// A snapshot has what was there then, a clone what is there now.
-fn copies(site: &Site<'_>) -> anyhow::Result<()> {
+/// A snapshot has the earlier data, and a clone has the current data.
+fn copies(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     let kinds = [("", "s", "Namespaced"), ("Content", "contents", "Cluster"), ("Class", "classes", "Cluster")];
-    site.create(&kinds.map(|(kind, plural, scope)| definition(kind, plural, scope)))?;
+    site.create(&kinds.map(|(kind, plural, scope)| crd(kind, plural, scope)))?;
     let definitions = kinds.map(|(_, plural, _)| format!("crd/volumesnapshot{plural}.{SNAPSHOTS}")).join(" ");
     site.k.run(&format!("wait --for=condition=Established {definitions}"))?;
     let version = format!("{SNAPSHOTS}/v1");
@@ -66,8 +66,8 @@ fn copies(site: &Site<'_>) -> anyhow::Result<()> {
             "metadata": {"name": "usual", "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}}}),
         json!({"apiVersion": version, "kind": "VolumeSnapshot", "metadata": {"name": "then"}, "spec": {"source": {"persistentVolumeClaimName": "files"}}}),
     ])?;
-    site.k.will_say("get volumesnapshot then -o yaml", &["readyToUse: true", "2027-01-15T08:00:00Z"])?;
-    site.within("three", "echo second > /data/file; sync -f /data")?;
+    site.k.wait_for_output("get volumesnapshot then -o yaml", &["readyToUse: true", "2027-01-15T08:00:00Z"])?;
+    site.exec("three", "echo second > /data/file; sync -f /data")?;
     let original = json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "files"}});
     site.create(&[
         claim(
@@ -79,18 +79,18 @@ fn copies(site: &Site<'_>) -> anyhow::Result<()> {
         claim("no-clone", "local-path", original),
     ])?;
     site.create(&["restored", "clone", "no-clone"].map(|name| pod(name, "a2", name)))?;
-    ensure!(site.within("restored", "cat /data/file")? == "first");
-    ensure!(site.within("clone", "cat /data/file")? == "second");
-    site.told("no-clone", "begin empty")?;
-    site.k.says("describe pv", &["disks.test/rack in [a2]"])?;
+    ensure!(site.exec("restored", "cat /data/file")? == "first");
+    ensure!(site.exec("clone", "cat /data/file")? == "second");
+    site.wait_for_event("no-clone", "start empty")?;
+    site.k.expect_output("describe pv", &["disks.test/rack in [a2]"])?;
     site.k.run("delete volumesnapshot then --timeout=60s")?;
     ensure!(site.read("calls").contains("DeleteSnapshot"));
     site.k.run("delete pod three restored clone no-clone --timeout=60s")?;
     site.k.run(&format!("delete {definitions} --timeout=60s")).map(drop)
 }
 
-/// Upstream's, where real files are at hand; otherwise one that takes anything.
-fn definition(kind: &str, plural: &str, scope: &str) -> Value {
+/// Upstream's CRD if the real files are available, and otherwise a permissive one.
+fn crd(kind: &str, plural: &str, scope: &str) -> Value {
     let (kind, plural) = (format!("VolumeSnapshot{kind}"), format!("volumesnapshot{plural}"));
     let file = format!("volume-snapshots/kubernetes-addons/volumesnapshots/crd/{SNAPSHOTS}_{plural}.yaml");
     if let Some(real) = crate::real_files::folder().and_then(|folder| std::fs::read_to_string(folder.join(file)).ok()) {
@@ -112,15 +112,15 @@ fn raw_pod(name: &str, read_only: bool) -> Value {
     pod
 }
 
-/// A driver's device grows under its pod; one of the node is only read; and a pod opens its own alone.
-pub fn devices(site: &Site<'_>) -> anyhow::Result<()> {
+/// A driver's block device grows while in use, a node's device is read-only, and a pod can open only its own.
+pub fn devices(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     let block = || json!({"volumeMode": "Block"});
     site.create(&[claim("raw", "pinned", block()), raw_pod("raw", false), pod("mistaken", "a2", "raw")])?;
-    ensure!(site.within("raw", "echo raw | dd of=/dev/disk conv=fsync; blockdev --getsize64 /dev/disk")? == "8388608");
-    site.told("mistaken", "has volumeMode Block, but is specified in volumeMounts")?;
+    ensure!(site.exec("raw", "echo raw | dd of=/dev/disk conv=fsync; blockdev --getsize64 /dev/disk")? == "8388608");
+    site.wait_for_event("mistaken", "has volumeMode Block, but is specified in volumeMounts")?;
     site.k.run(r#"patch pvc raw -p '{"spec":{"resources":{"requests":{"storage":"16Mi"}}}}'"#)?;
-    site.k.will_say("get pvc raw -o jsonpath={.status}", &["16Mi"])?;
-    ensure!(site.within("raw", "head -c 4 /dev/disk; blockdev --getsize64 /dev/disk")? == "raw\n16777216");
+    site.k.wait_for_output("get pvc raw -o jsonpath={.status}", &["16Mi"])?;
+    ensure!(site.exec("raw", "head -c 4 /dev/disk; blockdev --getsize64 /dev/disk")? == "raw\n16777216");
 
     std::fs::write(site.pool.join("own"), "own\n".repeat(1024))?;
     let device = text(&Command::new("losetup").args(["--find", "--show"]).arg(site.pool.join("own")).output()?.stdout);
@@ -129,16 +129,17 @@ pub fn devices(site: &Site<'_>) -> anyhow::Result<()> {
         "local": {"path": device.trim()}, "volumeMode": "Block", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "8Mi"},
         "nodeAffinity": {"required": {"nodeSelectorTerms": [place]}}}});
     site.create(&[volume, claim("own", "", block()), raw_pod("own", true)])?;
-    ensure!(site.within("own", "head -c 4 /dev/disk; ! echo no > /dev/disk")? == "own");
-    let minor = site.within("own", "echo $((0x$(stat -c %T /dev/disk)))")?;
-    site.within("raw", &format!("mknod /other b 7 {minor}; ! head -c 1 /other"))?;
+    ensure!(site.exec("own", "head -c 4 /dev/disk; ! echo no > /dev/disk")? == "own");
+    let minor = site.exec("own", "echo $((0x$(stat -c %T /dev/disk)))")?;
+    site.exec("raw", &format!("mknod /other b 7 {minor}; ! head -c 1 /other"))?;
     site.k.run("delete pod/own pod/raw pod/mistaken pvc/own pv/own --timeout=60s")?;
     ensure!(Command::new("losetup").args(["--detach", device.trim()]).status()?.success());
     Ok(())
 }
 
-/// A driver that a registrar has named hears whose volume it is, with a token to prove it. Sizes of `local-path` are held, or the pod hears that they are not.
-pub fn inline(site: &Site<'_>) -> anyhow::Result<()> {
+/// A registered driver receives the pod's identity and a token. `local-path` sizes are enforced, or the pod is warned
+/// that they are not.
+pub fn inline(site: &CsiFixture<'_>) -> anyhow::Result<()> {
     site.k.run("create secret generic own --from-literal key=of-nodes")?;
     let of = |name: &str, driver: &str| {
         let mut pod = pod(name, "a1", "");
@@ -147,16 +148,16 @@ pub fn inline(site: &Site<'_>) -> anyhow::Result<()> {
         pod
     };
     site.create(&[of("inline", "inline.test"), of("refused", "disks.test")])?;
-    let context = site.within("inline", "cat /data/context")?;
+    let context = site.exec("inline", "cat /data/context")?;
     ensure!(
         [r#"pod.name": "inline""#, "vault", "expirationTimestamp"].iter().all(|part| context.contains(part)),
         "{context}"
     );
-    site.k.will_say("exec inline -- cat /data/again", &["vault"])?;
-    site.told("refused", "volumeLifecycleModes")?;
+    site.k.wait_for_output("exec inline -- cat /data/again", &["vault"])?;
+    site.wait_for_event("refused", "volumeLifecycleModes")?;
     site.create(&[claim("plain", "local-path", json!({})), pod("plain", "a1", "plain")])?;
-    if site.within("plain", "if dd if=/dev/zero of=/data/much bs=1M count=9; then echo fits; fi")? == "fits" {
-        site.told("plain", "VolumeSizeNotEnforced")?;
+    if site.exec("plain", "if dd if=/dev/zero of=/data/much bs=1M count=9; then echo fits; fi")? == "fits" {
+        site.wait_for_event("plain", "VolumeSizeNotEnforced")?;
     }
     site.k.run("delete pod inline refused plain --timeout=60s").map(drop)
 }

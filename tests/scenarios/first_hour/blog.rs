@@ -1,8 +1,9 @@
-//! `manifests/wordpress/` from its Dockerfiles to a post that Chromium writes, which outlives pods and agents.
+//! End-to-end WordPress test (`manifests/wordpress/`), from its Dockerfiles to a post written in Chromium that survives
+//! pod and agent failures.
 
+use crate::external::ExternalClient;
 use crate::kubectl::Kubectl;
 use crate::local::{Local, text};
-use crate::outside::Outside;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use std::process::Command;
@@ -12,8 +13,8 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/first
 const IMAGES: [&str; 2] = ["mariadb", "wordpress"];
 const POSTED: &str = "served by Skiff";
 
-/// Whether `tests/tools/install` got what is needed. A run that must be complete fails without it.
-pub fn is_here() -> bool {
+/// Whether `tests/tools/install` has installed the dependencies. A run that must be complete fails without them.
+pub fn is_available() -> bool {
     let needed = ["SKIFF_DEBIAN", "SKIFF_CHROMIUM", "SKIFF_JAVASCRIPT"];
     let here = needed.iter().all(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()));
     if !here {
@@ -29,16 +30,16 @@ pub fn wordpress(local: &Local) -> anyhow::Result<()> {
     let k = Kubectl::newest(local, "blog")?;
     k.run("create namespace blog")?;
     let done = deploy(&k).and_then(|sites| {
-        sites.are_read().context("as they were written")?;
+        sites.check_readable().context("as they were written")?;
         restore(&k, &sites).context("dump and restore")?;
-        deaths(&k, &sites)
+        crashes(&k, &sites)
     });
     k.run("delete namespace blog --timeout=120s")?;
     IMAGES.iter().try_for_each(|name| local.run(&["image", "rm", &format!("skiff.local/{name}:1")]).map(drop))?;
     done
 }
 
-/// The cache stays beside the base from run to run: packages are fetched when a Dockerfile has changed.
+/// The build cache persists between runs, so packages are fetched only when a Dockerfile changes.
 fn build(local: &Local) -> anyhow::Result<()> {
     let folder = std::env::var("SKIFF_DEBIAN")?;
     let cache = format!("--data-dir={folder}/builds");
@@ -56,28 +57,28 @@ fn build(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What was written, and from where it is read.
+/// The published content, and the client that reads it.
 struct Sites {
-    outside: Outside,
+    outside: ExternalClient,
     post: String,
     picture: String,
 }
 
 impl Sites {
-    fn are_read(&self) -> anyhow::Result<()> {
-        self.outside.will_hear(&self.post, &[], POSTED)?;
-        self.outside.will_hear(&self.picture, &[], "PNG\r\n")?;
-        self.outside.will_hear("http://knots.example/", &[], "<title>Knots")
+    fn check_readable(&self) -> anyhow::Result<()> {
+        self.outside.wait_for_response(&self.post, &[], POSTED)?;
+        self.outside.wait_for_response(&self.picture, &[], "PNG\r\n")?;
+        self.outside.wait_for_response("http://knots.example/", &[], "<title>Knots")
     }
 }
 
 fn deploy(k: &Kubectl) -> anyhow::Result<Sites> {
-    let said = k.says(&format!("apply -f '{MANIFESTS}'"), &["sites created"])?;
+    let said = k.expect_output(&format!("apply -f '{MANIFESTS}'"), &["sites created"])?;
     ensure!(!said.contains("Warning"), "{said}");
     k.run("wait --for=condition=Available deployment --all --timeout=180s")?;
-    let outside = Outside::of(k.local)?;
+    let outside = ExternalClient::of(k.local)?;
     for site in ["boats", "knots"] {
-        outside.will_hear(&format!("http://{site}.example/wp-admin/install.php"), &[], "weblog_title")?;
+        outside.wait_for_response(&format!("http://{site}.example/wp-admin/install.php"), &[], "weblog_title")?;
     }
     let mut person = Command::new("node");
     person.arg(SCRIPT).arg(std::env::var("SKIFF_CHROMIUM")?).arg(outside.nodes[0].to_string());
@@ -85,10 +86,10 @@ fn deploy(k: &Kubectl) -> anyhow::Result<Sites> {
     ensure!(output.status.success(), "{}", text(&output.stderr));
     let said = text(&output.stdout);
     let (post, picture) = said.trim().split_once(' ').context("two addresses")?;
-    // The other site knows nothing of all that.
+    // The other site is unaffected.
     let form = "weblog_title=Knots&user_name=a&admin_password=b&admin_password2=b&admin_email=a%40knots.example";
     let install = "http://knots.example/wp-admin/install.php?step=2";
-    let said = outside.ask(outside.nodes[1], install, &["--max-time", "90", "--data", form])?;
+    let said = outside.fetch(outside.nodes[1], install, &["--max-time", "90", "--data", form])?;
     ensure!(said.contains("Success!"), "{said}");
     Ok(Sites { outside, post: post.to_owned(), picture: picture.to_owned() })
 }
@@ -97,12 +98,12 @@ fn restore(k: &Kubectl, sites: &Sites) -> anyhow::Result<()> {
     let dump = k.run("exec deploy/mariadb -- mariadb-dump --databases boats")?;
     let sql = "exec -i deploy/mariadb -- mariadb";
     k.pipe(sql, "drop database boats; create database boats;")?;
-    sites.outside.will_hear(&sites.post, &["--include"], "install.php")?;
+    sites.outside.wait_for_response(&sites.post, &["--include"], "install.php")?;
     k.pipe(sql, &dump)?;
-    sites.are_read()
+    sites.check_readable()
 }
 
-fn deaths(k: &Kubectl, sites: &Sites) -> anyhow::Result<()> {
+fn crashes(k: &Kubectl, sites: &Sites) -> anyhow::Result<()> {
     let host = k.local.cluster()?.host;
     let containers = || k.run("get pods -o jsonpath={.items[*].status.containerStatuses[*].containerID}");
     let before = containers()?;
@@ -110,12 +111,12 @@ fn deaths(k: &Kubectl, sites: &Sites) -> anyhow::Result<()> {
         host.kill(node, Signal::SIGKILL)?;
         host.restart(node)?;
     }
-    sites.are_read().context("after the agents were killed")?;
-    // The next pods get another password: one as a file, the other as a variable.
+    sites.check_readable().context("after the agents were killed")?;
+    // New pods get a new password, one as a file and the other as a variable.
     k.run(r#"patch secret databases -p {"stringData":{"boats":"it\u0027s\\new"}}"#)?;
     k.run("delete pods --all --now --timeout=60s")?;
-    sites.are_read().context("after all pods were deleted")?;
+    sites.check_readable().context("after all pods were deleted")?;
     let after = containers()?;
     ensure!(before.split(' ').all(|id| !after.contains(id)), "of {before} some are there still: {after}");
-    k.will_say("exec deploy/boats -- printenv WORDPRESS_DB_PASSWORD", &[r"it's\new"]).map(drop)
+    k.wait_for_output("exec deploy/boats -- printenv WORDPRESS_DB_PASSWORD", &[r"it's\new"]).map(drop)
 }

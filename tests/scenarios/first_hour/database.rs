@@ -1,4 +1,5 @@
-//! PostgreSQL with a claim, behind a headless Service, with a password that a shell would stumble over, and rows that come through `exec -i`.
+//! Tests PostgreSQL with a PVC, a headless Service, a password with shell metacharacters, and rows loaded through `exec
+//! -i`.
 
 use super::software;
 use crate::kubectl::Kubectl;
@@ -14,7 +15,7 @@ pub fn postgres(local: &Local) -> anyhow::Result<()> {
     k.run("create namespace database")?;
     local.file("postgres.yaml", include_str!("postgres.yaml"))?;
     k.run("apply -f postgres.yaml")?;
-    k.says("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
+    k.expect_output("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
     let password = k.run("exec postgres-0 -- printenv POSTGRES_PASSWORD")?;
     ensure!(password == "pa'ss word\n", "{password:?}");
 
@@ -29,7 +30,7 @@ pub fn postgres(local: &Local) -> anyhow::Result<()> {
     let dump = k.run("exec postgres-0 -- pg_dump -U postgres")?;
     ensure!(dump.lines().filter(|line| line.contains("\tword ")).count() == ROWS, "{} bytes", dump.len());
 
-    // By name, from elsewhere, with the password; the name has the pod's own address.
+    // Connect by name from another pod, with the password. The name resolves to the pod's address.
     let from = "run client --rm -i --quiet --restart=Never --image=scenarios.local/postgres:1";
     let overrides = r#"{"spec":{"containers":[{"name":"client","image":"scenarios.local/postgres:1","stdin":true,"stdinOnce":true,
         "command":["psql","-At"],"env":[{"name":"PGHOST","value":"postgres"},{"name":"PGUSER","value":"postgres"},
@@ -41,17 +42,17 @@ pub fn postgres(local: &Local) -> anyhow::Result<()> {
     let named = k.run("exec postgres-0 -- getent hosts postgres.database.svc.cluster.local")?;
     ensure!(named.starts_with(&format!("{address} ")), "{named:?} instead of {address}");
 
-    // Its first process is told to end at once, with connections open; started again, it has everything.
+    // Shut down PID 1 with connections open. All data must be there after the restart.
     k.run("exec postgres-0 -- sh -c 'kill -INT 1'")?;
     let restarts = "get pod -l app=postgres -o jsonpath={.items[0].status.containerStatuses[0].restartCount}";
     k.until(restarts, |count| count == "1")?;
-    k.says("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
+    k.expect_output("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
     k.until("get pod -l app=postgres", |said| said.contains("1/1"))?;
     let said = k.pipe(psql, "select count(*) from t;\n")?;
     ensure!(said == format!("{ROWS}\n"), "{said:?}");
-    // Another pod under its name finds the data, as a claim keeps them.
+    // A replacement pod finds the data on the PVC.
     k.run("delete pod postgres-0")?;
-    k.says("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
+    k.expect_output("rollout status statefulset/postgres --timeout=60s", &["complete"])?;
     k.until("get pod -l app=postgres", |said| said.contains("1/1"))?;
     let said = k.pipe(psql, "select count(*) from t;\n")?;
     ensure!(said == format!("{ROWS}\n"), "{said:?}");

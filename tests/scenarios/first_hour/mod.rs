@@ -1,6 +1,7 @@
-//! The first hours of people with real software: what they write, what they type, and what they expect to see then.
+//! End-to-end tests of the real software that users typically deploy first.
 //!
-//! The programs are Debian's, so what they ask of a container is what programs ask: users, signals, `/dev/stdout`, sockets in shared folders, `fsync`.
+//! The programs are Debian's, so they make realistic demands of a container: users, signals, `/dev/stdout`, sockets in
+//! shared directories and `fsync`.
 
 pub mod blog;
 pub mod database;
@@ -16,15 +17,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// An answer to a request: its status, its head and its body.
-pub struct Answer {
+/// An HTTP response.
+pub struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
-/// One HTTP/1.0 request on a connection of its own. `more`: header lines, each ended by CR LF, and behind an empty line a body.
-pub fn request(to: SocketAddr, method: &str, path: &str, more: &str) -> anyhow::Result<Answer> {
+/// Sends one HTTP/1.0 request on a new connection. `more` has CRLF-terminated header lines, and optionally a blank line
+/// and a body.
+pub fn request(to: SocketAddr, method: &str, path: &str, more: &str) -> anyhow::Result<HttpResponse> {
     let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
     let more = if more.contains("\r\n\r\n") { more.to_owned() } else { format!("{more}\r\n") };
@@ -32,19 +34,19 @@ pub fn request(to: SocketAddr, method: &str, path: &str, more: &str) -> anyhow::
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
     let said = String::from_utf8_lossy(&bytes).into_owned();
-    let (head, body) = said.split_once("\r\n\r\n").with_context(|| format!("an answer cut short: {said:?}"))?;
+    let (head, body) = said.split_once("\r\n\r\n").with_context(|| format!("truncated response: {said:?}"))?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("a status")?;
-    Ok(Answer { status, head: head.to_owned(), body: body.to_owned() })
+    Ok(HttpResponse { status, head: head.to_owned(), body: body.to_owned() })
 }
 
-/// The body of a page that must be there.
+/// The body of a page that must exist.
 pub fn page(to: SocketAddr, path: &str) -> anyhow::Result<String> {
-    let answer = request(to, "GET", path, "Host: site.example\r\n")?;
-    ensure!(answer.status == 200, "{path}: {}\n{}", answer.head, answer.body);
-    Ok(answer.body)
+    let response = request(to, "GET", path, "Host: site.example\r\n")?;
+    ensure!(response.status == 200, "{path}: {}\n{}", response.head, response.body);
+    Ok(response.body)
 }
 
-/// Where a node answers for a Service's node port.
+/// The address of a Service's node port on a node.
 pub fn node_port(k: &Kubectl, service: &str, node: &str) -> anyhow::Result<SocketAddr> {
     let port = k.run(&format!("get service {service} -o jsonpath={{.spec.ports[0].nodePort}}"))?;
     let address =
@@ -52,16 +54,16 @@ pub fn node_port(k: &Kubectl, service: &str, node: &str) -> anyhow::Result<Socke
     format!("{address}:{port}").parse().with_context(|| format!("{address}:{port}"))
 }
 
-/// Requests that go on beside what is done meanwhile.
-pub struct Visitors {
+/// Background HTTP traffic.
+pub struct BackgroundTraffic {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicUsize>,
     failures: Arc<Mutex<Vec<String>>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Visitors {
-    pub fn come(to: SocketAddr, path: &'static str) -> Visitors {
+impl BackgroundTraffic {
+    pub fn start(to: SocketAddr, path: &'static str) -> BackgroundTraffic {
         let (stop, answered, failures) = <(Arc<AtomicBool>, Arc<AtomicUsize>, Arc<Mutex<Vec<String>>>)>::default();
         let (stopped, count, kept) = (stop.clone(), answered.clone(), failures.clone());
         let thread = std::thread::spawn(move || {
@@ -73,11 +75,12 @@ impl Visitors {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        Visitors { stop, answered, failures, thread: Some(thread) }
+        BackgroundTraffic { stop, answered, failures, thread: Some(thread) }
     }
 
-    /// They leave; how many were answered. All must have been, at least `least` of them.
-    pub fn leave(mut self, least: usize) -> anyhow::Result<usize> {
+    /// Stops the traffic and returns the number of responses. Every request must have succeeded, and at least `least`
+    /// must have been sent.
+    pub fn finish(mut self, least: usize) -> anyhow::Result<usize> {
         wait_until("enough requests were sent", || Ok(self.answered.load(Ordering::Relaxed) >= least))?;
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -90,7 +93,7 @@ impl Visitors {
     }
 }
 
-impl Drop for Visitors {
+impl Drop for BackgroundTraffic {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }

@@ -1,6 +1,7 @@
-//! Images of the software that people deploy first, made of Debian's packages: one large layer that all share, and a small one of each image's own.
+//! Images of commonly deployed software, built from Debian packages: one large shared layer and a small layer per
+//! image.
 //!
-//! They go to the cluster in one archive, as OCI tools write it, and so they are also a large import and a large layer on every node.
+//! They are imported as one OCI archive, which also tests a large import and a large layer on every node.
 
 use crate::local::Local;
 use anyhow::{Context as _, ensure};
@@ -11,7 +12,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// What makes an image of the shared layer.
+/// The per-image additions to the shared layer.
 struct Software {
     name: &'static str,
     /// The configuration's `config`.
@@ -51,7 +52,7 @@ const ALL: &[Software] = &[
     },
 ];
 
-/// The layer that `tests/tools/first-hour-root` makes, if it is here. A run that must be complete fails without it.
+/// The layer built by `tests/tools/first-hour-root`, if present. A run that must be complete fails without it.
 pub fn layer() -> Option<PathBuf> {
     let layer = std::env::var_os("SKIFF_FIRST_HOUR").map(|folder| Path::new(&folder).join("layer.tar.gz"));
     let layer = layer.filter(|layer| layer.exists());
@@ -67,7 +68,7 @@ pub fn layer() -> Option<PathBuf> {
     layer
 }
 
-/// Sees to it that the cluster has the images.
+/// Ensures that the cluster has the images.
 pub fn images(local: &Local) -> anyhow::Result<()> {
     if local.run(&["image", "ls"])?.contains("scenarios.local/nginx") {
         return Ok(());
@@ -77,7 +78,7 @@ pub fn images(local: &Local) -> anyhow::Result<()> {
     let said = local.run(&["image", "import", path.to_str().context("a plain path")?])?;
     std::fs::remove_file(&path)?;
     for software in ALL {
-        ensure!(said.contains(software.name), "{} was not taken in:\n{said}", software.name);
+        ensure!(said.contains(software.name), "{} was not imported:\n{said}", software.name);
     }
     Ok(())
 }
@@ -114,7 +115,7 @@ fn hash(mut from: impl Read) -> anyhow::Result<String> {
     }
 }
 
-/// The layer of an image's own, as a plain tar.
+/// An image's own layer, as a plain tar.
 fn own_layer(software: &Software) -> anyhow::Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     let header = |kind, size: usize, mode| {

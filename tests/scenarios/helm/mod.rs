@@ -1,4 +1,5 @@
-//! Helm itself, with the chart beside this file: a release is installed, tested, upgraded, refused, rolled back and taken away. Helm 3 merges by itself, Helm 4 applies.
+//! Tests Helm with the chart next to this file: install, test, upgrade, a rejected upgrade, rollback and uninstall.
+//! Helm 3 merges client-side, and Helm 4 uses server-side apply.
 
 use crate::busybox;
 use crate::kubectl::Kubectl;
@@ -7,7 +8,8 @@ use anyhow::{Context as _, ensure};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/helm/chart");
 
-/// The programs that `SKIFF_HELM` names (paths with `:` between). Debian has none, so a run that must be complete may say that there is none: by an empty value.
+/// The colon-separated Helm binaries in `SKIFF_HELM`. Debian has no Helm, so a run that must be complete may opt out
+/// with an empty value.
 pub fn all() -> Vec<String> {
     let named = std::env::var("SKIFF_HELM");
     assert!(named.is_ok() || std::env::var("CI").as_deref() != Ok("true"), "no Helm; name one by SKIFF_HELM");
@@ -29,24 +31,24 @@ pub fn releases(local: &Local) -> anyhow::Result<()> {
 
 fn release(helm: &Kubectl, k: &Kubectl) -> anyhow::Result<()> {
     let upgrade = |more: &str| format!("upgrade --install port '{CHART}' --wait --timeout 2m {more}");
-    helm.says(&upgrade("--create-namespace"), &["STATUS: deployed", "REVISION: 1"])?;
-    k.says("get deployment/web berth/north", &["1/1", "north"])?;
+    helm.expect_output(&upgrade("--create-namespace"), &["STATUS: deployed", "REVISION: 1"])?;
+    k.expect_output("get deployment/web berth/north", &["1/1", "north"])?;
     let password = || k.run("get secret password -o jsonpath={.data.password}");
     let drawn = password()?;
 
     k.run("label deployment web by=hand")?;
-    helm.says(&upgrade("--set greeting=moin,berth=false"), &["REVISION: 2"])?;
-    helm.says("test port --logs --timeout 2m", &["Succeeded", "moin"])?;
-    k.says("get deployment web --show-labels", &["by=hand"])?;
-    k.refused("get berth north", &["not found"])?;
+    helm.expect_output(&upgrade("--set greeting=moin,berth=false"), &["REVISION: 2"])?;
+    helm.expect_output("test port --logs --timeout 2m", &["Succeeded", "moin"])?;
+    k.expect_output("get deployment web --show-labels", &["by=hand"])?;
+    k.expect_failure("get berth north", &["not found"])?;
     ensure!(password()? == drawn, "the chart did not find its Secret");
 
-    helm.refused(&upgrade("--set migration=false"), &["pre-upgrade hooks failed"])?;
-    helm.says("rollback port 1 --wait --timeout 2m", &["success"])?;
-    k.says("get deployment/web berth/north -o yaml", &["echo ahoy", "metres: 12"])?;
-    helm.refused(&upgrade("--no-hooks --set metres=0"), &["should be greater than or equal to 1"])?;
+    helm.expect_failure(&upgrade("--set migration=false"), &["pre-upgrade hooks failed"])?;
+    helm.expect_output("rollback port 1 --wait --timeout 2m", &["success"])?;
+    k.expect_output("get deployment/web berth/north -o yaml", &["echo ahoy", "metres: 12"])?;
+    helm.expect_failure(&upgrade("--no-hooks --set metres=0"), &["should be greater than or equal to 1"])?;
 
-    helm.says("uninstall port --wait --timeout 2m", &["uninstalled"])?;
-    k.says("get deployments,services,secrets,berths", &["No resources found"])?;
+    helm.expect_output("uninstall port --wait --timeout 2m", &["uninstalled"])?;
+    k.expect_output("get deployments,services,secrets,berths", &["No resources found"])?;
     k.run("delete namespace/harbour crd/berths.harbour.example.com").map(drop)
 }

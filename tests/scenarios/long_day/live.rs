@@ -1,7 +1,7 @@
-//! Commands that go on while something else is done: a watch, a log that is followed, a terminal, `proxy`.
+//! Tests long-running kubectl commands: watch, wait, log following, a terminal and `proxy`.
 
 use crate::kubectl::Kubectl;
-use crate::local::PATIENCE;
+use crate::local::TIMEOUT;
 use anyhow::{Context as _, ensure};
 use std::io::{BufRead as _, BufReader};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -14,18 +14,18 @@ pub fn all(k: &Kubectl) -> anyhow::Result<()> {
     proxy(k).context("proxy")
 }
 
-/// The lines of a command, as they come.
+/// Streams a command's output lines.
 fn lines(out: impl std::io::Read + Send + 'static) -> Receiver<String> {
     let (send, receive) = channel();
     std::thread::spawn(move || BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
     receive
 }
 
-/// Takes lines until one holds the text; that line.
+/// Reads lines until one contains the text, and returns it.
 fn await_line(lines: &Receiver<String>, wanted: &str) -> anyhow::Result<String> {
     let (begun, mut seen) = (Instant::now(), Vec::new());
     loop {
-        match lines.recv_timeout(PATIENCE.saturating_sub(begun.elapsed())) {
+        match lines.recv_timeout(TIMEOUT.saturating_sub(begun.elapsed())) {
             Ok(line) if line.contains(wanted) => return Ok(line),
             Ok(line) => seen.push(line),
             Err(RecvTimeoutError::Timeout) => anyhow::bail!("no {wanted:?} in {seen:?}"),
@@ -34,7 +34,7 @@ fn await_line(lines: &Receiver<String>, wanted: &str) -> anyhow::Result<String> 
     }
 }
 
-/// Each change is a line as soon as it happens.
+/// Each change is printed as soon as it happens.
 fn watch(k: &Kubectl) -> anyhow::Result<()> {
     let mut running = k.spawn("get configmaps --watch --output-watch-events --field-selector=metadata.name=watched")?;
     let out = lines(running.0.stdout.take().context("an output")?);
@@ -46,7 +46,7 @@ fn watch(k: &Kubectl) -> anyhow::Result<()> {
     await_line(&out, "DELETED").map(drop)
 }
 
-/// `wait` begins before that for which it waits.
+/// `wait` starts before its condition is met.
 fn wait(k: &Kubectl) -> anyhow::Result<()> {
     k.run("run waited --image=scenarios.local/busybox:1 --overrides '{\"spec\":{\"terminationGracePeriodSeconds\":0}}' -- sleep 10000")?;
     k.run("wait pod/waited --for=condition=Ready --timeout=60s")?;
@@ -61,7 +61,7 @@ fn wait(k: &Kubectl) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Several containers of several pods in one stream; it ends with the last of them.
+/// Follows several containers of several pods in one stream, which ends with the last of them.
 fn follow(k: &Kubectl) -> anyhow::Result<()> {
     for name in ["talks-1", "talks-2"] {
         let script = "until [ -e /tmp/go ]; do echo here; sleep 0.1; done; echo end";
@@ -84,7 +84,7 @@ fn follow(k: &Kubectl) -> anyhow::Result<()> {
     k.run("delete pod -l app=talks --now").map(drop)
 }
 
-/// The API on a port of this machine, for curl and for browsers.
+/// Serves the API on a local port.
 fn proxy(k: &Kubectl) -> anyhow::Result<()> {
     let mut running = k.spawn("proxy --port=0")?;
     let out = lines(running.0.stdout.take().context("an output")?);

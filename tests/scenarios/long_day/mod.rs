@@ -1,7 +1,7 @@
-//! What an administrator and a developer type in one long day, with the kubectls of this machine, and what a reference cluster answers.
+//! Scripted kubectl sessions of an administrator and a developer, checked against the output of a reference cluster.
 //!
-//! Each part of the day is a script of its own, which reads like a session: see [`step`] for its lines. What a session cannot show, because a command
-//! goes on while something else is done, is in [`live`].
+//! Each topic has its own script, in the format described in [`step`]. Commands that run concurrently with others are
+//! in [`live`].
 
 mod live;
 mod step;

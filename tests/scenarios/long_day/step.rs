@@ -1,17 +1,17 @@
-//! A session as a script.
+//! The script format for kubectl sessions.
 //!
 //! ```text
 //! # a comment
-//! > conf.yaml          a file, until a line that is a dot; it may be run when it begins with #!
+//! > conf.yaml          a file, up to a line with a single dot; executable if it starts with #!
 //! data: {}
 //! .
-//! $ get pods           must succeed and say each of the lines below, on its output or beside it
+//! $ get pods           must succeed and print each of the lines below, to stdout or stderr
 //! < input              a line of the command's input
 //! web-1
-//! - web-2              must not be said
+//! - web-2              must not be printed
 //! $! get pod nobody    must fail
-//! $7 exec web -- x     must end with this code
-//! $~ get pods          is tried again until it succeeds and says so
+//! $7 exec web -- x     must exit with this code
+//! $~ get pods          is retried until it succeeds with the expected output
 //! ```
 
 use crate::kubectl::Kubectl;
@@ -20,22 +20,22 @@ use anyhow::{Context as _, bail, ensure};
 use std::os::unix::fs::PermissionsExt as _;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Well,
-    Refused,
+enum Expect {
+    Success,
+    Failure,
     Code(i32),
     Eventually,
 }
 
 struct Step<'s> {
-    end: End,
+    end: Expect,
     line: &'s str,
     input: String,
     said: Vec<&'s str>,
-    unsaid: Vec<&'s str>,
+    forbidden: Vec<&'s str>,
 }
 
-/// Plays a whole script.
+/// Runs a script.
 pub fn play(k: &Kubectl, script: &str) -> anyhow::Result<()> {
     let mut lines = script.lines().peekable();
     while let Some(line) = lines.next() {
@@ -54,13 +54,13 @@ pub fn play(k: &Kubectl, script: &str) -> anyhow::Result<()> {
                 match (line.strip_prefix("< "), line.strip_prefix("- ")) {
                     _ if line.is_empty() => {}
                     (Some(input), _) => step.input += &format!("{input}\n"),
-                    (_, Some(unsaid)) => step.unsaid.push(unsaid),
+                    (_, Some(forbidden)) => step.forbidden.push(forbidden),
                     _ => step.said.push(line),
                 }
             }
             step.play(k).with_context(|| format!("kubectl {}", step.line))?;
         } else {
-            ensure!(line.is_empty() || line.starts_with('#'), "a line that is none of a script: {line}");
+            ensure!(line.is_empty() || line.starts_with('#'), "invalid script line: {line}");
         }
     }
     Ok(())
@@ -70,20 +70,20 @@ impl<'s> Step<'s> {
     fn parse(command: &'s str) -> anyhow::Result<Step<'s>> {
         let (mode, line) = command.split_once(' ').context("a command behind the $")?;
         let end = match mode {
-            "" => End::Well,
-            "!" => End::Refused,
-            "~" => End::Eventually,
-            code => End::Code(code.parse().with_context(|| format!("the mode {code:?}"))?),
+            "" => Expect::Success,
+            "!" => Expect::Failure,
+            "~" => Expect::Eventually,
+            code => Expect::Code(code.parse().with_context(|| format!("the mode {code:?}"))?),
         };
-        Ok(Step { end, line, input: String::new(), said: Vec::new(), unsaid: Vec::new() })
+        Ok(Step { end, line, input: String::new(), said: Vec::new(), forbidden: Vec::new() })
     }
 
     fn play(&self, k: &Kubectl) -> anyhow::Result<()> {
-        if self.end != End::Eventually {
+        if self.end != Expect::Eventually {
             return self.once(k);
         }
         let mut last = None;
-        let waited = wait_until("it says what it should", || {
+        let waited = wait_until("the output matches", || {
             last = self.once(k).err();
             Ok(last.is_none())
         });
@@ -98,16 +98,16 @@ impl<'s> Step<'s> {
         let said = text(&output.stdout) + &text(&output.stderr);
         let code = output.status.code();
         let ended = match self.end {
-            End::Well | End::Eventually => code == Some(0),
-            End::Refused => code.is_some_and(|code| code != 0),
-            End::Code(wanted) => code == Some(wanted),
+            Expect::Success | Expect::Eventually => code == Some(0),
+            Expect::Failure => code.is_some_and(|code| code != 0),
+            Expect::Code(wanted) => code == Some(wanted),
         };
-        ensure!(ended, "it ended with {code:?}, and said:\n{said}");
+        ensure!(ended, "exit code {code:?}, output:\n{said}");
         if let Some(part) = self.said.iter().find(|part| !said.contains(**part)) {
-            bail!("it does not say {part:?}:\n{said}");
+            bail!("the output lacks {part:?}:\n{said}");
         }
-        if let Some(part) = self.unsaid.iter().find(|part| said.contains(**part)) {
-            bail!("it says {part:?}:\n{said}");
+        if let Some(part) = self.forbidden.iter().find(|part| said.contains(**part)) {
+            bail!("the output contains {part:?}:\n{said}");
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! A driver of dynamic resource allocation with two devices: pods get them by claims, share them, wait for them, and give them back while no agent runs.
+//! Tests a DRA driver with two devices. Pods claim them, share them, wait for them, and release them while the agent is
+//! down.
 
 use super::{NAME, Node};
 use crate::local::{block_on, text_of, wait_until};
@@ -6,7 +7,7 @@ use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use skiff_cli::commands::cluster::Cluster;
+use skiff_cli::commands::cluster::LocalCluster;
 use skiff_csi::registration::registration_server::{Registration, RegistrationServer};
 use skiff_csi::registration::{Nothing, PluginInfo, RegistrationStatus};
 use skiff_devices::pb::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
@@ -21,11 +22,11 @@ const API: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
 const DRIVER: &str = "gpu.test";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-/// A claim is prepared while `cdi/NAME.json` is there.
+/// A claim is prepared while `cdi/NAME.json` exists.
 struct Driver {
-    cluster: Cluster,
+    cluster: LocalCluster,
     dir: PathBuf,
 }
 
@@ -37,13 +38,13 @@ fn slice(node: &str) -> Value {
 
 #[tonic::async_trait]
 impl Registration for Driver {
-    async fn get_info(&self, _: Request<Nothing>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<Nothing>) -> RpcResult<PluginInfo> {
         let supported_versions = vec!["v1beta1.DRAPlugin".into(), "v1.DRAPlugin".into()];
         Ok(PluginInfo { r#type: "DRAPlugin".into(), name: DRIVER.into(), endpoint: String::new(), supported_versions }
             .into())
     }
 
-    async fn notify_registration_status(&self, _: Request<RegistrationStatus>) -> Answer<Nothing> {
+    async fn notify_registration_status(&self, _: Request<RegistrationStatus>) -> RpcResult<Nothing> {
         let _ = self.cluster.api.post(&format!("{API}/resourceslices"), &slice(NAME)).await;
         Ok(Nothing {}.into())
     }
@@ -51,7 +52,7 @@ impl Registration for Driver {
 
 #[tonic::async_trait]
 impl DraPlugin for Driver {
-    async fn node_prepare_resources(&self, request: Request<ClaimList>) -> Answer<PreparedClaims> {
+    async fn node_prepare_resources(&self, request: Request<ClaimList>) -> RpcResult<PreparedClaims> {
         let claim = request.into_inner().claims.remove(0);
         let object = self
             .cluster
@@ -77,7 +78,7 @@ impl DraPlugin for Driver {
         Ok(PreparedClaims { claims: [(claim.uid, Prepared { devices, error })].into() }.into())
     }
 
-    async fn node_unprepare_resources(&self, request: Request<ClaimList>) -> Answer<UnpreparedClaims> {
+    async fn node_unprepare_resources(&self, request: Request<ClaimList>) -> RpcResult<UnpreparedClaims> {
         let claim = request.into_inner().claims.remove(0);
         if self.dir.join("stuck").exists() {
             return Ok(UnpreparedClaims::default().into());
@@ -87,12 +88,12 @@ impl DraPlugin for Driver {
     }
 }
 
-/// It runs until the result is dropped.
+/// Runs the driver until the result is dropped.
 pub fn start(node: &Node) -> anyhow::Result<Runtime> {
     use std::os::fd::AsRawFd as _;
     let (runtime, dir) = (Runtime::new()?, node.data()?.join("agent/kubelet/plugins_registry"));
     fs::create_dir_all(&dir)?;
-    // Its whole path may be too long for an address.
+    // The full path may be too long for a socket address.
     let dir = fs::File::open(dir)?;
     let listener = runtime
         .block_on(async { tokio::net::UnixListener::bind(format!("/proc/self/fd/{}/gpu.sock", dir.as_raw_fd())) })?;
@@ -104,7 +105,7 @@ pub fn start(node: &Node) -> anyhow::Result<Runtime> {
     Ok(runtime)
 }
 
-/// A class; the template `big`; the claim `shared` for two devices, or else one; and devices of another node.
+/// Creates a class, the template `big`, the claim `shared` for two devices or else one, and devices on another node.
 fn objects(node: &Node) -> anyhow::Result<()> {
     let such = |expression: &str| json!([{"cel": {"expression": expression}}]);
     let config = json!([{"opaque": {"driver": DRIVER, "parameters": {"word": "fast"}}}]);
@@ -130,7 +131,7 @@ fn objects(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its init container names no claim, and must get nothing.
+/// Its init container references no claim and must get no device.
 fn user(node: &Node, name: &str, claim: &str) -> anyhow::Result<()> {
     let script = format!(
         "echo $GOT $(true >/library; cat /library) $(true </dev/given && echo r) $(true >/dev/given && echo w) $(id -G | grep -o 77) >/out/{name}; sleep 9999"
@@ -152,7 +153,8 @@ pub fn prepared(node: &Node) -> usize {
 }
 
 pub fn driver(node: &Node) -> anyhow::Result<()> {
-    let event = |reason: &str, part: &str| node.says(&format!("/api/v1/events?fieldSelector=reason%3D{reason}"), part);
+    let event =
+        |reason: &str, part: &str| node.wait_for_text(&format!("/api/v1/events?fieldSelector=reason%3D{reason}"), part);
     let (big, small) = ("big fast FromClaim lib r 77\n", "small fast lib r 77\n");
     ["library", "cold", "stuck"].into_iter().try_for_each(|name| fs::write(node.path(name), "lib"))?;
     let driver = start(node)?;
@@ -164,16 +166,16 @@ pub fn driver(node: &Node) -> anyhow::Result<()> {
     for (name, claim) in [("waits", "big"), ("left", "shared"), ("right", "shared")] {
         user(node, name, claim)?;
     }
-    node.says(&format!("{PODS}/waits"), "2 cannot allocate all claims")?;
+    node.wait_for_text(&format!("{PODS}/waits"), "2 cannot allocate all claims")?;
     node.wrote("left", small)?;
     node.wrote("right", small)?;
 
-    // For the cluster the device is free at once; the next agent knows better.
+    // The cluster considers the device free at once, but the restarted agent knows that it is still prepared.
     node.cluster.host.kill(NAME, Signal::SIGKILL)?;
     node.delete(&format!("{PODS}/has"))?;
     node.delete(&format!("{PODS}/left"))?;
     node.cluster.host.restart(NAME)?;
-    event("FailedPrepareDynamicResources", "has not let go")?;
+    event("FailedPrepareDynamicResources", "has not released")?;
     fs::remove_file(node.path("stuck"))?;
     node.wrote("waits", big)?;
     let records = node.data()?.join("agent/claims.json");

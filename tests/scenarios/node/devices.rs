@@ -1,4 +1,5 @@
-//! A device plugin that offers a device file, for reading, as three devices of which one is broken; it comes and goes, and so does the agent.
+//! Tests a device plugin that offers a read-only device file as three devices, one of them unhealthy, across plugin and
+//! agent restarts.
 
 use super::{NAME, NODE, Node};
 use crate::local::{block_on, wait_until};
@@ -14,31 +15,31 @@ use tonic::{Request, Response, Status};
 
 pub const RESOURCE: &str = "example.com/thing";
 
-/// The file by which it tells containers that it has heard of their start.
+/// The file in which it records pre-start calls for containers to read.
 struct Plugin(PathBuf);
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl DevicePlugin for Plugin {
     type ListAndWatchStream = BoxStream<'static, Result<pb::DeviceList, Status>>;
 
-    async fn get_device_plugin_options(&self, _: Request<Empty>) -> Answer<pb::Options> {
+    async fn get_device_plugin_options(&self, _: Request<Empty>) -> RpcResult<pb::Options> {
         Ok(pb::Options { pre_start_required: true, get_preferred_allocation_available: true }.into())
     }
 
-    async fn list_and_watch(&self, _: Request<Empty>) -> Answer<Self::ListAndWatchStream> {
+    async fn list_and_watch(&self, _: Request<Empty>) -> RpcResult<Self::ListAndWatchStream> {
         let all = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")];
         let devices = all.map(|(id, health)| pb::Device { id: id.into(), health: health.into() }).to_vec();
         Ok(Response::new(stream::iter([Ok(pb::DeviceList { devices })]).chain(stream::pending()).boxed()))
     }
 
-    /// Whether they are free or not.
-    async fn get_preferred_allocation(&self, _: Request<pb::Choices>) -> Answer<IdsOfContainers> {
+    /// Returns the same devices whether or not they are free.
+    async fn get_preferred_allocation(&self, _: Request<pb::Choices>) -> RpcResult<IdsOfContainers> {
         Ok(IdsOfContainers { containers: vec![Ids { ids: vec!["c".into(), "b".into()] }] }.into())
     }
 
-    async fn allocate(&self, request: Request<IdsOfContainers>) -> Answer<pb::Allocations> {
+    async fn allocate(&self, request: Request<IdsOfContainers>) -> RpcResult<pb::Allocations> {
         let one = pb::Allocation {
             envs: [("GOT".into(), request.get_ref().containers[0].ids.concat())].into(),
             mounts: vec![pb::Mount {
@@ -57,7 +58,7 @@ impl DevicePlugin for Plugin {
         Ok(pb::Allocations { containers: vec![one] }.into())
     }
 
-    async fn pre_start_container(&self, request: Request<Ids>) -> Answer<Empty> {
+    async fn pre_start_container(&self, request: Request<Ids>) -> RpcResult<Empty> {
         std::fs::write(&self.0, request.get_ref().ids.concat())?;
         Ok(Empty {}.into())
     }
@@ -76,7 +77,7 @@ pub async fn register(node: &Node, resource: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It runs until the result is dropped.
+/// Runs the plugin until the result is dropped.
 pub fn start(node: &Node) -> anyhow::Result<Runtime> {
     let runtime = Runtime::new()?;
     let listener = runtime.block_on(async { tokio::net::UnixListener::bind(node.path("plugins/own.sock")) })?;
@@ -124,11 +125,11 @@ pub fn plugin(node: &Node) -> anyhow::Result<()> {
 
     node.cluster.host.restart(NAME)?;
     node.create(&user(node, "second"))?;
-    node.says(&format!("{PODS}/second"), "its plugin is not registered")?;
+    node.wait_for_text(&format!("{PODS}/second"), "its plugin is not registered")?;
     let _plugin = start(node)?;
     node.wrote("second", "a a r\n")?;
     node.create(&user(node, "third"))?;
-    node.says(&format!("{PODS}/third"), "Requested: 1, Available: 0")?;
+    node.wait_for_text(&format!("{PODS}/third"), "Requested: 1, Available: 0")?;
     node.delete(&format!("{PODS}/first"))?;
     node.wrote("third", "b b r\n")?;
     node.delete(PODS)

@@ -1,8 +1,9 @@
-//! One node with a disk, pods and devices of its own: used, killed at any instant, cut off from power, and shut down.
+//! End-to-end tests of a single node with a dedicated disk, static pods and devices: normal use, process kills at any
+//! instant, power loss and shutdown.
 
 mod claims;
 mod devices;
-mod own;
+mod node_local;
 mod records;
 mod survival;
 pub mod syncs;
@@ -13,7 +14,7 @@ use crate::local::{Local, SKIFF, block_on, wait_until};
 use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use skiff_cli::commands::cluster::Cluster;
+use skiff_cli::commands::cluster::LocalCluster;
 use skiff_local::NodeSpec;
 use std::path::PathBuf;
 
@@ -21,7 +22,7 @@ const NAME: &str = "a2";
 const NODE: &str = "/api/v1/nodes/a2";
 
 struct Node {
-    cluster: Cluster,
+    cluster: LocalCluster,
     local: Local,
 }
 
@@ -37,15 +38,16 @@ pub fn all() -> anyhow::Result<()> {
         devices::plugin(&node).context("devices")?;
         claims::driver(&node).context("claims of devices")?;
         records::cut_at_each(&node).context("power cuts at the syncs of records")?;
-        own::classes(&node).context("runtime classes")?;
-        own::statics(&node).context("static pods")?;
-        own::shutdown(&node).context("shutdown")
+        node_local::classes(&node).context("runtime classes")?;
+        node_local::statics(&node).context("static pods")?;
+        node_local::shutdown(&node).context("shutdown")
     };
-    run().map_err(|error| anyhow::anyhow!("{error:#}\nThe agent said:\n{}", node.read("a2.log")))
+    run().map_err(|error| anyhow::anyhow!("{error:#}\nAgent log:\n{}", node.read("a2.log")))
 }
 
 impl Node {
-    /// Its data lie on a disk in a file. That is mounted in a namespace which a sleeper holds, the "machine", and anew, with another boot id, when there is none.
+    /// Joins the node, with its data on a file-backed disk. The disk is mounted in a namespace held by a sleeping
+    /// process (the "machine"), which is recreated with a new boot ID if it is missing.
     fn join(&self) -> anyhow::Result<()> {
         for dir in ["cdi", "data", "manifests", "out"] {
             std::fs::create_dir(self.path(dir))?;
@@ -90,12 +92,12 @@ impl Node {
         self.cluster.host.outer_pid(self.read("machine").trim().parse()?)
     }
 
-    /// The data directory, from outside.
+    /// The data directory, as seen from the host.
     fn data(&self) -> anyhow::Result<PathBuf> {
         Ok(format!("/proc/{}/root{}/data", self.machine()?, self.local.dir()).into())
     }
 
-    /// A pod of this node that stays when the node is silent. It has the folder `out` at `/out`, and runs once.
+    /// A run-once pod on this node that tolerates the node's loss. It mounts the directory `out` at `/out`.
     fn pod(&self, name: &str, script: &str) -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
             "nodeName": NAME, "restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "tolerations": [{"operator": "Exists"}],
@@ -122,7 +124,7 @@ impl Node {
         Ok(last)
     }
 
-    fn says(&self, path: &str, part: &str) -> anyhow::Result<()> {
+    fn wait_for_text(&self, path: &str, part: &str) -> anyhow::Result<()> {
         self.until(path, |object| object.to_string().contains(part)).map(drop).with_context(|| format!("no {part:?}"))
     }
 
@@ -130,7 +132,7 @@ impl Node {
         self.until(&format!("{PODS}/{name}"), |pod| pod["status"]["phase"] == phase)
     }
 
-    /// Waits until pods have written this, and no more, to a file of `/out`.
+    /// Waits until a file in `/out` has exactly this content.
     fn wrote(&self, file: &str, expect: &str) -> anyhow::Result<()> {
         let has = || self.read(&format!("out/{file}"));
         wait_until(&format!("{file} holds {expect:?}"), || Ok(has() == expect)).with_context(has)

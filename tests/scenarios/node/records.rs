@@ -1,7 +1,9 @@
-//! The power is cut at every sync in the life of a pod that has a driver's volume, a plugin's device and a claimed one. A pod that is still wanted then runs with all three;
-//! and whatever a driver has heard of is undone, also for a pod that was deleted while the node was dark.
+//! Crash consistency test: simulates node power loss at every fsync in the life of a pod with a CSI volume, a device
+//! plugin's device and a DRA device. A pod that still exists must then run with all three. Everything that reached a
+//! driver must be undone, also for a pod deleted while the node was off.
 //!
-//! There are four ways to cut: with the journal or without, and the pod stays or goes. Each instant gets the next, beginning by chance; with `SKIFF_CUTS=4` it gets all.
+//! There are four variants: with or without the journal, and the pod stays or is deleted. The instants cycle through
+//! them from a random start. With `SKIFF_CUTS=4` each instant gets all four.
 
 use super::syncs::{COUNTDOWN, HELD};
 use super::{NAME, NODE, Node, claims, devices, survival, volumes};
@@ -13,7 +15,7 @@ use std::fs;
 use std::os::unix::{fs::symlink, net::UnixStream};
 use tokio::runtime::Runtime;
 
-/// What the pod says of its volume, its plugin's device, and its claim.
+/// The pod's output for its volume, its plugin device and its claim.
 const HAS_ALL: &str = "kept /prepared lib\n";
 
 struct Rig<'n> {
@@ -22,7 +24,7 @@ struct Rig<'n> {
     plugin: Option<Runtime>,
 }
 
-/// After [`claims::driver`], whose objects it uses.
+/// Runs after [`claims::driver`], whose objects it uses.
 pub fn cut_at_each(node: &Node) -> anyhow::Result<()> {
     keep_sockets_off_the_disk(node)?;
     let (_claims, (_runtime, volumes)) = (claims::start(node)?, volumes::start(node)?);
@@ -47,10 +49,10 @@ pub fn cut_at_each(node: &Node) -> anyhow::Result<()> {
     ensure!(["mounts", "claims", "devices"].iter().all(|part| seen.contains(part)), "syncs were missed: {seen}");
     fs::remove_file(node.path(COUNTDOWN))?;
     node.cluster.host.restart(NAME)?;
-    survival::nothing_stays(node)
+    survival::check_no_leaks(node)
 }
 
-/// A socket on the node's disk would keep that mounted.
+/// A socket on the node's disk would keep it mounted.
 fn keep_sockets_off_the_disk(node: &Node) -> anyhow::Result<()> {
     let kubelet = node.data()?.join("agent/kubelet");
     fs::remove_dir_all(kubelet.join("plugins_registry"))?;
@@ -85,7 +87,8 @@ impl Rig<'_> {
         node.local.file("machine.outer", node.machine()?.to_string()).map(drop)
     }
 
-    /// Pods are placed by what a node has told. One that forgot a resource would start them without their devices.
+    /// Pods are scheduled by what a node has reported. A node that forgot a resource would start them without their
+    /// devices.
     fn a_new_resource_is_remembered(&mut self) -> anyhow::Result<()> {
         let (node, resource) = (self.node, "example.com/new");
         block_on(devices::register(node, resource))?;
@@ -95,12 +98,12 @@ impl Rig<'_> {
         pod["spec"]["containers"][0]["resources"] = json!({"limits": {resource: "1"}});
         node.create(&pod)?;
         self.boot_without_plugin()?;
-        node.says(&format!("{PODS}/forgotten"), "its plugin is not registered")?;
+        node.wait_for_text(&format!("{PODS}/forgotten"), "its plugin is not registered")?;
         self.plugin = Some(devices::start(node)?);
         node.delete(PODS)
     }
 
-    /// Says at which sync the power went: at none, if there are not so many.
+    /// Returns the sync at which the power was cut, or empty if there are fewer syncs.
     fn round(&mut self, name: &str, nth: u32, how: u32, stays: bool) -> anyhow::Result<String> {
         let (node, path, out) = (self.node, format!("{PODS}/{name}"), format!("out/{name}"));
         let is_held = || !node.read(HELD).is_empty();
@@ -144,7 +147,8 @@ impl Rig<'_> {
         pod
     }
 
-    /// At the drivers and in the records. The ledger of an earlier boot counts for nothing: the next pod shows that, for it needs all devices.
+    /// Checks the drivers and the records. The ledger of an earlier boot is ignored: the next pod verifies that,
+    /// because it needs all devices.
     fn is_undone(&self) -> anyhow::Result<bool> {
         let agent = self.node.data()?.join("agent");
         Ok(self.volumes.places.lock().unwrap().is_empty()

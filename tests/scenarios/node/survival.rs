@@ -1,4 +1,5 @@
-//! An agent and helpers that are killed while pods come and go, and a machine without power: no container is lost or runs twice, and nothing stays behind.
+//! Tests killing the node agent and per-pod shim processes during pod churn, and power loss. No container is lost or
+//! runs twice, and nothing is leaked.
 
 use super::{NAME, Node};
 use crate::local::wait_until;
@@ -12,7 +13,8 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Stops ext4 dead: what it has not written is lost. Its argument says whether the journal is written first (1), so that files are there and empty, or not even that (2).
+/// Shuts ext4 down at once, losing unwritten data. With argument 1 the journal is flushed first, so files exist but are
+/// empty. With 2 it is not.
 const EXT4_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
 
 fn below(dir: &Path) -> Vec<PathBuf> {
@@ -25,7 +27,7 @@ fn below(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Those whose directory's path holds `part`.
+/// The helpers whose directory path contains `part`.
 fn helpers(node: &Node, part: &str) -> Vec<Pid> {
     processes(node, "skiff-pod", part)
 }
@@ -52,20 +54,20 @@ fn groups(node: &Node) -> anyhow::Result<Vec<Cgroup>> {
     Ok(serde_json::from_slice(&std::fs::read(node.data()?.join("agent/run/cgroup.json"))?)?)
 }
 
-fn end(pids: Vec<Pid>) {
+fn kill_all(pids: Vec<Pid>) {
     for pid in pids {
         let _ = kill(pid, Signal::SIGKILL);
     }
 }
 
-/// How many programs of a [`lasting`] pod there are on this machine.
+/// The number of running processes of a [`lasting`] pod on this machine.
 fn instances(node: &Node, name: &str) -> usize {
     let own = format!("OF={}/{name}\0", node.local.dir());
     let is_one = |dir: &&PathBuf| std::fs::read_to_string(dir.join("environ")).is_ok_and(|its| its.contains(&own));
     below(Path::new("/proc")).iter().filter(is_one).count()
 }
 
-/// Notes each start.
+/// A long-running pod that records each start.
 fn lasting(node: &Node, name: &str, policy: &str) -> Value {
     let script = format!("echo ran >>/out/{name}; export OF={}/{name}; exec /bin/sleep 9999", node.local.dir());
     let mut pod = node.pod(name, &script);
@@ -73,29 +75,32 @@ fn lasting(node: &Node, name: &str, policy: &str) -> Value {
     pod
 }
 
-/// Ends the machine; `how` is for [`EXT4_IOC_SHUTDOWN`].
+/// Cuts the machine's power. `how` is the argument of [`EXT4_IOC_SHUTDOWN`].
 pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
     node.cluster.host.kill(NAME, Signal::SIGKILL)?;
-    // An agent that has only just begun has none.
+    // An agent that has just started has no cgroups yet.
     let groups = groups(node).unwrap_or_default();
     let disk = std::fs::File::open(node.data()?)?;
     ensure!(node.data()?.join("lost+found").exists(), "this is not the node's own disk");
     // SAFETY: the call reads one word, which outlives it.
-    ensure!(unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0, "the disk goes on");
+    ensure!(
+        unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0,
+        "shutting down the file system failed"
+    );
     drop(disk);
-    end([survivors(node), vec![Pid::from_raw(node.machine()?)]].concat());
+    kill_all([survivors(node), vec![Pid::from_raw(node.machine()?)]].concat());
     std::fs::remove_file(node.path("machine"))?;
-    // With the machine's mounts gone, the kernel shows only what of the path is below its file system's root.
+    // Once the machine's mounts are gone, the kernel shows only the path below the filesystem's root.
     let end_of_path = format!("/{}/disk", node.local.dir.file_name().unwrap_or_default().display());
     let has_it = |device: &PathBuf| {
         std::fs::read_to_string(device.join("loop/backing_file")).is_ok_and(|file| file.contains(&end_of_path))
     };
     wait_until("the disk is let go", || {
-        // One that was only just forked had no name yet.
-        end(survivors(node));
+        // A process that was just forked had no name yet.
+        kill_all(survivors(node));
         Ok(!below(Path::new("/sys/block")).iter().any(has_it))
     })?;
-    // They would have gone with the kernel.
+    // A real power loss would have removed them.
     groups.iter().try_for_each(Cgroup::destroy)?;
     Ok(())
 }
@@ -115,12 +120,12 @@ pub fn power_cuts(node: &Node) -> anyhow::Result<()> {
         node.phase(&once, "Failed")?;
         node.wrote(&once, "ran\n")?;
         node.wrote(&gone, "ran\n")?;
-        nothing_stays(node)?;
+        check_no_leaks(node)?;
     }
     Ok(())
 }
 
-/// The instants are chance; what is asked holds for every one.
+/// The kill times are random, and the checks must hold for any of them.
 pub fn kills(node: &Node) -> anyhow::Result<()> {
     let rounds = std::env::var("SKIFF_KILLS").map_or(Ok(6), |text| text.parse())?;
     let some_time = || std::thread::sleep(Duration::from_micros(rand::random_range(0..40_000)));
@@ -138,7 +143,7 @@ pub fn kills(node: &Node) -> anyhow::Result<()> {
         node.create(&lasting(node, &hit, "Always"))?;
         let uid = node.until(&format!("{PODS}/{hit}"), |_| true)?["metadata"]["uid"].take();
         some_time();
-        end(helpers(node, uid.as_str().context("a uid")?));
+        kill_all(helpers(node, uid.as_str().context("a uid")?));
         wait_until("the pod has outlived its helper", || {
             node.local.run(&["exec", &hit, "--", "true"]).map(|_| instances(node, &hit) == 1)
         })?;
@@ -146,18 +151,18 @@ pub fn kills(node: &Node) -> anyhow::Result<()> {
     for n in 0..rounds {
         node.phase(&format!("stays-{n}"), "Running")?;
         node.wrote(&format!("stays-{n}"), "ran\n")?;
-        wait_until("it is there once", || Ok(instances(node, &format!("stays-{n}")) == 1))?;
+        wait_until("exactly one instance runs", || Ok(instances(node, &format!("stays-{n}")) == 1))?;
         node.wrote(&format!("job-{n}"), "ran\n")?;
     }
 
     node.delete(PODS)?;
     some_time();
     node.cluster.host.restart(NAME)?;
-    nothing_stays(node)
+    check_no_leaks(node)
 }
 
-/// Deletes all pods. Namespaces and mounts go with helpers, addresses with links.
-pub fn nothing_stays(node: &Node) -> anyhow::Result<()> {
+/// Deletes all pods and checks for leaks. Namespaces and mounts disappear with helpers, and addresses with links.
+pub fn check_no_leaks(node: &Node) -> anyhow::Result<()> {
     node.delete(PODS)?;
     let (data, machine) = (node.data()?, node.machine()?);
     wait_until("nothing is left of the pods", || {

@@ -1,7 +1,9 @@
-//! The power is cut at every sync that a new node makes until its first pod has run, and it must go on from what its disk has then. Twice: with nothing but what the
-//! syncs before have kept, and with the journal written, which has names without their contents.
+//! Crash consistency test: simulates power loss at every fsync of a new node until its first pod has run. The node must
+//! recover from its disk. Each cut runs twice: with only synced data, and with the journal flushed, which leaves names
+//! without content.
 //!
-//! The agent runs under a filter by which this same program hears of each sync first (seccomp_unotify(2)), and holds it there for good if that instant is a new one.
+//! The agent runs under a seccomp filter that notifies this binary of each sync (seccomp_unotify(2)). A sync that has
+//! not been tested yet is blocked forever.
 
 use super::{NAME, NODE, Node, survival};
 use crate::local::{block_on, wait_until};
@@ -13,13 +15,13 @@ use std::process::Command;
 
 /// Followed by the test's directory and the agent's command.
 pub const FLAG: &str = "--hold-syncs";
-/// The instants so far, a line each. Without this file or the next the agent just runs.
+/// The syncs tested so far, one per line. Without this file or the next, the agent runs normally.
 pub const SEEN: &str = "syncs";
-/// How many syncs may still pass: all, while it is empty. The one that does not is named in [`HELD`].
+/// How many more syncs may pass, or all if it is empty. The blocked one is named in [`HELD`].
 pub const COUNTDOWN: &str = "countdown";
 pub const HELD: &str = "held";
 
-/// Becomes the agent, or its keeper, if the program was started for that.
+/// Runs as the agent or its supervisor if the binary was started for that.
 pub fn maybe_run() {
     let all: Vec<_> = std::env::args().collect();
     let [_, flag, dir, program, arguments @ ..] = &all[..] else { return };
@@ -30,7 +32,7 @@ pub fn maybe_run() {
     agent.args(arguments);
     assert!(dir.join(SEEN).exists() || dir.join(COUNTDOWN).exists(), "{}", agent.exec());
     let (sender, listener) = std::sync::mpsc::channel();
-    // The filter is this thread's, and its child's.
+    // The filter applies to this thread and its child.
     std::thread::spawn(move || {
         sender.send(filter()).unwrap();
         // SAFETY: one system call without pointers.
@@ -76,32 +78,32 @@ fn hold_a_new_one(listener: i32, dir: &Path) -> anyhow::Result<()> {
         passed.push(file);
         Ok(instants.into_iter().find(|one| !known.contains(one)))
     })?;
-    tell(&dir.join(SEEN), &(known + &new))
+    write_atomically(&dir.join(SEEN), &(known + &new))
 }
 
 fn count_down(listener: i32, dir: &Path) -> anyhow::Result<()> {
     let held =
         pass_until(listener, |file| match fs::read_to_string(dir.join(COUNTDOWN)).unwrap_or_default().parse() {
             Ok(0_u32) => Ok(Some(file)),
-            Ok(left) => tell(&dir.join(COUNTDOWN), &(left - 1).to_string()).map(|()| None),
+            Ok(left) => write_atomically(&dir.join(COUNTDOWN), &(left - 1).to_string()).map(|()| None),
             Err(_) => Ok(None),
         })?;
-    tell(&dir.join(HELD), &held)
+    write_atomically(&dir.join(HELD), &held)
 }
 
-/// The test never reads half of it.
-fn tell(file: &Path, text: &str) -> anyhow::Result<()> {
+/// Writes atomically, so the test never reads partial content.
+fn write_atomically(file: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(file.with_extension("new"), text)?;
     Ok(fs::rename(file.with_extension("new"), file)?)
 }
 
-/// Lets syncs pass until `judge`, who hears what is synced, has something to say of one.
+/// Lets syncs pass until `judge`, which receives the synced path, returns a value.
 fn pass_until(
     listener: i32,
     mut judge: impl FnMut(String) -> anyhow::Result<Option<String>>,
 ) -> anyhow::Result<String> {
     loop {
-        // SAFETY: it is numbers alone, and the kernel wants them zero.
+        // SAFETY: the struct has only integers, and the kernel requires them to be zero.
         let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
         // SAFETY: the request writes one such value.
         if unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_RECV, &mut call) } != 0 {
@@ -109,7 +111,7 @@ fn pass_until(
         }
         let file = format!("/proc/{}/fd/{}", call.pid, call.data.args[0]);
         let path = fs::read_link(&file)?.display().to_string();
-        // Without what differs from one attempt to the next.
+        // Strip the parts that differ between attempts.
         let words: Vec<_> = path
             .split(['/', '.', '-'])
             .skip_while(|word| *word != "data")
@@ -151,5 +153,5 @@ pub(super) fn cut_at_each(node: &Node) -> anyhow::Result<()> {
     [SEEN, "out/early"].into_iter().try_for_each(|file| fs::remove_file(node.path(file)))?;
     node.cluster.host.restart(NAME)?;
     node.wrote("early", "ran\n")?;
-    survival::nothing_stays(node)
+    survival::check_no_leaks(node)
 }

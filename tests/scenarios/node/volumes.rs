@@ -1,4 +1,5 @@
-//! A CSI driver whose one volume is a folder. It runs in the test, so it remembers through a power cut what it was asked for, as storage does.
+//! A mock CSI driver for the node power loss tests, with one directory-backed volume. It runs in the test process, so
+//! its state survives a power cut, like real storage.
 
 use super::Node;
 use crate::local::block_on;
@@ -13,20 +14,20 @@ use tokio::runtime::Runtime;
 use tonic::{Request, Response, Status};
 
 const DRIVER: &str = "folder.test";
-/// Its claim. The volume has a file `word`, which holds this too.
+/// The claim name. The volume has a file `word` with the same text.
 pub const CLAIM: &str = "kept";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 pub struct Driver {
     dir: PathBuf,
-    /// Where it was asked to stage or publish, and not yet to undo that.
+    /// The paths that are currently staged or published.
     pub places: Mutex<BTreeSet<String>>,
 }
 
 impl Driver {
-    /// Runs a script on the node's machine, where `$0` is a place that the agent named.
-    async fn at(&self, place: &str, script: &str) -> Answer<Nothing> {
+    /// Runs a script on the node's machine, with `$0` set to a path from the agent.
+    async fn at(&self, place: &str, script: &str) -> RpcResult<Nothing> {
         let machine = std::fs::read_to_string(self.dir.join("machine.outer"))?;
         let mut shell = tokio::process::Command::new("nsenter");
         shell.args(["--mount", "--target", &machine, "sh", "-ec", script]);
@@ -38,12 +39,12 @@ impl Driver {
         }
     }
 
-    async fn mount(&self, place: &str) -> Answer<Nothing> {
+    async fn mount(&self, place: &str) -> RpcResult<Nothing> {
         self.places.lock().unwrap().insert(place.into());
         self.at(place, r#"[ -e "$0/word" ] || { mkdir -p "$0"; mount --no-mtab --bind "$1" "$0"; }"#).await
     }
 
-    async fn unmount(&self, place: &str) -> Answer<Nothing> {
+    async fn unmount(&self, place: &str) -> RpcResult<Nothing> {
         let done = self.at(place, r#"[ ! -e "$0/word" ] || umount --no-mtab "$0""#).await?;
         self.places.lock().unwrap().remove(place);
         Ok(done)
@@ -52,54 +53,57 @@ impl Driver {
 
 #[tonic::async_trait]
 impl Identity for Driver {
-    async fn get_plugin_info(&self, _: Request<Nothing>) -> Answer<GetPluginInfoResponse> {
+    async fn get_plugin_info(&self, _: Request<Nothing>) -> RpcResult<GetPluginInfoResponse> {
         Ok(GetPluginInfoResponse { name: DRIVER.into() }.into())
     }
 
-    async fn get_plugin_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
+    async fn get_plugin_capabilities(&self, _: Request<Nothing>) -> RpcResult<Capabilities> {
         Ok(Capabilities::default().into())
     }
 }
 
 #[tonic::async_trait]
 impl node_server::Node for Driver {
-    /// It stages.
-    async fn node_get_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
+    /// It supports staging.
+    async fn node_get_capabilities(&self, _: Request<Nothing>) -> RpcResult<Capabilities> {
         Ok(Capabilities { capabilities: vec![Capability { rpc: Some(Numbered { number: 1 }) }] }.into())
     }
 
-    async fn node_get_info(&self, _: Request<Nothing>) -> Answer<NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<Nothing>) -> RpcResult<NodeGetInfoResponse> {
         Ok(NodeGetInfoResponse { node_id: super::NAME.into(), ..Default::default() }.into())
     }
 
-    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> Answer<Nothing> {
+    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> RpcResult<Nothing> {
         self.mount(&request.get_ref().staging_target_path).await
     }
 
-    async fn node_unstage_volume(&self, request: Request<NodeUnstageVolumeRequest>) -> Answer<Nothing> {
+    async fn node_unstage_volume(&self, request: Request<NodeUnstageVolumeRequest>) -> RpcResult<Nothing> {
         self.unmount(&request.get_ref().staging_target_path).await
     }
 
-    async fn node_publish_volume(&self, request: Request<NodePublishVolumeRequest>) -> Answer<Nothing> {
-        // An agent that believes its records after a boot would leave out staging.
+    async fn node_publish_volume(&self, request: Request<NodePublishVolumeRequest>) -> RpcResult<Nothing> {
+        // An agent that trusted its records after a reboot would skip staging.
         self.at(&request.get_ref().staging_target_path, r#"ls "$0/word""#).await?;
         self.mount(&request.get_ref().target_path).await
     }
 
-    async fn node_unpublish_volume(&self, request: Request<NodeUnpublishVolumeRequest>) -> Answer<Nothing> {
+    async fn node_unpublish_volume(&self, request: Request<NodeUnpublishVolumeRequest>) -> RpcResult<Nothing> {
         self.unmount(&request.get_ref().target_path).await
     }
 
-    async fn node_get_volume_stats(&self, _: Request<NodeGetVolumeStatsRequest>) -> Answer<NodeGetVolumeStatsResponse> {
+    async fn node_get_volume_stats(
+        &self,
+        _: Request<NodeGetVolumeStatsRequest>,
+    ) -> RpcResult<NodeGetVolumeStatsResponse> {
         Err(Status::unimplemented("it is not among its capabilities"))
     }
 
-    async fn node_expand_volume(&self, _: Request<NodeExpandVolumeRequest>) -> Answer<Nothing> {
+    async fn node_expand_volume(&self, _: Request<NodeExpandVolumeRequest>) -> RpcResult<Nothing> {
         Err(Status::unimplemented("it is not among its capabilities"))
     }
 }
 
-/// It listens in the folder `sockets`, and runs until the runtime is dropped.
+/// Listens in the directory `sockets` until the runtime is dropped.
 pub fn start(node: &Node) -> anyhow::Result<(Runtime, Arc<Driver>)> {
     std::fs::create_dir(node.path(CLAIM))?;
     node.local.file(&format!("{CLAIM}/word"), CLAIM)?;

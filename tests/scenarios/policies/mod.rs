@@ -1,10 +1,11 @@
-//! NetworkPolicies, as pods feel them: who reaches whom, on which ports, before and under each policy, compared with what the documentation says ([`oracle`]).
+//! End-to-end NetworkPolicy tests: the pod connectivity matrix under each policy, compared with the documented
+//! semantics ([`oracle`]).
 
 mod oracle;
 mod world;
 
 use crate::busybox;
-use crate::local::{Local, PATIENCE, block_on, until};
+use crate::local::{Local, TIMEOUT, block_on, until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use oracle::Policy;
@@ -14,7 +15,7 @@ use skiff_client::Api;
 use std::time::{Duration, Instant};
 use world::World;
 
-/// Policies that hold together, with what they are meant to do.
+/// Sets of policies, each with a description.
 fn cases(world: &World) -> Vec<(&'static str, Vec<Policy>)> {
     let ingress = |rules: Value| json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
     let egress = |rules: Value| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
@@ -23,8 +24,8 @@ fn cases(world: &World) -> Vec<(&'static str, Vec<Policy>)> {
     let ip = |namespace: &str, name: &str| format!("{}/32", world.pod(namespace, name).ip);
     let some = json!([{"podSelector": pod("b")}]);
     vec![
-        ("nothing comes in", vec![("x", ingress(json!([])))]),
-        ("everything comes in", vec![("x", ingress(json!([{}])))]),
+        ("deny all ingress", vec![("x", ingress(json!([])))]),
+        ("allow all ingress", vec![("x", ingress(json!([{}])))]),
         ("from the same namespace", vec![("x", ingress(json!([{"from": [{"podSelector": {}}]}])))]),
         ("from another namespace", vec![("x", ingress(json!([{"from": [{"namespaceSelector": namespace("y")}]}])))]),
         (
@@ -61,7 +62,7 @@ fn cases(world: &World) -> Vec<(&'static str, Vec<Policy>)> {
                 ("x", json!({"podSelector": pod("c"), "policyTypes": ["Ingress"], "ingress": [{}]})),
             ],
         ),
-        ("nothing goes out", vec![("y", egress(json!([])))]),
+        ("deny all egress", vec![("y", egress(json!([])))]),
         (
             "out to the port that others call main",
             vec![("y", egress(json!([{"to": [{"namespaceSelector": {}}], "ports": [{"port": "main"}]}])))],
@@ -71,7 +72,7 @@ fn cases(world: &World) -> Vec<(&'static str, Vec<Policy>)> {
             vec![("y", egress(json!([{"to": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": [ip("x", "a")]}}]}])))],
         ),
         (
-            "both ends have a say",
+            "both egress and ingress policies apply",
             vec![
                 (
                     "x",
@@ -83,18 +84,18 @@ fn cases(world: &World) -> Vec<(&'static str, Vec<Policy>)> {
     ]
 }
 
-/// Who reaches whom, under one policy after the other; then labels change.
+/// Checks the connectivity matrix under each policy set, and then after label changes.
 pub fn matrix(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
     let cluster = local.cluster()?;
     block_on(async {
         let mut world = World::start(&cluster.api).await?;
-        world.becomes_as(&[]).await.context("before any policy")?;
+        world.wait_for_matrix(&[]).await.context("before any policy")?;
         for (what, policies) in cases(&world) {
             let paths = add(&cluster.api, &policies).await?;
-            world.becomes_as(&policies).await.context(what)?;
+            world.wait_for_matrix(&policies).await.context(what)?;
             remove(&cluster.api, &paths).await?;
-            world.becomes_as(&[]).await.with_context(|| format!("after: {what}"))?;
+            world.wait_for_matrix(&[]).await.with_context(|| format!("after: {what}"))?;
         }
         let peers = json!([{"from": [{"namespaceSelector": {"matchLabels": {"ns": "y"}}, "podSelector": {"matchLabels": {"pod": "a"}}}]}]);
         let policies = [(
@@ -102,7 +103,7 @@ pub fn matrix(local: &Local) -> anyhow::Result<()> {
             json!({"podSelector": {"matchLabels": {"pod": "a"}}, "policyTypes": ["Ingress"], "ingress": peers}),
         )];
         let paths = add(&cluster.api, &policies).await?;
-        world.becomes_as(&policies).await?;
+        world.wait_for_matrix(&policies).await?;
         for (namespace, pod, label, value) in [
             ("y", "b", "pod", "a"),
             ("x", "b", "pod", "a"),
@@ -111,7 +112,7 @@ pub fn matrix(local: &Local) -> anyhow::Result<()> {
             ("z", "", "ns", "y"),
         ] {
             world.label(&cluster.api, namespace, pod, label, value).await?;
-            world.becomes_as(&policies).await.with_context(|| format!("{namespace}/{pod} has {label}={value}"))?;
+            world.wait_for_matrix(&policies).await.with_context(|| format!("{namespace}/{pod} has {label}={value}"))?;
         }
         trace(local)?;
         remove(&cluster.api, &paths).await?;
@@ -119,7 +120,7 @@ pub fn matrix(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// What decides is told: of others, only `z/a` may reach the pod `x/b` here.
+/// The trace names the deciding policy. Here only `z/a` may reach `x/b` from other pods.
 fn trace(local: &Local) -> anyhow::Result<()> {
     for (from, to, passes, part) in [
         ("z/a", "x/b", true, "into x/b: allowed by p-"),
@@ -139,7 +140,7 @@ fn trace(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Through a Service's address, while an agent dies and comes back, and for a pod that has only just begun.
+/// Policies apply through a Service address, during an agent restart, and to a pod that has just started.
 pub fn always(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
     let cluster = local.cluster()?;
@@ -150,45 +151,47 @@ pub fn always(local: &Local) -> anyhow::Result<()> {
         let made = api.post("/api/v1/namespaces/x/services", &service).await?;
         let address = (made["spec"]["clusterIP"].as_str().context("a cluster IP")?.parse()?, 80);
         let through = |from: &'static str| world.pod(from, "b").reaches(address);
-        until("the service answers everybody", || async { Ok(through("x").await? && through("y").await?) }).await?;
+        until("the Service responds to all clients", || async { Ok(through("x").await? && through("y").await?) })
+            .await?;
         let own = json!([{"from": [{"podSelector": {}}]}]);
         let policies = [("x", json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": own}))];
         let paths = add(api, &policies).await?;
-        until("it answers its own namespace", || async { Ok(through("x").await? && !through("y").await?) }).await?;
-        world.becomes_as(&policies).await?;
+        until("it responds only to its namespace", || async { Ok(through("x").await? && !through("y").await?) })
+            .await?;
+        world.wait_for_matrix(&policies).await?;
 
         for node in ["a1", "a2"] {
             cluster.host.kill(node, Signal::SIGKILL)?;
             cluster.host.restart(node)?;
             let begun = Instant::now();
             let mut ready = false;
-            // Some more looks after the agent is back: its first word to the kernel comes late.
+            // Keep probing after the agent is back, because its first kernel update comes late.
             while !ready || begun.elapsed() < Duration::from_secs(3) {
                 ensure!(
                     !through("y").await?,
-                    "the door was open {} ms after the agent began",
+                    "denied traffic passed {} ms after the agent started",
                     begun.elapsed().as_millis()
                 );
                 ensure!(
                     through("x").await?,
-                    "who may come was held up {} ms after it began",
+                    "allowed traffic was blocked {} ms after the agent started",
                     begun.elapsed().as_millis()
                 );
                 ready = is_ready(&api.get(&format!("/api/v1/nodes/{node}")).await?);
-                ensure!(begun.elapsed() < PATIENCE, "{node} does not come back");
+                ensure!(begun.elapsed() < TIMEOUT, "{node} does not come back");
             }
         }
-        world.becomes_as(&policies).await.context("after agents were restarted")?;
+        world.wait_for_matrix(&policies).await.context("after agents were restarted")?;
         remove(api, &paths).await?;
-        world.becomes_as(&[]).await.context("agents that were restarted follow")?;
-        newborn(api, &world).await?;
-        soon(api, &world).await?;
+        world.wait_for_matrix(&[]).await.context("agents that were restarted follow")?;
+        new_pod(api, &world).await?;
+        enforcement_latency(api, &world).await?;
         world.end(api).await
     })
 }
 
-/// How long after its writer's answer a policy holds.
-async fn soon(api: &Api, world: &World) -> anyhow::Result<()> {
+/// Measures the time from a policy's write to its enforcement.
+async fn enforcement_latency(api: &Api, world: &World) -> anyhow::Result<()> {
     let (from, to) = (world.pod("y", "b"), (world.pod("x", "a").ip, 80));
     let mut after_ms = Vec::new();
     for _ in 0..10 {
@@ -210,9 +213,10 @@ async fn soon(api: &Api, world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pod that sends from its first moment on. Without a policy it is heard, under one that lets nothing out it never is.
-async fn newborn(api: &Api, world: &World) -> anyhow::Result<()> {
-    let ear = world.pod("y", "a").listen()?;
+/// A pod that sends from its first moment. Its packets arrive without a policy, and never under a deny-all egress
+/// policy.
+async fn new_pod(api: &Api, world: &World) -> anyhow::Result<()> {
+    let sniffer = world.pod("y", "a").listen()?;
     let to = world.pod("y", "a").ip;
     let script = format!(
         "for n in 1 2 3 4 5 6 7 8 9; do nc -w 1 {to} 80 </dev/null & ping -c 1 -W 1 {to} & nslookup -timeout=1 x {to} & done; wait; touch /tmp/done; sleep 100000"
@@ -227,15 +231,19 @@ async fn newborn(api: &Api, world: &World) -> anyhow::Result<()> {
         let pod = json!({"metadata": {"name": name}, "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]}});
         api.post("/api/v1/namespaces/x/pods", &pod).await?;
         let path = format!("/api/v1/namespaces/x/pods/{name}");
-        until("it has sent what it had", || async { Ok(is_ready(&api.get(&path).await?)) }).await?;
+        until("the pod has sent its packets", || async { Ok(is_ready(&api.get(&path).await?)) }).await?;
         let ip = api.get(&path).await?["status"]["podIP"].as_str().context("an address")?.parse()?;
-        ensure!(ear.has_heard(ip)? == heard, "the pod {name} ({ip}) was{} heard", if heard { " not" } else { "" });
+        ensure!(
+            sniffer.has_received(ip)? == heard,
+            "traffic from pod {name} ({ip}) was{} received",
+            if heard { " not" } else { "" }
+        );
         remove(api, &paths).await?;
     }
     Ok(())
 }
 
-/// A thousand policies in a namespace, and selectors that match everything: what they say together holds, and a change is followed.
+/// With 1,000 policies in a namespace and match-all selectors, the combined result is enforced and follows changes.
 pub fn many(local: &Local) -> anyhow::Result<()> {
     busybox::image(local)?;
     let cluster = local.cluster()?;
@@ -251,7 +259,7 @@ pub fn many(local: &Local) -> anyhow::Result<()> {
         let begun = Instant::now();
         add(&cluster.api, &policies).await?;
         let written = begun.elapsed();
-        world.becomes_as(&policies).await?;
+        world.wait_for_matrix(&policies).await?;
         let held = begun.elapsed() - written;
         println!("1,000 policies were written in {} ms, and held {} ms later", written.as_millis(), held.as_millis());
         let last = [(
@@ -260,12 +268,12 @@ pub fn many(local: &Local) -> anyhow::Result<()> {
         )];
         add(&cluster.api, &last).await?;
         policies.extend(last);
-        world.becomes_as(&policies).await.context("one more")?;
+        world.wait_for_matrix(&policies).await.context("one more")?;
         world.end(&cluster.api).await
     })
 }
 
-/// Writes policies; where they are.
+/// Creates policies and returns their paths.
 async fn add(api: &Api, policies: &[Policy]) -> anyhow::Result<Vec<String>> {
     let mut paths = Vec::new();
     for (namespace, spec) in policies {

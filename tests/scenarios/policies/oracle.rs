@@ -1,4 +1,5 @@
-//! What Kubernetes' documentation says of NetworkPolicies, written down once more, as directly as it can be: it shares nothing with what enforces them.
+//! A direct reference implementation of NetworkPolicy semantics from the Kubernetes documentation. It shares no code
+//! with the enforcement.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -7,13 +8,13 @@ use std::net::Ipv4Addr;
 /// The namespace, and the spec.
 pub type Policy = (&'static str, Value);
 
-/// A pod, as far as policies go by it.
+/// The policy-relevant fields of a pod.
 pub struct Facts<'a> {
     pub namespace: &'a str,
     pub namespace_labels: &'a BTreeMap<String, String>,
     pub labels: &'a BTreeMap<String, String>,
     pub ip: Ipv4Addr,
-    /// The number of the TCP port that it calls `main`.
+    /// The TCP port that it names `main`.
     pub main: u16,
 }
 

@@ -1,8 +1,9 @@
-//! Three namespaces with three pods each, on two nodes, and who of them reaches whom. Pods only sleep: the sockets are the test's own, inside the pods' networks.
+//! The NetworkPolicy fixture: three namespaces with three pods each on two nodes, and connectivity probes. The pods
+//! only sleep, and the test opens sockets inside their network namespaces.
 
 use super::oracle::{Facts, Policy, passes};
 use crate::busybox;
-use crate::local::{PATIENCE, until};
+use crate::local::{TIMEOUT, until};
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 use nix::sched::{CloneFlags, setns};
@@ -18,12 +19,12 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
-/// Where each pod runs, and which port it calls `main`.
+/// Each pod's node, and the port that it names `main`.
 const PODS: [(&str, &str, u16); 3] = [("a", "a1", 80), ("b", "a2", 81), ("c", "a1", 80)];
 const PORTS: [u16; 2] = [80, 81];
 const PROTOCOLS: [&str; 2] = ["TCP", "UDP"];
-/// What is dropped is not answered, what passes is within a millisecond or some.
-const UNANSWERED: Duration = Duration::from_millis(400);
+/// Probe timeout. Dropped packets get no response, and allowed ones get it within milliseconds.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 type Labels = BTreeMap<String, String>;
 
@@ -41,15 +42,15 @@ pub struct Pod {
     network: File,
 }
 
-/// Hears every packet that comes to a pod.
-pub struct Ear(OwnedFd);
+/// Captures every packet that arrives at a pod.
+pub struct Sniffer(OwnedFd);
 
 fn label(key: &str, value: &str) -> Labels {
     Labels::from([(key.to_owned(), value.to_owned())])
 }
 
 impl World {
-    /// Makes the namespaces and pods, and has them listen.
+    /// Creates the namespaces and pods, and starts their listeners.
     pub async fn start(api: &Api) -> anyhow::Result<World> {
         let mut world = World { namespaces: BTreeMap::new(), pods: Vec::new() };
         for namespace in NAMESPACES {
@@ -83,7 +84,7 @@ impl World {
         self.pods.iter().find(|pod| (pod.namespace, pod.name) == (namespace, name)).expect("one of the nine")
     }
 
-    /// Gives a pod (or, without a name, a namespace) another label.
+    /// Sets a label on a pod, or on the namespace if the pod name is empty.
     pub async fn label(&mut self, api: &Api, namespace: &str, pod: &str, key: &str, value: &str) -> anyhow::Result<()> {
         let path = match pod {
             "" => format!("/api/v1/namespaces/{namespace}"),
@@ -96,12 +97,12 @@ impl World {
                 self.pods.iter_mut().find(|p| (p.namespace, p.name) == (namespace, name)).map(|pod| &mut pod.labels)
             }
         };
-        labels.context("what was labelled")?.insert(key.to_owned(), value.to_owned());
+        labels.context("the object's labels")?.insert(key.to_owned(), value.to_owned());
         Ok(())
     }
 
-    /// Looks until pods reach each other as these policies say, and no others do.
-    pub async fn becomes_as(&self, policies: &[Policy]) -> anyhow::Result<()> {
+    /// Polls until connectivity matches these policies exactly.
+    pub async fn wait_for_matrix(&self, policies: &[Policy]) -> anyhow::Result<()> {
         let facts: Vec<Facts<'_>> = self.pods.iter().map(|pod| self.facts(pod)).collect();
         let tries = || (0..self.pods.len()).flat_map(|from| (0..self.pods.len()).map(move |to| (from, to)));
         let tries = || tries().flat_map(|pair| PORTS.map(|port| (pair, port)));
@@ -119,7 +120,7 @@ impl World {
             if seen == expect {
                 return Ok(());
             }
-            if begun.elapsed() > PATIENCE / 2 {
+            if begun.elapsed() > TIMEOUT / 2 {
                 let wrong = tries().zip(seen.iter().zip(&expect)).filter(|(_, (seen, expect))| seen != expect);
                 let wrong = wrong.map(|(((from, to), port, protocol), (seen, _))| {
                     let verb = if *seen { "reaches" } else { "does not reach" };
@@ -135,7 +136,7 @@ impl World {
         Facts { namespace: pod.namespace, namespace_labels, labels: &pod.labels, ip: pod.ip, main: pod.main }
     }
 
-    /// Takes everything away.
+    /// Deletes everything.
     pub async fn end(self, api: &Api) -> anyhow::Result<()> {
         for namespace in NAMESPACES {
             api.delete(&format!("/api/v1/namespaces/{namespace}"), &json!({})).await?;
@@ -157,7 +158,7 @@ impl std::fmt::Display for Pod {
 }
 
 impl Pod {
-    /// Does something in the pod's network: a socket stays where it was made.
+    /// Runs `work` in the pod's network namespace. Sockets stay in the namespace where they were created.
     fn inside<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         std::thread::scope(|threads| {
             let inside = threads.spawn(|| {
@@ -168,7 +169,7 @@ impl Pod {
         })
     }
 
-    /// Answers on all ports for as long as the runtime lives.
+    /// Serves all ports for the life of the runtime.
     fn serve(&self) -> anyhow::Result<()> {
         for port in PORTS {
             let at = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -187,48 +188,48 @@ impl Pod {
         Ok(())
     }
 
-    /// Whether somebody takes its connections.
+    /// Whether its TCP connection is accepted.
     pub async fn reaches(&self, to: (Ipv4Addr, u16)) -> anyhow::Result<bool> {
         let socket = self.inside(|| Ok(TcpSocket::new_v4()?))?;
-        Ok(tokio::time::timeout(UNANSWERED, socket.connect(to.into())).await.is_ok_and(|done| done.is_ok()))
+        Ok(tokio::time::timeout(PROBE_TIMEOUT, socket.connect(to.into())).await.is_ok_and(|done| done.is_ok()))
     }
 
     async fn is_echoed(&self, to: (Ipv4Addr, u16)) -> anyhow::Result<bool> {
         let socket = self.inside(|| Ok(std::net::UdpSocket::bind("0.0.0.0:0")?))?;
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket)?;
-        // Opening the other probes' sockets blocks this thread, and with it the echo. That must not count as silence.
+        // Opening the other probes' sockets blocks this thread and so the echo. That must not count as a drop.
         tokio::task::yield_now().await;
         let echo = async {
             socket.send_to(b"x", to).await?;
             socket.recv_from(&mut [0; 8]).await
         };
-        Ok(tokio::time::timeout(UNANSWERED, echo).await.is_ok_and(|done| done.is_ok()))
+        Ok(tokio::time::timeout(PROBE_TIMEOUT, echo).await.is_ok_and(|done| done.is_ok()))
     }
 
-    /// Begins to hear what comes.
-    pub fn listen(&self) -> anyhow::Result<Ear> {
+    /// Starts capturing packets.
+    pub fn listen(&self) -> anyhow::Result<Sniffer> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        // Packets without their frames, so that each begins with its IP header.
-        self.inside(|| Ok(Ear(socket(AddressFamily::Packet, SockType::Datagram, flags, SockProtocol::EthAll)?)))
+        // Strip link-layer headers, so each packet starts with its IP header.
+        self.inside(|| Ok(Sniffer(socket(AddressFamily::Packet, SockType::Datagram, flags, SockProtocol::EthAll)?)))
     }
 }
 
-impl Ear {
-    /// Whether anything came from this address since the last question.
-    pub fn has_heard(&self, from: Ipv4Addr) -> anyhow::Result<bool> {
-        let (mut heard, mut packet) = (false, [0; 64]);
+impl Sniffer {
+    /// Whether a packet arrived from this address since the last call.
+    pub fn has_received(&self, from: Ipv4Addr) -> anyhow::Result<bool> {
+        let (mut received, mut packet) = (false, [0; 64]);
         loop {
             match recv(self.0.as_raw_fd(), &mut packet, MsgFlags::empty()) {
-                Ok(length) => heard |= length >= 20 && packet[12..16] == from.octets(),
-                Err(nix::Error::EAGAIN) => return Ok(heard),
+                Ok(length) => received |= length >= 20 && packet[12..16] == from.octets(),
+                Err(nix::Error::EAGAIN) => return Ok(received),
                 Err(error) => return Err(error).context("listening in a pod's network"),
             }
         }
     }
 }
 
-/// The network of the process that has this in its environment.
+/// The network namespace of the process with this text in its environment.
 fn network(needle: &str) -> anyhow::Result<File> {
     let ids = std::fs::read_dir("/proc")?.flatten();
     let mut ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

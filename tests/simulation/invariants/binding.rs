@@ -1,6 +1,9 @@
-//! Where a pod may run: looked at when it is bound, by what the store holds in that moment; and, for one that waits, whether it has to.
+//! Scheduling invariants. Each binding is checked against the store's state at that moment, and a pending pod must
+//! really be unschedulable.
 
-use super::facts::{apart_from, app, bears, bound_to, cpu_millis, host_port, is_living, is_spread, only_on, zone};
+use super::accessors::{
+    anti_affinity_app, app, bound_to, cpu_millis, host_port, is_active, is_spread, required_node, tolerates, zone,
+};
 use super::{
     ANTI_AFFINITY, BOUND_ONCE, CAPACITY, PLAN_MS, PORTS, REACHED, REFUSED, SELECTOR, SPREAD, Violation, claims,
 };
@@ -9,39 +12,40 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::BTreeMap;
 
-/// When something changed that decisions under way do not know yet.
+/// The times of changes that in-flight decisions may not have seen.
 #[derive(Default)]
 pub struct Bindings {
-    /// By name of the node.
+    /// By node name.
     nodes_ms: BTreeMap<String, i64>,
-    /// By namespace and app: its pods became others, and not by a binding.
+    /// By namespace and app: when its pods last changed other than by a binding.
     other_ms: BTreeMap<(String, String), i64>,
-    /// Pods that are spread, and when they were bound: decisions are written in any order, so that they are looked at when all are.
+    /// Spread pods and their binding times. Decisions are written in any order, so they are checked once all are
+    /// written.
     spread_ms: BTreeMap<(String, String), (i64, Key)>,
 }
 
-/// A pod on a node, or as if it were there.
-struct Place<'v> {
+/// An actual or hypothetical placement of a pod on a node.
+struct Placement<'v> {
     view: &'v View,
     key: &'v Key,
     pod: &'v Pod,
     node: &'v Node,
-    /// The others.
+    /// The other pods on the node.
     there: Vec<(&'v Key, &'v Pod)>,
 }
 
-impl<'v> Place<'v> {
-    fn new(view: &'v View, key: &'v Key, pod: &'v Pod, node: &'v Node) -> Place<'v> {
+impl<'v> Placement<'v> {
+    fn new(view: &'v View, key: &'v Key, pod: &'v Pod, node: &'v Node) -> Placement<'v> {
         let name = node.metadata.name.as_deref();
         let all = view.pods.iter().map(|(key, pod)| (key, &**pod));
         let there = all.filter(|(other, pod)| *other != key && bound_to(pod) == name && !pod.is_finished()).collect();
-        Place { view, key, pod, node, there }
+        Placement { view, key, pod, node, there }
     }
 
-    /// What it says against the place, where that is certain.
-    fn against(&self) -> Option<Violation> {
+    /// A definite violation by this placement, if any.
+    fn violation(&self) -> Option<Violation> {
         let by_others = || self.apart().or_else(|| self.ports());
-        self.room().or_else(|| self.selector()).or_else(by_others).or_else(|| self.volumes())
+        self.capacity().or_else(|| self.selector()).or_else(by_others).or_else(|| self.volumes())
     }
 
     fn no(&self, invariant: &'static str, why: String) -> Option<Violation> {
@@ -49,14 +53,14 @@ impl<'v> Place<'v> {
         Some(Violation::new(invariant, format!("{} on {node}: {why}", self.key)))
     }
 
-    fn room(&self) -> Option<Violation> {
+    fn capacity(&self) -> Option<Violation> {
         let sum = cpu_millis(self.pod) + self.there.iter().map(|(_, pod)| cpu_millis(pod)).sum::<i64>();
         let count = self.there.len() as i64 + 1;
         (sum > CPU_MILLIS || count > PODS_MAX).then(|| self.no(CAPACITY, format!("{sum}m, {count} pods")))?
     }
 
     fn selector(&self) -> Option<Violation> {
-        if let Some(only) = only_on(self.pod).filter(|only| Some(*only) != self.node.metadata.name.as_deref()) {
+        if let Some(only) = required_node(self.pod).filter(|only| Some(*only) != self.node.metadata.name.as_deref()) {
             return self.no(SELECTOR, format!("it is for {only}"));
         }
         let labels = self.node.metadata.labels.as_ref();
@@ -66,11 +70,11 @@ impl<'v> Place<'v> {
     }
 
     fn apart(&self) -> Option<Violation> {
-        let keeps_away = |one: &Pod, other: &Pod| apart_from(one) == Some(app(other));
+        let keeps_away = |one: &Pod, other: &Pod| anti_affinity_app(one) == Some(app(other));
         let (other, _) = self.there.iter().find(|(key, pod)| {
             key.namespace == self.key.namespace && (keeps_away(pod, self.pod) || keeps_away(self.pod, pod))
         })?;
-        self.no(ANTI_AFFINITY, format!("{other} is there"))
+        self.no(ANTI_AFFINITY, format!("{other} is already there"))
     }
 
     fn ports(&self) -> Option<Violation> {
@@ -84,10 +88,10 @@ impl<'v> Place<'v> {
         self.no(REACHED, format!("its volume {volume} is elsewhere"))
     }
 
-    /// The node takes nobody, or not this one.
-    fn refused(&self) -> Option<Violation> {
+    /// The node is cordoned, or has a taint that the pod does not tolerate.
+    fn repelled(&self) -> Option<Violation> {
         let spec = self.node.spec.as_ref()?;
-        let bears = |taint: &&Taint| self.pod.spec.tolerations.iter().any(|t| bears(t, taint));
+        let bears = |taint: &&Taint| self.pod.spec.tolerations.iter().any(|t| tolerates(t, taint));
         let is_cordon = |key: &Option<String>| key.as_deref() == Some("node.kubernetes.io/unschedulable");
         let taints = spec.taints.iter().flatten().filter(|t| t.effect != "PreferNoSchedule");
         let taint = taints.into_iter().find(|t| !bears(t)).map(|t| t.key.clone());
@@ -96,16 +100,16 @@ impl<'v> Place<'v> {
         self.no(REFUSED, taint.or(cordon)?)
     }
 
-    /// Pods of an app that are spread differ by one between the zones where they may be.
+    /// The skew of a spread app across its eligible zones is at most one.
     fn spread(&self) -> Option<Violation> {
         if !is_spread(self.pod) {
             return None;
         }
-        let may = |node: &&Node| Place::new(self.view, self.key, self.pod, node).selector().is_none();
+        let may = |node: &&Node| Placement::new(self.view, self.key, self.pod, node).selector().is_none();
         let mut zones: BTreeMap<&str, i32> =
             self.view.nodes.values().map(|n| &**n).filter(may).map(|n| (zone(n), 0)).collect();
         let there = self.view.pods.namespace(&self.key.namespace).filter(|(key, _)| *key != self.key);
-        let counts = there.filter(|(_, pod)| is_living(pod) && app(pod) == app(self.pod));
+        let counts = there.filter(|(_, pod)| is_active(pod) && app(pod) == app(self.pod));
         for node in counts.filter_map(|(_, pod)| self.view.nodes.get(&Key::new("", bound_to(pod)?))) {
             zones.entry(zone(node)).and_modify(|count| *count += 1);
         }
@@ -127,8 +131,8 @@ impl Bindings {
         let key = &change.key;
         let (old, new) = (before.pods.get(key), after.pods.get(key));
         for (one, other) in [(old, new), (new, old)] {
-            if let (Some(one), Some(_)) = (one.filter(|p| is_living(p)), old)
-                && other.is_none_or(|other| !is_living(other) || app(other) != app(one))
+            if let (Some(one), Some(_)) = (one.filter(|p| is_active(p)), old)
+                && other.is_none_or(|other| !is_active(other) || app(other) != app(one))
             {
                 self.other_ms.insert((key.namespace.clone(), app(one).to_owned()), now_ms);
             }
@@ -141,20 +145,20 @@ impl Bindings {
             }
             return Ok(());
         }
-        // A node may go while a pod is on its way there.
+        // A node may be deleted while a binding to it is in flight.
         let Some(node) = after.nodes.get(&Key::new("", name)) else { return Ok(()) };
-        let place = Place::new(after, key, new, node);
+        let place = Placement::new(after, key, new, node);
         let is_old = |at: Option<&i64>| at.is_none_or(|at| now_ms - at > PLAN_MS);
         let known = is_old(self.nodes_ms.get(name));
         if is_spread(new) {
             self.spread_ms.insert((key.namespace.clone(), app(new).to_owned()), (now_ms, key.clone()));
         }
         let even = is_old(self.other_ms.get(&(key.namespace.clone(), app(new).to_owned())));
-        let against = place.against().filter(|v| even || v.invariant != ANTI_AFFINITY);
-        against.or_else(|| place.refused().filter(|_| known)).map_or(Ok(()), Err)
+        let violation = place.violation().filter(|v| even || v.invariant != ANTI_AFFINITY);
+        violation.or_else(|| place.repelled().filter(|_| known)).map_or(Ok(()), Err)
     }
 
-    /// Looks at pods that were bound a while ago, the last of their app, if nothing but bindings has happened to its pods since long before that.
+    /// Checks each app's last bound pod after a delay, if only bindings have changed its pods since well before that.
     pub fn between_plans(&mut self, view: &View, now_ms: i64) -> Result<(), Violation> {
         let due = self.spread_ms.iter().filter(|(_, (at, _))| now_ms - at > PLAN_MS).map(|(app, _)| app.clone());
         for app in due.collect::<Vec<_>>() {
@@ -164,20 +168,20 @@ impl Bindings {
             let Some(pod) = view.pods.get(&key).filter(|_| even) else { continue };
             let node = bound_to(pod).and_then(|name| view.nodes.get(&Key::new("", name)));
             let Some(node) = node else { continue };
-            Place::new(view, &key, pod, node).spread().map_or(Ok(()), Err)?;
+            Placement::new(view, &key, pod, node).spread().map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 }
 
-/// A node that would take a pod that waits.
+/// A node that would accept a pending pod.
 pub fn free_for(view: &View, key: &Key, pod: &Pod) -> Option<String> {
     if claims::are_missing(view, pod) {
         return None;
     }
     let fits = |node: &&Node| {
-        let place = Place::new(view, key, pod, node);
-        place.against().or_else(|| place.refused()).or_else(|| place.spread()).is_none()
+        let place = Placement::new(view, key, pod, node);
+        place.violation().or_else(|| place.repelled()).or_else(|| place.spread()).is_none()
     };
     view.nodes.values().map(|n| &**n).find(fits).and_then(|n| n.metadata.name.clone())
 }

@@ -1,6 +1,6 @@
-//! Claims and volumes: each claim has one volume and each volume one claim, nobody takes away what is used, and pods are where their data are.
+//! Storage invariants: PVCs and PVs bind one to one, nothing in use is deleted, and pods run where their data is.
 
-use super::facts::{bound_to, is_living};
+use super::accessors::{bound_to, is_active};
 use super::{DATA, ONE_VOLUME, PLAN_MS, REACHED, USED, Violation};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::fencing::only_node;
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Claims {
-    /// By uid of a pod: since when it has its node.
+    /// Each pod's binding time, by UID.
     bound_ms: BTreeMap<String, i64>,
 }
 
-/// The uid of the claim that has a volume.
+/// The UID of a volume's claim.
 fn taken_by(volume: &PersistentVolume) -> Option<&str> {
     volume.spec.as_ref()?.claim_ref.as_ref()?.uid.as_deref()
 }
@@ -37,12 +37,12 @@ impl Claims {
                 return Err(Violation::new(ONE_VOLUME, format!("{key} and {other} have {volume}")));
             }
         }
-        // One that came in this moment may not be known to who lets the claim go.
+        // The controller that releases the claim may not have seen a pod that was just bound.
         let is_known = |pod: &Pod| self.bound_ms.get(&pod.identity.uid).is_some_and(|since| now_ms - since > PLAN_MS);
-        let uses = |pod: &Pod| is_living(pod) && pod.claims.iter().any(|claim| **claim == *key.name);
+        let uses = |pod: &Pod| is_active(pod) && pod.claims.iter().any(|claim| **claim == *key.name);
         let mut pods = after.pods.namespace(&key.namespace).filter(|_| change.gone);
         match pods.find(|(_, pod)| uses(pod) && is_known(pod)) {
-            Some((pod, _)) => Err(Violation::new(USED, format!("{key} went while {pod} uses it"))),
+            Some((pod, _)) => Err(Violation::new(USED, format!("{key} was deleted while {pod} uses it"))),
             None => Ok(()),
         }
     }
@@ -63,10 +63,12 @@ pub fn volume(before: &View, after: &View, key: &Key) -> Result<(), Violation> {
 
 fn has_no_claim(view: &View, volume: &Key, claim: &str) -> Result<(), Violation> {
     let claim = view.identity(claim);
-    claim.map_or(Ok(()), |claim| Err(Violation::new(DATA, format!("{volume} went, {} is still there", claim.key))))
+    claim.map_or(Ok(()), |claim| {
+        Err(Violation::new(DATA, format!("{volume} was deleted, but {} still exists", claim.key)))
+    })
 }
 
-/// A node removes the data of a volume: nobody has a claim to them any more.
+/// Checks that no claim references a volume whose data a node removes.
 pub fn data_may_go(view: &View, volume: &PersistentVolume) -> Result<(), Violation> {
     let key = Key::new("", volume.metadata.name.clone().unwrap_or_default());
     taken_by(volume).map_or(Ok(()), |claim| has_no_claim(view, &key, claim))
@@ -80,20 +82,20 @@ pub fn elsewhere(view: &View, pod: &Pod, node: &str) -> Option<String> {
     away.filter_map(|volume| volume.metadata.name.clone()).next()
 }
 
-/// Whether a pod waits for a claim, wherever it may go.
+/// Whether a pod is waiting for a claim, regardless of the node.
 pub fn are_missing(view: &View, pod: &Pod) -> bool {
     let state = |claim: &str| view.claim_state(&Key::new(&pod.identity.key.namespace, claim));
     pod.claims.iter().any(|claim| matches!(state(claim), ClaimState::Missing | ClaimState::Unbound))
 }
 
-/// At rest, pods run with their volumes, and volumes that were made for a claim went with it.
+/// At rest, pods run with their volumes, and provisioned volumes were deleted with their claims.
 pub fn at_rest(view: &View) -> Result<(), Violation> {
     let has_all = |pod: &Pod| {
         let mut keys = pod.claims.iter().map(|claim| Key::new(&pod.identity.key.namespace, &**claim));
-        // One that went in the moment in which the pod was bound is nobody's fault.
+        // A claim deleted at the moment the pod was bound is an acceptable race.
         keys.all(|key| view.persistent_volume_claims.get(&key).is_some())
     };
-    let users = view.pods.iter().filter(|(_, pod)| !pod.claims.is_empty() && is_living(pod) && has_all(pod));
+    let users = view.pods.iter().filter(|(_, pod)| !pod.claims.is_empty() && is_active(pod) && has_all(pod));
     if let Some((key, pod)) = users.into_iter().find(|(_, pod)| bound_to(pod).is_some() && !pod.is_ready()) {
         return Err(Violation::new(REACHED, format!("{key} does not run on {:?}", bound_to(pod))));
     }
@@ -107,14 +109,14 @@ pub fn at_rest(view: &View) -> Result<(), Violation> {
             (false, false) => "Available",
         };
         if phase != expected || policy == Some("Delete") && !has_claim {
-            return Err(Violation::new(ONE_VOLUME, format!("{key} is {phase}, its claim is there: {has_claim}")));
+            return Err(Violation::new(ONE_VOLUME, format!("{key} is {phase}, its PVC exists: {has_claim}")));
         }
     }
     for (key, claim) in view.persistent_volume_claims.iter() {
         let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
         let expected = if view.volume_of(key).is_some() { "Bound" } else { "Pending" };
         if phase != expected {
-            return Err(Violation::new(ONE_VOLUME, format!("{key} is {expected}, and says {phase:?}")));
+            return Err(Violation::new(ONE_VOLUME, format!("{key} is {expected}, but reports {phase:?}")));
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
-//! DaemonSets: one pod on each node that takes it, two where one comes before the other goes, and no more nodes without one than may be while they roll.
+//! DaemonSet invariants: one pod per eligible node, two only during a surge, and no more than `maxUnavailable` nodes
+//! without one during a rollout.
 
-use super::facts::{bears, controller, is_going, is_living, only_on, uid};
+use super::accessors::{controller, is_active, is_namespace_terminating, required_node, tolerates, uid};
 use super::{MANNED, PLAN_MS, POSTS, TWICE, UNMANNED, Violation};
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -10,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct Daemons {
-    /// By uid of a set: each node had its pod, and nothing but rollouts has happened since.
-    whole: BTreeSet<String>,
-    /// When something else happened last: to all sets, and to one.
+    /// The UIDs of sets that had a pod on every node and have seen only rollouts since.
+    complete: BTreeSet<String>,
+    /// The time of the last other disruption, for all sets and per set.
     fault_ms: i64,
     faults_ms: BTreeMap<String, i64>,
-    /// When a node changed, by its name.
+    /// Each node's last change time, by name.
     nodes_ms: BTreeMap<String, i64>,
 }
 
-/// Nodes that may have a second pod, and those that may have none.
+/// `maxSurge` and `maxUnavailable`, as node counts.
 fn bounds(spec: &DaemonSetSpec) -> (usize, usize) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let number = |amount: Option<&IntOrString>| match amount {
@@ -29,12 +30,12 @@ fn bounds(spec: &DaemonSetSpec) -> (usize, usize) {
     (number(rolling.and_then(|r| r.max_surge.as_ref())), number(rolling.and_then(|r| r.max_unavailable.as_ref())))
 }
 
-/// The taints of a node that a set's pods do not bear. Every daemon bears what its node may suffer from.
-fn unborne(spec: &DaemonSetSpec, node: &Node) -> impl Iterator<Item = Taint> {
+/// The node's taints that a set's pods do not tolerate. DaemonSet pods tolerate all node condition taints.
+fn untolerated(spec: &DaemonSetSpec, node: &Node) -> impl Iterator<Item = Taint> {
     let tolerations = spec.template.spec.as_ref().and_then(|spec| spec.tolerations.clone()).unwrap_or_default();
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let is_trouble = |taint: &Taint| taint.key.starts_with("node.kubernetes.io/");
-    taints.into_iter().filter(move |taint| !is_trouble(taint) && !tolerations.iter().any(|t| bears(t, taint)))
+    taints.into_iter().filter(move |taint| !is_trouble(taint) && !tolerations.iter().any(|t| tolerates(t, taint)))
 }
 
 fn is_selected(spec: &DaemonSetSpec, node: &Node) -> bool {
@@ -44,36 +45,36 @@ fn is_selected(spec: &DaemonSetSpec, node: &Node) -> bool {
 }
 
 fn is_wanted(spec: &DaemonSetSpec, node: &Node) -> bool {
-    is_selected(spec, node) && unborne(spec, node).next().is_none()
+    is_selected(spec, node) && untolerated(spec, node).next().is_none()
 }
 
-/// A set's pods that are for a node, with those that end.
-fn posted<'v>(view: &'v View, set: &'v DaemonSet, node: &'v str) -> impl Iterator<Item = &'v Pod> {
+/// A set's pods for a node, including terminating ones.
+fn pods_for_node<'v>(view: &'v View, set: &'v DaemonSet, node: &'v str) -> impl Iterator<Item = &'v Pod> {
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let all = view.pods.namespace(namespace).map(|(_, pod)| &**pod);
-    all.filter(move |pod| controller(&pod.identity) == Some(uid(&set.metadata)) && only_on(pod) == Some(node))
+    all.filter(move |pod| controller(&pod.identity) == Some(uid(&set.metadata)) && required_node(pod) == Some(node))
 }
 
 fn serves(view: &View, set: &DaemonSet, node: &str) -> bool {
-    posted(view, set, node).any(|pod| is_living(pod) && pod.is_ready())
+    pods_for_node(view, set, node).any(|pod| is_active(pod) && pod.is_ready())
 }
 
 impl Daemons {
-    /// Pods are missing for another reason than a rollout.
+    /// Records that pods are missing for a reason other than a rollout.
     pub fn fault(&mut self, now_ms: i64) {
-        self.whole.clear();
+        self.complete.clear();
         self.fault_ms = now_ms;
     }
 
     pub fn node(&mut self, before: &View, after: &View, key: &Key, now_ms: i64) {
-        let said = |view: &View| view.nodes.get(key).map(|node| (node.spec.clone(), node.metadata.labels.clone()));
-        if said(before) != said(after) {
+        let relevant = |view: &View| view.nodes.get(key).map(|node| (node.spec.clone(), node.metadata.labels.clone()));
+        if relevant(before) != relevant(after) {
             self.nodes_ms.insert(key.name.clone(), now_ms);
             self.fault(now_ms);
         }
     }
 
-    /// `deleted`: by a client.
+    /// `deleted` is whether a client deleted the pod.
     pub fn pod(
         &mut self,
         before: &View,
@@ -90,18 +91,18 @@ impl Daemons {
         });
         let Some((set, spec)) = set.and_then(|set| Some((set, set.spec.as_ref()?))) else { return Ok(()) };
         if let (None, Some(pod)) = (old, new) {
-            self.made(after, set, spec, pod, now_ms)?;
+            self.check_created(after, set, spec, pod, now_ms)?;
         }
-        let stops = old.is_some_and(|pod| pod.is_ready() && is_living(pod));
-        let by_itself = new.is_some_and(|pod| !pod.is_deleting() && (!pod.is_ready() || !is_living(pod)));
+        let stops = old.is_some_and(|pod| pod.is_ready() && is_active(pod));
+        let by_itself = new.is_some_and(|pod| !pod.is_deleting() && (!pod.is_ready() || !is_active(pod)));
         if stops && (deleted || by_itself) {
-            self.whole.remove(uid(&set.metadata));
+            self.complete.remove(uid(&set.metadata));
             self.faults_ms.insert(uid(&set.metadata).to_owned(), now_ms);
         }
         self.rolls(after, set, spec, now_ms)
     }
 
-    fn made(
+    fn check_created(
         &self,
         view: &View,
         set: &DaemonSet,
@@ -110,16 +111,16 @@ impl Daemons {
         now_ms: i64,
     ) -> Result<(), Violation> {
         let key = &pod.identity.key;
-        let Some(name) = only_on(pod) else { return Err(Violation::new(POSTS, format!("{key} is for no node"))) };
+        let Some(name) = required_node(pod) else { return Err(Violation::new(POSTS, format!("{key} is for no node"))) };
         let is_known = self.nodes_ms.get(name).is_none_or(|changed| now_ms - changed > PLAN_MS);
         let node = view.nodes.get(&Key::new("", name)).filter(|_| is_known);
         if node.is_some_and(|node| !is_wanted(spec, node)) {
             return Err(Violation::new(POSTS, format!("{key} is for {name}, which does not take it")));
         }
         let (surge, _) = bounds(spec);
-        // Where none comes before the other goes, that other must have ended.
+        // Without surge, the old pod must have terminated first.
         let counts = |pod: &&Pod| !pod.is_finished() && (surge == 0 || !pod.is_deleting());
-        let there = posted(view, set, name).filter(counts).count();
+        let there = pods_for_node(view, set, name).filter(counts).count();
         match there > 1 + usize::from(surge > 0) {
             true => Err(Violation::new(TWICE, format!("{key} is one of {there} on {name}"))),
             false => Ok(()),
@@ -130,18 +131,18 @@ impl Daemons {
         let (surge, unavailable) = bounds(spec);
         let wanted = || view.nodes.iter().filter(|(_, node)| is_wanted(spec, node)).map(|(key, _)| key.name.as_str());
         let missing = wanted().filter(|node| !serves(view, set, node)).count();
-        let there = |node: &str| posted(view, set, node).filter(|pod| is_living(pod)).count();
-        // Where both serve, the old one is about to go.
-        let waits = |node: &str| posted(view, set, node).any(|pod| is_living(pod) && !pod.is_ready());
+        let there = |node: &str| pods_for_node(view, set, node).filter(|pod| is_active(pod)).count();
+        // If both are ready, the old one is about to be deleted.
+        let waits = |node: &str| pods_for_node(view, set, node).any(|pod| is_active(pod) && !pod.is_ready());
         let relieving = wanted().filter(|node| there(node) > 1 && waits(node)).count();
         let fault_ms = self.faults_ms.get(uid(&set.metadata)).copied().unwrap_or(self.fault_ms).max(self.fault_ms);
-        // A plan from before may still be under way.
+        // An earlier plan may still be in flight.
         if missing == 0 && wanted().all(|node| there(node) == 1) && now_ms - fault_ms > PLAN_MS {
-            self.whole.insert(uid(&set.metadata).to_owned());
+            self.complete.insert(uid(&set.metadata).to_owned());
         }
         let stays = set.metadata.deletion_timestamp.is_none()
-            && !is_going(view, set.metadata.namespace.as_deref().unwrap_or_default());
-        if !stays || !self.whole.contains(uid(&set.metadata)) {
+            && !is_namespace_terminating(view, set.metadata.namespace.as_deref().unwrap_or_default());
+        if !stays || !self.complete.contains(uid(&set.metadata)) {
             return Ok(());
         }
         let name = set.metadata.name.as_deref().unwrap_or_default();
@@ -158,13 +159,13 @@ impl Daemons {
     }
 }
 
-/// At rest, the nodes that take a set's pod have one of the last version, and no others have any.
+/// At rest, each eligible node has one pod of the latest version, and no other node has any.
 pub fn at_rest(view: &View) -> Result<(), Violation> {
     for (key, set) in view.daemon_sets.iter() {
         let spec = set.spec.clone().unwrap_or_default();
         let mut wanted = 0;
         for (node, object) in view.nodes.iter() {
-            let there: Vec<_> = posted(view, set, &node.name).filter(|pod| is_living(pod)).collect();
+            let there: Vec<_> = pods_for_node(view, set, &node.name).filter(|pod| is_active(pod)).collect();
             let expected = usize::from(is_wanted(&spec, object));
             wanted += expected as i32;
             if there.len() != expected || there.iter().any(|pod| !pod.is_ready()) {
@@ -175,7 +176,7 @@ pub fn at_rest(view: &View) -> Result<(), Violation> {
         let status = set.status.clone().unwrap_or_default();
         let told = (status.desired_number_scheduled, status.number_ready, status.updated_number_scheduled.unwrap_or(0));
         if told != (wanted, wanted, wanted) {
-            return Err(Violation::new(MANNED, format!("{key} wants {wanted} nodes, and says {status:?}")));
+            return Err(Violation::new(MANNED, format!("{key} should run on {wanted} nodes, but reports {status:?}")));
         }
     }
     Ok(())

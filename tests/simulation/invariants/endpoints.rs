@@ -1,4 +1,4 @@
-//! Endpoints: the ready pods of a Service, on its port, and none that ends.
+//! EndpointSlice invariants: a Service's endpoints are its ready, non-terminating pods, on the right port.
 
 use super::limits::Limits;
 use super::{ENDING, ENDPOINTS, PLAN_MS, Violation};
@@ -6,19 +6,19 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The port of every container, behind a Service's 80.
+/// The container port behind every Service's port 80.
 pub const PORT: i32 = 8080;
 
 #[derive(Default)]
 pub struct Endpoints {
-    /// By uid of a pod: since when it ends.
-    ending_ms: BTreeMap<String, i64>,
-    /// By uid of a pod: when it was ready last.
+    /// By pod UID: when it started terminating.
+    terminating_ms: BTreeMap<String, i64>,
+    /// By pod UID: when it was last ready.
     served_ms: BTreeMap<String, i64>,
 }
 
 impl Endpoints {
-    /// Nobody is sent to a pod when it is gone: that it ends was told before, if there was time for it.
+    /// A pod must be marked as terminating in the endpoints before it is removed, if there was enough time.
     pub fn pod(
         &mut self,
         before: &View,
@@ -31,10 +31,10 @@ impl Endpoints {
             self.served_ms.insert(pod.identity.uid.clone(), now_ms);
         }
         if let Some(new) = after.pods.get(&change.key).filter(|p| p.is_deleting()) {
-            self.ending_ms.entry(new.identity.uid.clone()).or_insert(now_ms);
+            self.terminating_ms.entry(new.identity.uid.clone()).or_insert(now_ms);
         }
         let Some(gone) = before.pods.get(&change.key).filter(|_| change.gone) else { return Ok(()) };
-        let Some(since) = self.ending_ms.remove(&gone.identity.uid) else { return Ok(()) };
+        let Some(since) = self.terminating_ms.remove(&gone.identity.uid) else { return Ok(()) };
         if !limits.is_known(since, now_ms) || now_ms - since < 2 * PLAN_MS {
             return Ok(());
         }
@@ -51,7 +51,7 @@ impl Endpoints {
 }
 
 impl Endpoints {
-    /// Who is told to be ready is, or was a moment ago.
+    /// Every ready endpoint is ready, or was recently.
     pub fn slice(&self, view: &View, key: &Key, now_ms: i64) -> Result<(), Violation> {
         let Some(slice) = view.endpoint_slices.get(key).map(|slice| slice.read()) else { return Ok(()) };
         let ready =
@@ -60,7 +60,7 @@ impl Endpoints {
             let pod = Key::new(&key.namespace, target.name.as_deref().unwrap_or_default());
             let pod =
                 view.pods.get(&pod).filter(|pod| Some(&pod.identity.uid) == target.uid.as_ref() && !pod.is_ready());
-            // Who is unready because nobody hears its node may serve all the same.
+            // A pod that is unready only because its node is unreachable may still serve.
             let by_itself = pod.filter(|pod| pod.ready.as_ref().is_none_or(|ready| ready.reason.is_none()));
             let was_ready = |uid: &str| self.served_ms.get(uid).is_some_and(|at| now_ms - at <= PLAN_MS);
             if let Some(pod) = by_itself.filter(|pod| !was_ready(&pod.identity.uid)) {
@@ -77,7 +77,7 @@ pub fn slices<'v>(view: &'v View, service: &'v Key) -> impl Iterator<Item = Endp
     all.filter(|s| s.labels.get("kubernetes.io/service-name") == Some(&service.name)).map(|s| s.read())
 }
 
-/// At rest, the endpoints of a Service are its ready pods' addresses.
+/// In steady state, a Service's endpoints are the addresses of its ready pods.
 pub fn at_rest(view: &View, key: &Key) -> Result<(), Violation> {
     let Some(selector) = view.services.get(key).and_then(|s| s.spec.as_ref()?.selector.clone()) else { return Ok(()) };
     let labelled = |pod: &Pod| selector.iter().all(|(label, value)| pod.labels.get(label) == Some(value));
@@ -94,10 +94,10 @@ pub fn at_rest(view: &View, key: &Key) -> Result<(), Violation> {
         }
     }
     if told != wanted {
-        return Err(Violation::new(ENDPOINTS, format!("{key}: {wanted:?} are ready, {told:?} are told")));
+        return Err(Violation::new(ENDPOINTS, format!("{key}: {wanted:?} are ready, {told:?} are published")));
     }
     match ports.iter().find(|port| **port != PORT) {
-        Some(port) => Err(Violation::new(ENDPOINTS, format!("{key} leads to port {port}, its pods answer at {PORT}"))),
+        Some(port) => Err(Violation::new(ENDPOINTS, format!("{key} targets port {port}, its pods listen on {PORT}"))),
         None => Ok(()),
     }
 }

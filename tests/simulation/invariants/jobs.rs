@@ -1,38 +1,39 @@
-//! Jobs: each pod that ends counts exactly once, whatever crashes; no more of them run than are asked for; and each Job comes to its end.
+//! Job invariants: each finished pod is counted exactly once despite crashes, parallelism is respected, and every Job
+//! finishes.
 
-use super::facts::{controller, is_living, uid};
+use super::accessors::{controller, is_active, uid};
 use super::{COUNTED, ENDS, FORBIDDEN, INDEXES, NEEDED, PLAN_MS, RUNS, Violation};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use skiff_view::{Change, Identity, Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Holds a pod until its Job has counted it.
+/// The finalizer that holds a pod until its Job has counted it.
 const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 #[derive(Default)]
 pub struct Jobs {
-    /// By uid of a Job.
-    books: BTreeMap<String, Book>,
+    /// By Job UID.
+    ledgers: BTreeMap<String, Ledger>,
 }
 
-/// What has become of a Job's pods, whoever has counted it.
+/// The actual outcomes of a Job's pods, independent of its status.
 #[derive(Default)]
-struct Book {
-    /// Uids of all that ended or were deleted, and of those that have succeeded.
+struct Ledger {
+    /// UIDs of all finished or deleted pods, and of those that succeeded.
     ended: BTreeSet<String>,
     succeeded: BTreeSet<String>,
-    /// Uids of those that ended before anybody wanted them away, by how. These must count.
-    well: BTreeSet<String>,
-    badly: BTreeSet<String>,
-    /// Those of an Indexed Job's that ended well.
+    /// UIDs of pods that finished before any deletion request, by outcome. These must be counted.
+    must_count_succeeded: BTreeSet<String>,
+    must_count_failed: BTreeSet<String>,
+    /// The succeeded indexes of an Indexed Job.
     indexes: BTreeSet<String>,
-    /// Successes and failures as last told.
-    told: (i32, i32),
+    /// The last reported success and failure counts.
+    reported: (i32, i32),
     size: Size,
 }
 
-/// How many pods a Job may have at once: plans that are under way may go by what was asked for before.
+/// A Job's allowed parallelism. In-flight plans may still use the previous value.
 #[derive(Default)]
 struct Size {
     now: usize,
@@ -41,13 +42,13 @@ struct Size {
 }
 
 impl Size {
-    fn most(&self, now_ms: i64) -> usize {
+    fn max(&self, now_ms: i64) -> usize {
         if now_ms - self.since_ms > PLAN_MS { self.now } else { self.now.max(self.before) }
     }
 
-    fn ask(&mut self, wanted: usize, now_ms: i64) {
+    fn set(&mut self, wanted: usize, now_ms: i64) {
         if wanted != self.now {
-            *self = Size { before: self.most(now_ms), now: wanted, since_ms: now_ms };
+            *self = Size { before: self.max(now_ms), now: wanted, since_ms: now_ms };
         }
     }
 }
@@ -57,7 +58,7 @@ fn has(status: Option<&JobStatus>, condition: &str) -> bool {
     all.into_iter().flatten().any(|one| one.type_ == condition && one.status == "True")
 }
 
-fn is_over(job: &Job) -> bool {
+fn is_finished(job: &Job) -> bool {
     ["Complete", "Failed"].iter().any(|condition| has(job.status.as_ref(), condition))
 }
 
@@ -65,24 +66,27 @@ fn is_suspended(job: &Job) -> bool {
     job.spec.as_ref().and_then(|spec| spec.suspend) == Some(true)
 }
 
-/// Whether failures stay uncounted for now: where indexes fail one by one, the failed pod alone knows how often, until its successor is there; and a suspended Job makes none.
+/// Whether failure counting is deferred. With per-index backoff, the failed pod holds the count until its replacement
+/// exists, and a suspended Job creates none.
 fn is_counted_later(job: &Job) -> bool {
-    is_suspended(job) && !is_over(job) && job.spec.as_ref().is_some_and(|spec| spec.backoff_limit_per_index.is_some())
+    is_suspended(job)
+        && !is_finished(job)
+        && job.spec.as_ref().is_some_and(|spec| spec.backoff_limit_per_index.is_some())
 }
 
 fn count(number: Option<i32>) -> usize {
     usize::try_from(number.unwrap_or(0)).unwrap_or(0)
 }
 
-/// The pods of a Job, with those that end.
+/// A Job's pods, including terminating ones.
 fn pods<'v>(view: &'v View, job: &'v str, namespace: &'v str) -> impl Iterator<Item = &'v Pod> {
     view.pods.namespace(namespace).map(|(_, pod)| &**pod).filter(move |pod| controller(&pod.identity) == Some(job))
 }
 
-impl Book {
+impl Ledger {
     fn pod(&mut self, old: Option<&Pod>, new: Option<&Pod>) {
         let Some(uid) = new.or(old).map(|pod| pod.identity.uid.clone()) else { return };
-        if new.is_none_or(|pod| !is_living(pod)) {
+        if new.is_none_or(|pod| !is_active(pod)) {
             self.ended.insert(uid.clone());
         }
         let Some(new) = new.filter(|pod| pod.is_finished() && old.is_none_or(|old| !old.is_finished())) else { return };
@@ -94,19 +98,22 @@ impl Book {
             (true, _) => {}
             (false, true) => {
                 self.indexes.extend(new.labels.get(INDEX).cloned());
-                self.well.insert(uid);
+                self.must_count_succeeded.insert(uid);
             }
-            (false, false) => drop(self.badly.insert(uid)),
+            (false, false) => drop(self.must_count_failed.insert(uid)),
         }
     }
 
-    /// No pod counts twice, and none that has counted is forgotten.
+    /// No pod is counted twice, and counts never decrease.
     fn counts(&mut self, key: &Key, status: &JobStatus) -> Result<(), Violation> {
-        let told = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
-        if told.0 < self.told.0 || told.1 < self.told.1 {
-            return Err(Violation::new(COUNTED, format!("{key} told of {:?}, and tells of {told:?}", self.told)));
+        let reported = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
+        if reported.0 < self.reported.0 || reported.1 < self.reported.1 {
+            return Err(Violation::new(
+                COUNTED,
+                format!("{key} told of {:?}, and tells of {reported:?}", self.reported),
+            ));
         }
-        self.told = told;
+        self.reported = reported;
         let listed = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let number = |uids: &Option<Vec<String>>| uids.as_ref().map_or(0, Vec::len);
         let succeeded = count(status.succeeded) + number(&listed.succeeded);
@@ -125,13 +132,13 @@ impl Jobs {
         let (old, new) = (before.pods.get(&change.key), after.pods.get(&change.key));
         let owner = new.or(old).and_then(|pod| pod.identity.controller()).filter(|owner| owner.kind == "Job");
         let Some(owner) = owner else { return Ok(()) };
-        let book = self.books.entry(owner.uid.clone()).or_default();
+        let book = self.ledgers.entry(owner.uid.clone()).or_default();
         book.pod(old.map(|pod| &**pod), new.map(|pod| &**pod));
         match (old, new) {
             (None, Some(pod)) => {
                 let job = after.jobs.get(&Key::new(&change.key.namespace, &owner.name)).map(|job| job.read());
                 let job = job.filter(|job| uid(&job.metadata) == owner.uid);
-                job.map_or(Ok(()), |job| book.made(after, &job, pod, now_ms))
+                job.map_or(Ok(()), |job| book.check_created(after, &job, pod, now_ms))
             }
             _ => Ok(()),
         }
@@ -143,10 +150,10 @@ impl Jobs {
         if old.is_none() {
             runs_alone(before, after, key, &job)?;
         }
-        let book = self.books.entry(uid(&job.metadata).to_owned()).or_default();
+        let book = self.ledgers.entry(uid(&job.metadata).to_owned()).or_default();
         let parallelism = count(job.spec.as_ref().and_then(|spec| spec.parallelism));
-        book.size.ask(if is_suspended(&job) || is_over(&job) { 0 } else { parallelism }, now_ms);
-        if is_over(&job) && old.is_some_and(|old| !is_over(&old)) {
+        book.size.set(if is_suspended(&job) || is_finished(&job) { 0 } else { parallelism }, now_ms);
+        if is_finished(&job) && old.is_some_and(|old| !is_finished(&old)) {
             let left = pods(after, uid(&job.metadata), &key.namespace).find(|pod| !pod.is_finished());
             if let Some(left) = left {
                 return Err(Violation::new(ENDS, format!("{key} is over, {} still runs", left.identity.key.name)));
@@ -155,11 +162,11 @@ impl Jobs {
         job.status.as_ref().map_or(Ok(()), |status| book.counts(key, status))
     }
 
-    /// At rest, each Job that may run has come to its end, with everything counted.
+    /// In steady state, every runnable Job has finished and counted all its pods.
     pub fn at_rest(&self, view: &View) -> Result<(), Violation> {
         for (key, job) in view.jobs.iter() {
-            let (job, none) = (job.read(), Book::default());
-            self.books.get(uid(&job.metadata)).unwrap_or(&none).at_rest(view, key, &job)?;
+            let (job, none) = (job.read(), Ledger::default());
+            self.ledgers.get(uid(&job.metadata)).unwrap_or(&none).at_rest(view, key, &job)?;
         }
         let waits = |pod: &Pod| {
             let job = pod.identity.controller().map(|job| Key::new(&pod.identity.key.namespace, &job.name));
@@ -176,22 +183,23 @@ impl Jobs {
     }
 }
 
-impl Book {
-    /// A pod was made for a Job: it was needed, and nobody else has its index.
-    fn made(&self, view: &View, job: &Job, pod: &Pod, now_ms: i64) -> Result<(), Violation> {
+impl Ledger {
+    /// Checks that a new pod was needed and that its index is unique.
+    fn check_created(&self, view: &View, job: &Job, pod: &Pod, now_ms: i64) -> Result<(), Violation> {
         let (key, spec) = (&pod.identity.key, job.spec.clone().unwrap_or_default());
-        // One that is to be replaced only when it has ended counts until then.
+        // With `podReplacementPolicy: Failed`, a terminating pod counts until it has finished.
         let waits = spec.pod_replacement_policy.as_deref() == Some("Failed");
         let never_ran =
             |pod: &Pod| pod.node.is_none() || pod.deletion_grace_seconds == Some(0) && &*pod.phase == "Pending";
         let counts = |pod: &&Pod| !pod.is_finished() && (!pod.is_deleting() || waits && !never_ran(pod));
         let running = || pods(view, uid(&job.metadata), &key.namespace).filter(counts);
-        let most = self.size.most(now_ms);
-        if running().count() > most {
-            return Err(Violation::new(NEEDED, format!("{key} is one of {}, {most} may run", running().count())));
+        let max = self.size.max(now_ms);
+        if running().count() > max {
+            return Err(Violation::new(NEEDED, format!("{key} is one of {}, {max} may run", running().count())));
         }
         let Some(index) = pod.labels.get(INDEX) else {
-            let left = spec.completions.map(|wanted| count(Some(wanted)).saturating_sub(self.well.len()));
+            let left =
+                spec.completions.map(|wanted| count(Some(wanted)).saturating_sub(self.must_count_succeeded.len()));
             return match left.filter(|left| running().count() > *left) {
                 Some(left) => {
                     Err(Violation::new(NEEDED, format!("{key} is one of {}, {left} are left", running().count())))
@@ -209,23 +217,27 @@ impl Book {
 
     fn at_rest(&self, view: &View, key: &Key, job: &Job) -> Result<(), Violation> {
         let (spec, status) = (job.spec.clone().unwrap_or_default(), job.status.clone().unwrap_or_default());
-        let running = pods(view, uid(&job.metadata), &key.namespace).filter(|pod| is_living(pod)).count();
-        if running > 0 || !is_over(job) && !is_suspended(job) {
-            return Err(Violation::new(ENDS, format!("{key} has {running} pods that run, and says {status:?}")));
+        let running = pods(view, uid(&job.metadata), &key.namespace).filter(|pod| is_active(pod)).count();
+        if running > 0 || !is_finished(job) && !is_suspended(job) {
+            return Err(Violation::new(ENDS, format!("{key} has {running} running pods, but reports {status:?}")));
         }
-        if is_over(job) && spec.ttl_seconds_after_finished.is_some() {
+        if is_finished(job) && spec.ttl_seconds_after_finished.is_some() {
             return Err(Violation::new(ENDS, format!("{key} is over, and was to go then")));
         }
         let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
         let (succeeded, failed) = (count(status.succeeded), count(status.failed));
-        let well = if is_indexed { self.indexes.len() } else { self.well.len() };
-        // Some failures are to be ignored.
-        let badly = if spec.pod_failure_policy.is_some() || is_counted_later(job) { 0 } else { self.badly.len() };
+        let must_count_succeeded = if is_indexed { self.indexes.len() } else { self.must_count_succeeded.len() };
+        // A pod failure policy may ignore some failures.
+        let must_count_failed =
+            if spec.pod_failure_policy.is_some() || is_counted_later(job) { 0 } else { self.must_count_failed.len() };
         let is_complete = has(job.status.as_ref(), "Complete");
         let wanted = spec.completions.filter(|_| is_complete).map_or(succeeded, |wanted| count(Some(wanted)));
-        if succeeded < well || failed < badly || succeeded != wanted {
+        if succeeded < must_count_succeeded || failed < must_count_failed || succeeded != wanted {
             let detail = format!("{key} counts {succeeded} successes of {wanted}, {failed} failures");
-            return Err(Violation::new(COUNTED, format!("{detail}; there were {well} and {badly}")));
+            return Err(Violation::new(
+                COUNTED,
+                format!("{detail}; there were {must_count_succeeded} and {must_count_failed}"),
+            ));
         }
         Ok(())
     }
@@ -244,21 +256,21 @@ fn runs<'v>(view: &'v View, cron: &'v str, namespace: &'v str) -> impl Iterator<
     view.jobs.namespace(namespace).map(|(key, job)| (key, job.read())).filter(move |(_, job)| is_its(job))
 }
 
-/// A CronJob that forbids it has no two runs at once.
+/// A CronJob with `Forbid` never has two concurrent Jobs.
 fn runs_alone(before: &View, after: &View, key: &Key, job: &Job) -> Result<(), Violation> {
     let Some(cron) = after.identity(uid(&job.metadata)).and_then(|job| cron_of(job)) else { return Ok(()) };
     let found = after.cron_jobs.namespace(&key.namespace).find(|(_, one)| uid(&one.metadata) == cron);
     let forbids = found.is_some_and(|(_, one)| one.spec.concurrency_policy.as_deref() == Some("Forbid"));
-    let other = runs(before, cron, &key.namespace).find(|(_, job)| !is_over(job)).filter(|_| forbids);
-    other.map_or(Ok(()), |(other, _)| Err(Violation::new(FORBIDDEN, format!("{key} begins while {other} runs"))))
+    let other = runs(before, cron, &key.namespace).find(|(_, job)| !is_finished(job)).filter(|_| forbids);
+    other.map_or(Ok(()), |(other, _)| Err(Violation::new(FORBIDDEN, format!("{key} starts while {other} runs"))))
 }
 
-/// Of the runs that are over, one of each sort is kept.
+/// One finished Job of each outcome is retained.
 fn history(view: &View, key: &Key, cron: &str) -> Result<(), Violation> {
     for how in ["Complete", "Failed"] {
         let kept = runs(view, cron, &key.namespace).filter(|(_, job)| has(job.status.as_ref(), how)).count();
         if kept > 1 {
-            return Err(Violation::new(RUNS, format!("{key} keeps {kept} runs that are {how}")));
+            return Err(Violation::new(RUNS, format!("{key} retains {kept} Jobs that are {how}")));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! What may not be passed: budgets of disruption, quotas, and ranges of addresses, of which each gives an address once.
+//! Simulation invariants for PodDisruptionBudgets, ResourceQuotas and unique address allocation.
 
-use super::facts::{app, is_living};
+use super::accessors::{app, is_active};
 use super::{ADDRESSES, BUDGET, PLAN_MS, QUOTA, Violation};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_view::{Change, Key, View};
@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Limits {
-    /// Since when somebody leads, if anybody does.
+    /// When the current leader was elected, if there is one.
     pub led_ms: Option<i64>,
-    /// Ready pods that were evicted in this moment.
+    /// Ready pods evicted in the current step.
     pub evicted: Vec<(Key, String)>,
-    /// By namespace and app: a ready pod went for another reason.
+    /// By namespace and app: when a ready pod was last lost for another reason.
     disturbed_ms: BTreeMap<(String, String), i64>,
-    /// Since when a quota is in force.
+    /// When each quota took effect.
     quotas_ms: BTreeMap<Key, i64>,
 }
 
 impl Limits {
-    /// Whether controllers have had the time to see what happened then.
+    /// Whether controllers have had time to observe an event at `at_ms`.
     pub fn is_known(&self, at_ms: i64, now_ms: i64) -> bool {
         self.led_ms.is_some_and(|led| now_ms - led.max(at_ms) > PLAN_MS)
     }
@@ -27,8 +27,8 @@ impl Limits {
     pub fn pod(&mut self, before: &View, after: &View, change: &Change, now_ms: i64) -> Result<(), Violation> {
         let key = &change.key;
         let (old, new) = (before.pods.get(key), after.pods.get(key));
-        if let Some(old) = old.filter(|p| p.is_ready() && is_living(p))
-            && new.is_none_or(|p| !p.is_ready() || !is_living(p))
+        if let Some(old) = old.filter(|p| p.is_ready() && is_active(p))
+            && new.is_none_or(|p| !p.is_ready() || !is_active(p))
             && !self.evicted.iter().any(|(evicted, _)| evicted == key)
         {
             self.disturbed_ms.insert((key.namespace.clone(), app(old).to_owned()), now_ms);
@@ -39,7 +39,7 @@ impl Limits {
         }
     }
 
-    /// A pod was made: there was room for it.
+    /// Checks that a new pod was within quota.
     fn quota(&mut self, view: &View, pod: &Key, now_ms: i64) -> Result<(), Violation> {
         let count = view.pods.namespace(&pod.namespace).filter(|(_, pod)| !pod.is_finished()).count() as i64;
         for (key, quota) in view.resource_quotas.namespace(&pod.namespace) {
@@ -59,7 +59,7 @@ impl Limits {
         }
     }
 
-    /// Evictions left what their budget asks for.
+    /// Checks that evictions respected their disruption budgets.
     pub fn between_plans(&mut self, view: &View, now_ms: i64) -> Result<(), Violation> {
         for (key, app_name) in std::mem::take(&mut self.evicted) {
             let place = (key.namespace.clone(), app_name);
@@ -77,7 +77,7 @@ impl Limits {
                     _ => continue,
                 };
                 if labels.and_then(|l| l.get("app")) == Some(&place.1) && healthy < least {
-                    let detail = format!("{key} was evicted, {healthy} are healthy, {name} asks for {least}");
+                    let detail = format!("{key} was evicted, {healthy} are healthy, {name} requires {least}");
                     return Err(Violation::new(BUDGET, detail));
                 }
             }
@@ -86,7 +86,7 @@ impl Limits {
     }
 }
 
-/// No two Services have one address, and no two nodes one part of the pods' range.
+/// No two Services share an address, and no two nodes share a pod CIDR.
 pub fn addresses(view: &View) -> Result<(), Violation> {
     let mut taken: BTreeMap<&str, &Key> = BTreeMap::new();
     let services = view.services.iter().filter_map(|(key, s)| Some((s.spec.as_ref()?.cluster_ip.as_deref()?, key)));

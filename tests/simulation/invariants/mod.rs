@@ -1,89 +1,89 @@
-//! The invariants, each with a name. What breaks one ends the run.
+//! Invariants that the control plane simulation checks. A violation ends the run.
 //!
-//! Most are looked at at every change of the store, by what is there before and after it; the others when a plan was carried out, or when everything is at
-//! rest.
+//! Most are checked on every store change, from the state before and after it. The others are checked after a plan is
+//! executed, or at rest.
 
+mod accessors;
 mod binding;
 mod claims;
 mod daemons;
 mod deletion;
 mod endpoints;
-mod facts;
 mod jobs;
 mod limits;
-mod members;
-mod rest;
 mod rollout;
+mod stateful_sets;
+mod steady_state;
 
+pub use accessors::{app, is_active};
 pub use claims::data_may_go;
 pub use deletion::{HOLD, replaced};
 pub use endpoints::PORT;
-pub use facts::{app, is_living};
-pub use rest::{HISTORY, shape};
+pub use steady_state::{HISTORY, shape};
 
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const SETTLES: &str = "every controller settles";
+pub const SETTLES: &str = "every controller converges";
 pub const BOUND_ONCE: &str = "a pod is never bound twice";
-pub const CAPACITY: &str = "no node over its size";
-pub const SELECTOR: &str = "a pod is where its node selector lets it be";
-pub const REFUSED: &str = "no pod comes to a node that is cordoned or tainted";
-pub const ANTI_AFFINITY: &str = "pods that want to be apart are apart";
-pub const PORTS: &str = "a node's port is one pod's";
-pub const SPREAD: &str = "no skew beyond what a pod bears when it is bound";
-pub const SURGE: &str = "never more than maxSurge above";
-pub const UNAVAILABLE: &str = "never more than maxUnavailable below while rolling";
-pub const RECREATE: &str = "Recreate begins when the old pods are gone";
-pub const READY_LAST: &str = "a set gives up pods that serve last";
-pub const SURPLUS: &str = "never more pods than a set was asked for";
-pub const REPLICAS: &str = "there are as many pods as asked for";
-pub const REVISIONS: &str = "the newest revision is the one in use, and old ones go";
-pub const STATUS: &str = "a status says what there is";
-pub const STRAYS: &str = "a set has the pods that its selector means";
-pub const PLACED: &str = "a pod waits only where no node takes it, and is told why";
+pub const CAPACITY: &str = "no node exceeds its capacity";
+pub const SELECTOR: &str = "a pod's node matches its node selector";
+pub const REFUSED: &str = "no pod is bound to a cordoned or tainted node";
+pub const ANTI_AFFINITY: &str = "pod anti-affinity is respected";
+pub const PORTS: &str = "a host port is used by one pod only";
+pub const SPREAD: &str = "binding a pod respects its maxSkew";
+pub const SURGE: &str = "maxSurge is never exceeded";
+pub const UNAVAILABLE: &str = "maxUnavailable is never exceeded during a rollout";
+pub const RECREATE: &str = "Recreate starts after the old pods are deleted";
+pub const READY_LAST: &str = "a ReplicaSet deletes ready pods last";
+pub const SURPLUS: &str = "a ReplicaSet never exceeds its desired replicas";
+pub const REPLICAS: &str = "the pod count matches the desired replicas";
+pub const REVISIONS: &str = "the newest revision is active and old ones are pruned";
+pub const STATUS: &str = "status matches the actual state";
+pub const STRAYS: &str = "a ReplicaSet owns the pods that match its selector";
+pub const PLACED: &str = "a pod is pending only if no node fits, and has a reason";
 pub const ENDPOINTS: &str = "a Service's endpoints are its ready pods";
-pub const ENDING: &str = "nobody is sent to a pod that ends";
-pub const HELD: &str = "nothing is deleted that something still holds";
-pub const ORPHANS: &str = "who goes alone leaves nobody who names it";
-pub const CONTROLLED: &str = "what one controls no other takes";
-pub const OWNERS: &str = "an owner's deletion leaves nothing";
-pub const NAMESPACES: &str = "a finished namespace leaves nothing";
-pub const PODS_FIRST: &str = "a namespace's pods go before what they read";
-pub const DRIVEN: &str = "pods leave only nodes that drive them away";
+pub const ENDING: &str = "no traffic is routed to a terminating pod";
+pub const HELD: &str = "finalizers and owners block deletion";
+pub const ORPHANS: &str = "orphan deletion removes owner references";
+pub const CONTROLLED: &str = "no controller adopts another controller's object";
+pub const OWNERS: &str = "deleting an owner deletes its dependents";
+pub const NAMESPACES: &str = "a deleted namespace leaves no objects";
+pub const PODS_FIRST: &str = "a namespace's pods are deleted before objects they use";
+pub const DRIVEN: &str = "pods are evicted from a node only with cause";
 pub const REPLACED: &str = "pods of a lost node are replaced";
-pub const BUDGET: &str = "evictions leave what a budget asks for";
-pub const QUOTA: &str = "a quota counts right and is kept";
-pub const ADDRESSES: &str = "an address is given once";
-pub const FENCED: &str = "nothing is written by a term that is over";
-pub const ONE_PLACE: &str = "no two run under one name";
-pub const COMPLETE: &str = "a StatefulSet has its members";
-pub const IN_ORDER: &str = "a member is made when those before it serve";
-pub const TAKEN: &str = "a StatefulSet takes no more members away than maxUnavailable";
+pub const BUDGET: &str = "evictions respect PodDisruptionBudgets";
+pub const QUOTA: &str = "quota usage is accurate and enforced";
+pub const ADDRESSES: &str = "an IP address is allocated once";
+pub const FENCED: &str = "a deposed leader writes nothing";
+pub const ONE_PLACE: &str = "no two pods run under the same name";
+pub const COMPLETE: &str = "a StatefulSet has all its replicas";
+pub const IN_ORDER: &str = "a StatefulSet pod is created after its predecessors are ready";
+pub const TAKEN: &str = "a StatefulSet update respects maxUnavailable";
 pub const COUNTED: &str = "a Job's pod counts exactly once";
 pub const NEEDED: &str = "a Job has no more pods than it needs";
-pub const INDEXES: &str = "a Job's index is one pod's";
-pub const ENDS: &str = "a Job comes to its end, and its pods with it";
-pub const FORBIDDEN: &str = "runs that forbid it do not overlap";
-pub const RUNS: &str = "old runs of a CronJob go";
-pub const POSTS: &str = "a DaemonSet's pod is for a node that takes it";
-pub const TWICE: &str = "no node has a DaemonSet's pod twice beyond maxSurge";
-pub const UNMANNED: &str = "never more nodes without a DaemonSet's pod than maxUnavailable";
-pub const MANNED: &str = "a DaemonSet is on exactly the nodes that take it";
-pub const ONE_VOLUME: &str = "a claim has one volume, and a volume one claim";
-pub const USED: &str = "a claim in use is not removed";
-pub const DATA: &str = "a volume stays as long as its claim";
-pub const REACHED: &str = "a pod runs where its volumes are";
-pub const SIZED: &str = "an autoscaler comes to as many pods as the work needs";
-pub const ORDER: &str = "what settles does not depend on the order of events";
-pub const NO_PANIC: &str = "no broken assertion";
+pub const INDEXES: &str = "a Job index has at most one pod";
+pub const ENDS: &str = "a Job finishes and its pods terminate";
+pub const FORBIDDEN: &str = "Jobs with concurrencyPolicy Forbid do not overlap";
+pub const RUNS: &str = "a CronJob's old Jobs are pruned";
+pub const POSTS: &str = "a DaemonSet pod targets an eligible node";
+pub const TWICE: &str = "duplicate DaemonSet pods on a node respect maxSurge";
+pub const UNMANNED: &str = "a DaemonSet update respects maxUnavailable";
+pub const MANNED: &str = "a DaemonSet runs on exactly the eligible nodes";
+pub const ONE_VOLUME: &str = "PVCs and volumes are bound one to one";
+pub const USED: &str = "a PVC in use is not deleted";
+pub const DATA: &str = "a volume exists as long as its PVC";
+pub const REACHED: &str = "a pod runs on a node that can access its volumes";
+pub const SIZED: &str = "an HPA converges to the replicas that the load needs";
+pub const ORDER: &str = "the converged state does not depend on event order";
+pub const NO_PANIC: &str = "no assertion fails";
 
-/// The news that a plan rests on are at most this old when it is written.
+/// The maximum age of a plan's inputs when it is written.
 const PLAN_MS: i64 = 1_000;
-/// A pod that a node would take is bound within this time.
+/// A schedulable pod is bound within this time.
 const WAIT_MS: i64 = 60_000;
 
-/// What went wrong.
+/// An invariant violation.
 #[derive(Debug, Clone)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -106,46 +106,46 @@ pub struct Checks {
     jobs: jobs::Jobs,
     daemons: daemons::Daemons,
     claims: claims::Claims,
-    members: members::Members,
-    /// By uid of a pod: since when it has no node.
+    members: stateful_sets::StatefulSets,
+    /// The time since which each pod is pending, by UID.
     waits_ms: BTreeMap<String, i64>,
 }
 
 impl Checks {
-    /// Pods are missing for another reason than a rollout.
+    /// Records that pods are missing for a reason other than a rollout.
     pub fn node_fault(&mut self, now_ms: i64) {
         self.rollouts.node_fault();
         self.daemons.fault(now_ms);
         self.members.fault(now_ms);
     }
 
-    /// Clients let go what they held.
+    /// Records that clients have removed their finalizers.
     pub fn calm(&mut self) {
         self.deletions.calm = true;
     }
 
-    /// Somebody leads since then, or nobody does.
+    /// Records when the current leader started, or that there is none.
     pub fn led(&mut self, since_ms: Option<i64>) {
         self.limits.led_ms = since_ms;
     }
 
-    /// Which nodes are taken to be lost.
-    pub fn heard(&mut self, view: &View, silent: BTreeSet<String>, now_ms: i64) {
-        self.deletions.heard(view, silent, now_ms);
+    /// Records which nodes are considered lost.
+    pub fn set_lost_nodes(&mut self, view: &View, lost: BTreeSet<String>, now_ms: i64) {
+        self.deletions.set_lost_nodes(view, lost, now_ms);
     }
 
-    /// A client deletes a pod, or evicts it.
+    /// Records that a client deletes or evicts a pod.
     pub fn deletes(&mut self, pod: &Key) {
         self.deletions.unwanted.insert(pod.clone());
         self.rollouts.deleted.insert(pod.clone());
     }
 
-    /// A client's eviction of a pod of this app that was ready was let through.
+    /// Records that a client's eviction of a ready pod of this app was allowed.
     pub fn evicted(&mut self, pod: &Key, app: &str) {
         self.limits.evicted.push((pod.clone(), app.to_owned()));
     }
 
-    /// Looks at one change.
+    /// Checks one change.
     pub fn changed(&mut self, before: &View, after: &View, change: &Change, now_ms: i64) -> Result<(), Violation> {
         let key = &change.key;
         match (change.resource.group.as_str(), change.resource.plural.as_str()) {
@@ -189,29 +189,29 @@ impl Checks {
     fn waits(&mut self, view: &View, key: &Key, now_ms: i64) {
         let Some(pod) = view.pods.get(key) else { return };
         let uid = pod.identity.uid.clone();
-        match facts::bound_to(pod) {
+        match accessors::bound_to(pod) {
             None => drop(self.waits_ms.entry(uid).or_insert(now_ms)),
             Some(_) => drop(self.waits_ms.remove(&uid)),
         }
     }
 
-    /// Looks at what holds when a plan was carried out.
+    /// Checks the invariants that hold after a plan is executed.
     pub fn between_plans(&mut self, view: &View, now_ms: i64) -> Result<(), Violation> {
         self.bindings.between_plans(view, now_ms)?;
         self.rollouts.between_plans(view, now_ms)?;
         self.limits.between_plans(view, now_ms)
     }
 
-    /// Looks at what is there when nothing happens any more.
+    /// Checks the invariants that hold at rest.
     pub fn at_rest(&self, view: &View) -> Result<(), Violation> {
-        rest::settled(view)?;
+        steady_state::settled(view)?;
         self.jobs.at_rest(view)?;
         daemons::at_rest(view)?;
         claims::at_rest(view)
     }
 
-    /// Looks for pods that have waited for long though a node would take them.
+    /// Checks for schedulable pods that have been pending too long.
     pub fn waiting(&self, view: &View, now_ms: i64) -> Result<(), Violation> {
-        rest::placed(view, |uid| self.waits_ms.get(uid).is_some_and(|since| now_ms - since > WAIT_MS))
+        steady_state::placed(view, |uid| self.waits_ms.get(uid).is_some_and(|since| now_ms - since > WAIT_MS))
     }
 }

@@ -1,80 +1,83 @@
-//! How many pods there are while a Deployment rolls, and which of them a set gives up.
+//! Deployment rollout invariants: surge and availability bounds, and which pods a ReplicaSet deletes.
 
-use super::facts::{Asked, app, asked, controller, is_going, is_living, is_meant, pods, set_of, sets, uid};
+use super::accessors::{
+    RolloutSpec, app, controller, is_active, is_namespace_terminating, is_selected, pods, rollout_spec, set_of, sets,
+    uid,
+};
 use super::{PLAN_MS, READY_LAST, RECREATE, SURGE, SURPLUS, UNAVAILABLE, Violation};
 use k8s_openapi::api::apps::v1::Deployment;
 use skiff_view::{Change, Key, Pod, ReplicaSet, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many pods a set was asked for: now, since when, and at most since it had as many as that.
+/// A ReplicaSet's desired size: the current value, when it was set, and the maximum since it last converged.
 #[derive(Default)]
 struct Size {
     now: usize,
     since_ms: i64,
-    most: usize,
+    max: usize,
 }
 
 #[derive(Default)]
 pub struct Rollouts {
-    /// By uid of a Deployment: the most replicas it was asked for since all was as asked.
-    most: BTreeMap<String, i32>,
-    /// By uid of a ReplicaSet: the same.
+    /// By Deployment UID: the maximum desired replicas since it last converged.
+    max: BTreeMap<String, i32>,
+    /// The same, by ReplicaSet UID.
     sizes: BTreeMap<String, Size>,
-    /// By uid: when something else was asked for.
-    asked_ms: BTreeMap<String, i64>,
-    /// By uid: it was whole, and nothing but rollouts has happened to it since.
-    whole: BTreeSet<String>,
-    /// By uid of a pod: since when it is there, and whether it is ready, since when.
-    born_ms: BTreeMap<String, i64>,
+    /// By UID: when the desired state last changed.
+    spec_changed_ms: BTreeMap<String, i64>,
+    /// UIDs of Deployments that were fully available and have had only rollouts since.
+    fully_available: BTreeSet<String>,
+    /// By pod UID: its creation time, and its readiness with the time of the last change.
+    created_ms: BTreeMap<String, i64>,
     ready_ms: BTreeMap<String, (bool, i64)>,
-    /// Ready pods that sets gave up in this moment, by uid of the set.
-    given_up: Vec<(String, Key)>,
+    /// Ready pods that ReplicaSets deleted in the current step, with the set's UID.
+    scaled_down: Vec<(String, Key)>,
     /// Pods that clients deleted.
     pub deleted: BTreeSet<Key>,
 }
 
 impl Rollouts {
-    /// Pods are missing for another reason than a rollout.
+    /// Records that pods are missing for a reason other than a rollout.
     pub fn node_fault(&mut self) {
-        self.whole.clear();
+        self.fully_available.clear();
     }
 
     pub fn deployment(&mut self, before: &View, after: &View, key: &Key, now_ms: i64) {
-        let ask = |view: &View| view.deployments.get(key).map(|d| (uid(&d.metadata).to_owned(), asked(d)));
-        let (old, new) = (ask(before), ask(after));
+        let spec_of = |view: &View| view.deployments.get(key).map(|d| (uid(&d.metadata).to_owned(), rollout_spec(d)));
+        let (old, new) = (spec_of(before), spec_of(after));
         let Some((uid, asked)) = new.clone().filter(|_| old != new) else { return };
-        self.whole.remove(&uid);
-        self.asked_ms.insert(uid.clone(), now_ms);
-        let most = self.most.entry(uid).or_default();
-        *most = (*most).max(asked.replicas);
+        self.fully_available.remove(&uid);
+        self.spec_changed_ms.insert(uid.clone(), now_ms);
+        let max = self.max.entry(uid).or_default();
+        *max = (*max).max(asked.replicas);
     }
 
-    /// A set that is adopted brings its pods along, and a set of Recreate begins when the others' pods are gone.
+    /// An adopted ReplicaSet brings its pods along. With Recreate, a new set starts only after the old pods are gone.
     pub fn set(&mut self, before: &View, after: &View, key: &Key, now_ms: i64) -> Result<(), Violation> {
         let (old, Some(set)) = (before.replica_sets.get(key), after.replica_sets.get(key)) else { return Ok(()) };
-        let Some(owner) = controller(&set.whole.identity) else { return Ok(()) };
+        let Some(owner) = controller(&set.packed.identity) else { return Ok(()) };
         let found = after.deployments.namespace(&key.namespace).find(|(_, d)| uid(&d.metadata) == owner);
         let Some((_, deployment)) = found else { return Ok(()) };
-        if old.is_some_and(|old| controller(&old.whole.identity) != Some(owner)) {
+        if old.is_some_and(|old| controller(&old.packed.identity) != Some(owner)) {
             let total: i32 = sets(after, deployment).map(|s| s.replicas).sum();
-            let most = self.most.entry(owner.to_owned()).or_default();
-            *most = (*most).max(total);
-            self.whole.remove(owner);
+            let max = self.max.entry(owner.to_owned()).or_default();
+            *max = (*max).max(total);
+            self.fully_available.remove(owner);
             return Ok(());
         }
         let begins = set.replicas > 0 && old.is_none_or(|old| old.replicas == 0);
-        if !begins || !asked(deployment).recreate {
+        if !begins || !rollout_spec(deployment).recreate {
             return Ok(());
         }
-        let others = sets(after, deployment).filter(|s| s.whole.identity.uid != set.whole.identity.uid);
-        let is_old = |pod: &&Pod| self.born_ms.get(&pod.identity.uid).is_some_and(|born| now_ms - born > PLAN_MS);
+        let others = sets(after, deployment).filter(|s| s.packed.identity.uid != set.packed.identity.uid);
+        let is_old = |pod: &&Pod| self.created_ms.get(&pod.identity.uid).is_some_and(|born| now_ms - born > PLAN_MS);
         let left = others.flat_map(|s| pods(after, s)).filter(|p| !p.is_finished()).find(is_old);
         left.map_or(Ok(()), |pod| {
-            Err(Violation::new(RECREATE, format!("{key} begins, {} is still there", pod.identity.key.name)))
+            Err(Violation::new(RECREATE, format!("{key} starts, but {} still exists", pod.identity.key.name)))
         })
     }
 
-    /// Whether a pod is ready, or is not, for so long that every plan knows it.
+    /// Whether a pod has had this readiness long enough for every plan to have seen it.
     fn is_known(&self, pod: &Pod, ready: bool, now_ms: i64) -> bool {
         self.ready_ms.get(&pod.identity.uid).is_some_and(|(is, since)| *is == ready && now_ms - since > PLAN_MS)
     }
@@ -84,7 +87,7 @@ impl Rollouts {
         let served = old.is_some_and(|pod| self.is_known(pod, true, now_ms));
         if let Some(new) = new {
             let uid = new.identity.uid.clone();
-            self.born_ms.entry(uid.clone()).or_insert(now_ms);
+            self.created_ms.entry(uid.clone()).or_insert(now_ms);
             let ready = self.ready_ms.entry(uid).or_insert((new.is_ready(), now_ms));
             if ready.0 != new.is_ready() {
                 *ready = (new.is_ready(), now_ms);
@@ -92,30 +95,30 @@ impl Rollouts {
         }
         let Some(old) = old else { return };
         if let Some(new) = new.and_then(|p| controller(&p.identity)).filter(|_| controller(&old.identity).is_none()) {
-            // A set that adopts a pod has one more for a while.
-            self.sizes.entry(new.to_owned()).or_default().most += 1;
+            // A ReplicaSet that adopts a pod temporarily has one extra.
+            self.sizes.entry(new.to_owned()).or_default().max += 1;
         }
-        let goes = is_living(old) && new.is_none_or(|p| !is_living(p));
+        let goes = is_active(old) && new.is_none_or(|p| !is_active(p));
         let stops = old.is_ready() && new.is_none_or(|p| !p.is_ready());
         let strays = new.is_some_and(|p| app(p) != app(old) || controller(&p.identity) != controller(&old.identity));
         if !goes && !stops && !strays {
             return;
         }
         let Some(set) = set_of(after, old) else { return };
-        // Its set has more than it wants: that is the rollout, and looked at. Otherwise it was somebody else.
-        let surplus = pods(before, set).filter(|p| is_living(p)).count() > set.replicas as usize;
+        // A surplus means that the rollout deleted the pod, which is checked. Otherwise something else deleted it.
+        let surplus = pods(before, set).filter(|p| is_active(p)).count() > set.replicas as usize;
         let by_others =
             self.deleted.contains(&change.key) || old.disrupted.is_some() || new.is_some_and(|p| p.is_finished());
         match surplus && goes && !by_others {
-            true if served && !set.whole.identity.deleting => {
-                self.given_up.push((set.whole.identity.uid.clone(), change.key.clone()));
+            true if served && !set.packed.identity.deleting => {
+                self.scaled_down.push((set.packed.identity.uid.clone(), change.key.clone()));
             }
             true => {}
-            false => drop(controller(&set.whole.identity).map(|owner| self.whole.remove(owner))),
+            false => drop(controller(&set.packed.identity).map(|owner| self.fully_available.remove(owner))),
         }
     }
 
-    /// The rollout of every Deployment that a change may concern.
+    /// Checks the rollout of every Deployment in the namespace.
     pub fn rolling(&mut self, view: &View, namespace: &str, now_ms: i64) -> Result<(), Violation> {
         for (key, deployment) in view.deployments.namespace(namespace) {
             self.bounds(view, key, deployment, now_ms)?;
@@ -125,58 +128,61 @@ impl Rollouts {
 
     fn bounds(&mut self, view: &View, key: &Key, deployment: &Deployment, now_ms: i64) -> Result<(), Violation> {
         let uid = uid(&deployment.metadata);
-        let Asked { replicas, surge, unavailable, recreate } = asked(deployment);
-        let most = *self.most.get(uid).unwrap_or(&replicas);
+        let RolloutSpec { replicas, surge, unavailable, recreate } = rollout_spec(deployment);
+        let max = *self.max.get(uid).unwrap_or(&replicas);
         let total: i32 = sets(view, deployment).map(|s| s.replicas).sum();
-        if total > most.max(replicas) + surge {
-            return Err(Violation::new(SURGE, format!("{key} asked for {most}+{surge}, its sets for {total}")));
+        if total > max.max(replicas) + surge {
+            return Err(Violation::new(SURGE, format!("{key} asked for {max}+{surge}, its sets for {total}")));
         }
-        let living = || sets(view, deployment).flat_map(|set| pods(view, set)).filter(|pod| is_living(pod));
+        let living = || sets(view, deployment).flat_map(|set| pods(view, set)).filter(|pod| is_active(pod));
         let ready = living().filter(|pod| pod.is_ready()).count() as i32;
-        // A plan from before the last change may still be under way.
-        let known = self.asked_ms.get(uid).is_none_or(|at| now_ms - at > PLAN_MS);
+        // A plan from before the last change may still be in flight.
+        let known = self.spec_changed_ms.get(uid).is_none_or(|at| now_ms - at > PLAN_MS);
         if known && total == replicas && living().count() as i32 == replicas && ready >= replicas {
-            self.most.insert(uid.to_owned(), replicas);
-            self.whole.insert(uid.to_owned());
+            self.max.insert(uid.to_owned(), replicas);
+            self.fully_available.insert(uid.to_owned());
         }
         let stays = deployment.metadata.deletion_timestamp.is_none() && !recreate;
-        if stays && self.whole.contains(uid) && ready < replicas - unavailable {
+        if stays && self.fully_available.contains(uid) && ready < replicas - unavailable {
             let detail = format!("{key} has {ready} ready of {replicas}, {unavailable} may be missing");
             return Err(Violation::new(UNAVAILABLE, detail));
         }
         Ok(())
     }
 
-    /// What holds between plans: looked at when one was carried out, not in the middle of it.
+    /// Invariants that are checked only after a plan has been fully applied.
     pub fn between_plans(&mut self, view: &View, now_ms: i64) -> Result<(), Violation> {
-        for (set, gone) in std::mem::take(&mut self.given_up) {
-            let set = view.replica_sets.values().find(|s| s.whole.identity.uid == set);
-            let Some(set) = set.filter(|_| !is_going(view, &gone.namespace)) else { continue };
-            let useless = |pod: &&Pod| is_living(pod) && self.is_known(pod, false, now_ms);
+        for (set, gone) in std::mem::take(&mut self.scaled_down) {
+            let set = view.replica_sets.values().find(|s| s.packed.identity.uid == set);
+            let Some(set) = set.filter(|_| !is_namespace_terminating(view, &gone.namespace)) else { continue };
+            let useless = |pod: &&Pod| is_active(pod) && self.is_known(pod, false, now_ms);
             if let Some(other) = pods(view, set).find(useless) {
-                return Err(Violation::new(READY_LAST, format!("{gone} went, {} stays", other.identity.key.name)));
+                return Err(Violation::new(
+                    READY_LAST,
+                    format!("{gone} was deleted, but {} remains", other.identity.key.name),
+                ));
             }
         }
         view.replica_sets.iter().try_for_each(|(key, set)| self.surplus(view, key, set, now_ms))
     }
 
-    /// A set that makes a pod twice has more than it was ever asked for.
+    /// Detects duplicate pod creation: the set would have more pods than it ever wanted.
     fn surplus(&mut self, view: &View, key: &Key, set: &ReplicaSet, now_ms: i64) -> Result<(), Violation> {
-        // A pod that somebody set aside is let go before long.
-        let living = pods(view, set).filter(|pod| is_living(pod) && is_meant(set, pod)).count();
+        // A pod that no longer matches the selector is released soon.
+        let living = pods(view, set).filter(|pod| is_active(pod) && is_selected(set, pod)).count();
         let wanted = set.replicas as usize;
-        let size = self.sizes.entry(set.whole.identity.uid.clone()).or_default();
+        let size = self.sizes.entry(set.packed.identity.uid.clone()).or_default();
         if size.now != wanted {
             (size.now, size.since_ms) = (wanted, now_ms);
         }
-        size.most = size.most.max(wanted);
-        if living > size.most {
-            let detail = format!("{key} has {living} pods and asked for {} at most", size.most);
+        size.max = size.max.max(wanted);
+        if living > size.max {
+            let detail = format!("{key} has {living} pods, but desired at most {}", size.max);
             return Err(Violation::new(SURPLUS, detail));
         }
-        // A plan from before the last change may still be under way.
+        // A plan from before the last change may still be in flight.
         if living == wanted && now_ms - size.since_ms > PLAN_MS {
-            size.most = wanted;
+            size.max = wanted;
         }
         Ok(())
     }

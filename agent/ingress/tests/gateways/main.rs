@@ -1,6 +1,6 @@
-//! What only Gateways ask of a node's proxy, between real clients and pods on loopback.
+//! Tests of Gateway API proxy features, with real clients and mock pods on loopback.
 
 mod filters;
+mod fixture;
 mod tls;
 mod udp;
-mod world;

@@ -1,4 +1,4 @@
-//! Whose certificates are believed, of pods and of clients, and TLS that ends at the node with anything inside.
+//! Tests of backend TLS, client certificates and TLS termination for raw streams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,33 +9,33 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use skiff_ingress::certificates::Pair;
+use skiff_ingress::certificates::PemKeyPair;
 use skiff_routing::{AltName, Authorities, BackendTls, Listener, Protocol, Rule};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::world::{Client, Told, World, answer, pod, rule, soon};
+use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, serve, soon};
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
-    fn new(name: &str) -> Authority {
+impl TestCa {
+    fn new(name: &str) -> TestCa {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut own = CertificateParams::default();
         own.distinguished_name.push(DnType::CommonName, name);
         own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Authority(CertifiedIssuer::self_signed(own, KeyPair::generate().unwrap()).unwrap())
+        TestCa(CertifiedIssuer::self_signed(own, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// For `a.x`, `open.x`, `*.b.x` and `spiffe://x/pod`.
-    fn issue(&self) -> Pair {
+    /// Issues a certificate for `a.x`, `open.x`, `*.b.x` and `spiffe://x/pod`.
+    fn issue(&self) -> PemKeyPair {
         let (mut own, key) = (
             CertificateParams::new(["*.b.x".into(), "a.x".into(), "open.x".into()]).unwrap(),
             KeyPair::generate().unwrap(),
         );
         own.subject_alt_names.push(SanType::URI("spiffe://x/pod".try_into().unwrap()));
-        Pair { certificate: own.signed_by(&key, &self.0).unwrap().pem().into(), key: key.serialize_pem().into() }
+        PemKeyPair { certificate: own.signed_by(&key, &self.0).unwrap().pem().into(), key: key.serialize_pem().into() }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
@@ -44,8 +44,8 @@ impl Authority {
         Arc::new(roots)
     }
 
-    /// A client that believes this authority. Its copies share their sessions.
-    fn client(&self, own: Option<Pair>) -> TlsConnector {
+    /// A client that trusts this CA. Clones share TLS sessions.
+    fn client(&self, own: Option<PemKeyPair>) -> TlsConnector {
         let builder = ClientConfig::builder().with_root_certificates(self.roots());
         Arc::new(match own.map(read) {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
@@ -55,15 +55,16 @@ impl Authority {
     }
 }
 
-fn read(pair: Pair) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+fn read(pair: PemKeyPair) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
     (
         vec![CertificateDer::from_pem_slice(&pair.certificate).unwrap()],
         PrivateKeyDer::from_pem_slice(&pair.key).unwrap(),
     )
 }
 
-/// A pod with a certificate of `own`, which may ask for one of `clients`. It tells the name and the protocol of each handshake that succeeds.
-async fn tls_pod(own: &Authority, clients: Option<&Authority>) -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
+/// A pod with a certificate from `own`, optionally requiring one from `clients`. It reports the SNI and ALPN of each
+/// successful handshake.
+async fn tls_pod(own: &TestCa, clients: Option<&TestCa>) -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
     let verifier = clients.map(|clients| WebPkiClientVerifier::builder(clients.roots()).build().unwrap());
     let builder = ServerConfig::builder()
         .with_client_cert_verifier(verifier.unwrap_or_else(WebPkiClientVerifier::no_client_auth));
@@ -78,13 +79,13 @@ async fn tls_pod(own: &Authority, clients: Option<&Authority>) -> (SocketAddr, m
             let (_, session) = stream.get_ref();
             let protocol = String::from_utf8_lossy(session.alpn_protocol().unwrap_or(b"-"));
             let _ = tell.send(format!("{} {protocol}", session.server_name().unwrap()));
-            tokio::spawn(answer(stream, mpsc::unbounded_channel().0));
+            tokio::spawn(serve(stream, mpsc::unbounded_channel().0));
         }
     });
     (at, handshakes)
 }
 
-/// A rule whose pod is asked for `asked.x`, and must prove `name` by this authority.
+/// A rule that sends SNI `asked.x` and verifies `name` against this CA.
 fn secured(path: &str, pod: SocketAddr, name: &str, authority: &str) -> Rule {
     let names = vec![if name.contains("://") { AltName::Uri(name.into()) } else { AltName::Host(name.into()) }];
     let authorities =
@@ -94,21 +95,21 @@ fn secured(path: &str, pod: SocketAddr, name: &str, authority: &str) -> Rule {
     rule
 }
 
-async fn over_tls(world: &World, client: &TlsConnector, name: &'static str) -> Option<Client> {
+async fn over_tls(world: &Fixture, client: &TlsConnector, name: &'static str) -> Option<Client> {
     let stream = soon(client.connect(name.try_into().unwrap(), world.connect().await)).await.ok()?;
     Some(Client::over(stream).await)
 }
 
-async fn status(world: &World, client: &TlsConnector, name: &'static str, host: &str) -> u16 {
+async fn status(world: &Fixture, client: &TlsConnector, name: &'static str, host: &str) -> u16 {
     let Some(mut client) = over_tls(world, client, name).await else { return 0 };
     client.get(host, "/").await
 }
 
 #[tokio::test]
-async fn a_pod_must_prove_a_name_by_the_authority_of_each_route() {
-    let (own, other) = (Authority::new("own"), Authority::new("other"));
-    let ((at, _), (plain, mut heard)) = (tls_pod(&own, None).await, pod().await);
-    // All on one proxy, the good ones first: their connections are kept, and must not be lent to the others.
+async fn verifies_backend_against_each_routes_ca() {
+    let (own, other) = (TestCa::new("own"), TestCa::new("other"));
+    let ((at, _), (plain, mut received)) = (tls_pod(&own, None).await, pod().await);
+    // Valid cases run first on the same proxy, so their pooled connections must not be reused by the others.
     let cases = [
         (at, "a.x", "own", 200),
         (at, "c.b.x", "own", 200),
@@ -123,65 +124,66 @@ async fn a_pod_must_prove_a_name_by_the_authority_of_each_route() {
     ];
     let rules = cases.iter().enumerate().map(|(n, case)| secured(&format!("/{n}"), case.0, case.1, case.2)).collect();
     let authorities = vec![("own", own.0.pem()), ("other", other.0.pem())];
-    let world = World::new(&Told { listeners: vec![Listener::default()], rules, authorities, secrets: vec![] }).await;
+    let world =
+        Fixture::new(&ProxyConfig { listeners: vec![Listener::default()], rules, authorities, secrets: vec![] }).await;
     let mut client = world.client().await;
     for (n, case) in cases.iter().enumerate() {
         assert_eq!(client.get("a.x", &format!("/{n}")).await, case.3, "{case:?}");
     }
-    assert!(heard.try_recv().is_err(), "it was asked in the clear");
+    assert!(received.try_recv().is_err(), "the backend received a plaintext request");
 }
 
 #[tokio::test]
-async fn a_connection_to_a_pod_lasts_as_long_as_its_authority_and_its_key() {
-    let (own, other) = (Authority::new("own"), Authority::new("other"));
+async fn backend_reconnects_after_ca_or_key_change() {
+    let (own, other) = (TestCa::new("own"), TestCa::new("other"));
     let (at, mut handshakes) = tls_pod(&own, Some(&other)).await;
     let listener = Listener { client_secret: Some("d/key".into()), ..Listener::default() };
-    let mut told = Told::new(listener, secured("/", at, "a.x", "ca"));
-    (told.authorities, told.secrets) = (vec![("ca", own.0.pem())], vec![("key", other.issue())]);
-    let world = World::new(&told).await;
+    let mut config = ProxyConfig::new(listener, secured("/", at, "a.x", "ca"));
+    (config.authorities, config.secrets) = (vec![("ca", own.0.pem())], vec![("key", other.issue())]);
+    let world = Fixture::new(&config).await;
     let mut client = world.client().await;
     for _ in 0..2 {
         let answer = client.send(Request::post("/s/m").header("content-type", "application/grpc"), "hi").await;
         assert_eq!(answer.unwrap().body(), "HTTP/2.0 https://a.x/s/m 2");
-        world.tell(&told);
+        world.configure(&config);
     }
     assert_eq!(client.get("a.x", "/").await, 200);
     let made: Vec<_> = std::iter::from_fn(|| handshakes.try_recv().ok()).collect();
     assert_eq!(made, ["asked.x h2", "asked.x http/1.1"]);
     for (changed, expect) in [
-        (Told { authorities: vec![("ca", other.0.pem())], ..told.clone() }, 502),
-        (told.clone(), 200),
-        (Told { secrets: vec![("key", own.issue())], ..told.clone() }, 502),
-        (Told { secrets: vec![], ..told.clone() }, 502),
+        (ProxyConfig { authorities: vec![("ca", other.0.pem())], ..config.clone() }, 502),
+        (config.clone(), 200),
+        (ProxyConfig { secrets: vec![("key", own.issue())], ..config.clone() }, 502),
+        (ProxyConfig { secrets: vec![], ..config.clone() }, 502),
     ] {
-        world.tell(&changed);
+        world.configure(&changed);
         assert_eq!(client.get("a.x", "/").await, expect);
     }
 }
 
-/// The machine's authorities are found by the environment, which only a process of its own can have for itself.
+/// System roots are located through the environment, so this test runs in a subprocess.
 #[tokio::test]
-async fn the_authorities_of_the_machine_are_believed_where_a_policy_says_so() {
+async fn trusts_system_roots_when_policy_requests() {
     const FILE: &str = "SKIFF_TEST_AUTHORITIES";
     let Ok(file) = std::env::var(FILE) else {
         let file = format!("{}/authorities-{}.pem", env!("CARGO_TARGET_TMPDIR"), std::process::id());
         let mut again = std::process::Command::new(std::env::current_exe().unwrap());
-        let output = again.arg("of_the_machine").env(FILE, &file).env("SSL_CERT_FILE", &file).output().unwrap();
+        let output = again.arg("trusts_system_roots").env(FILE, &file).env("SSL_CERT_FILE", &file).output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
         return assert!(std::fs::remove_file(file).is_ok() && output.status.success(), "{said}");
     };
-    let own = Authority::new("own");
+    let own = TestCa::new("own");
     std::fs::write(file, own.0.pem()).unwrap();
     let (at, _) = tls_pod(&own, None).await;
-    let mut told = Told::new(Listener::default(), secured("/", at, "a.x", "System"));
-    told.rules.push(secured("/named", at, "a.x", "missing"));
-    let world = World::new(&told).await;
+    let mut config = ProxyConfig::new(Listener::default(), secured("/", at, "a.x", "System"));
+    config.rules.push(secured("/named", at, "a.x", "missing"));
+    let world = Fixture::new(&config).await;
     let mut client = world.client().await;
     assert_eq!([client.get("a.x", "/").await, client.get("a.x", "/named").await], [200, 502]);
 }
 
-/// `a.x` for the clients of the authority `clients`, and `open.x` for all.
-async fn guarded(own: &Authority, clients: &Authority) -> Told {
+/// `a.x` requires a certificate from the CA `clients`; `open.x` requires none.
+async fn guarded(own: &TestCa, clients: &TestCa) -> ProxyConfig {
     let open = Listener {
         host: "open.x".into(),
         protocol: Protocol::Https,
@@ -190,14 +192,14 @@ async fn guarded(own: &Authority, clients: &Authority) -> Told {
     };
     let guarded = Listener { host: "a.x".into(), clients: Some(vec!["clients".into()]), ..open.clone() };
     let (authorities, secrets) = (vec![("clients", clients.0.pem())], vec![("tls", own.issue())]);
-    Told { listeners: vec![guarded, open], rules: vec![rule("/", pod().await.0)], authorities, secrets }
+    ProxyConfig { listeners: vec![guarded, open], rules: vec![rule("/", pod().await.0)], authorities, secrets }
 }
 
 #[tokio::test]
-async fn a_client_must_show_a_certificate_of_the_listeners_authority() {
-    let (own, clients) = (Authority::new("own"), Authority::new("clients"));
-    let told = guarded(&own, &clients).await;
-    let world = World::new(&told).await;
+async fn requires_client_certificate_from_listener_ca() {
+    let (own, clients) = (TestCa::new("own"), TestCa::new("clients"));
+    let config = guarded(&own, &clients).await;
+    let world = Fixture::new(&config).await;
     let (member, stranger, nobody) =
         (own.client(Some(clients.issue())), own.client(Some(own.issue())), own.client(None));
     assert_eq!(status(&world, &member, "a.x", "a.x").await, 200);
@@ -205,46 +207,46 @@ async fn a_client_must_show_a_certificate_of_the_listeners_authority() {
     assert_eq!(status(&world, &nobody, "a.x", "a.x").await, 0);
     assert_eq!(status(&world, &nobody, "open.x", "open.x").await, 200);
     assert_eq!(status(&world, &nobody, "open.x", "a.x").await, 421);
-    world.tell(&Told { authorities: vec![], ..told });
+    world.configure(&ProxyConfig { authorities: vec![], ..config });
     assert_eq!([status(&world, &member, "a.x", "a.x").await, status(&world, &nobody, "a.x", "a.x").await], [0, 0]);
 }
 
 #[tokio::test]
-async fn neither_a_connection_nor_a_session_outlasts_a_change_of_authority() {
-    let (own, clients) = (Authority::new("own"), Authority::new("clients"));
-    let told = guarded(&own, &clients).await;
-    let mut open = told.clone();
+async fn ca_change_invalidates_connections_and_sessions() {
+    let (own, clients) = (TestCa::new("own"), TestCa::new("clients"));
+    let config = guarded(&own, &clients).await;
+    let mut open = config.clone();
     open.listeners[0].clients = None;
-    let (world, member, nobody) = (World::new(&open).await, own.client(Some(clients.issue())), own.client(None));
+    let (world, member, nobody) = (Fixture::new(&open).await, own.client(Some(clients.issue())), own.client(None));
     let mut early = over_tls(&world, &nobody, "a.x").await.unwrap();
     assert_eq!(early.get("a.x", "/").await, 200);
-    world.tell(&told);
+    world.configure(&config);
     assert_eq!([early.get("a.x", "/").await, status(&world, &nobody, "a.x", "a.x").await], [421, 0]);
     let mut kept = over_tls(&world, &member, "a.x").await.unwrap();
     assert_eq!(kept.get("a.x", "/").await, 200);
-    world.tell(&Told { authorities: vec![("clients", own.0.pem() + &clients.0.pem())], ..told.clone() });
-    assert_eq!(kept.get("a.x", "/").await, 200, "one more authority takes nothing away");
-    world.tell(&Told { authorities: vec![("clients", own.0.pem())], ..told });
+    world.configure(&ProxyConfig { authorities: vec![("clients", own.0.pem() + &clients.0.pem())], ..config.clone() });
+    assert_eq!(kept.get("a.x", "/").await, 200, "adding a CA does not invalidate the existing one");
+    world.configure(&ProxyConfig { authorities: vec![("clients", own.0.pem())], ..config });
     assert_eq!([kept.get("a.x", "/").await, status(&world, &member, "a.x", "a.x").await], [421, 0]);
 }
 
 #[tokio::test]
-async fn tls_ends_at_the_node_and_what_is_inside_goes_on_untouched() {
-    let own = Authority::new("own");
-    let ((plain, mut heard), (secure, mut handshakes)) = (pod().await, tls_pod(&own, None).await);
+async fn terminates_tls_and_forwards_raw_bytes() {
+    let own = TestCa::new("own");
+    let ((plain, mut received), (secure, mut handshakes)) = (pod().await, tls_pod(&own, None).await);
     let listener = Listener { protocol: Protocol::TlsTerminated, secrets: vec!["d/tls".into()], ..Listener::default() };
-    let mut told = Told::new(listener, rule("", plain));
-    (told.authorities, told.secrets) = (vec![("ca", own.0.pem())], vec![("tls", own.issue())]);
-    let (world, client) = (World::new(&told).await, own.client(None));
+    let mut config = ProxyConfig::new(listener, rule("", plain));
+    (config.authorities, config.secrets) = (vec![("ca", own.0.pem())], vec![("tls", own.issue())]);
+    let (world, client) = (Fixture::new(&config).await, own.client(None));
     assert_eq!(status(&world, &client, "a.x", "any").await, 200);
-    assert_eq!(heard.try_recv().unwrap().headers().len(), 1, "nothing but the host");
-    told.rules = vec![secured("", secure, "a.x", "ca")];
-    world.tell(&told);
+    assert_eq!(received.try_recv().unwrap().headers().len(), 1, "nothing but the host");
+    config.rules = vec![secured("", secure, "a.x", "ca")];
+    world.configure(&config);
     assert_eq!(status(&world, &client, "a.x", "any").await, 200);
     assert_eq!(handshakes.try_recv().unwrap(), "asked.x -");
-    // The client's own TLS is not wrapped in another.
-    told.listeners[0].protocol = Protocol::Tls;
-    world.tell(&told);
+    // TLS passthrough does not add backend TLS.
+    config.listeners[0].protocol = Protocol::Tls;
+    world.configure(&config);
     assert_eq!(status(&world, &client, "a.x", "any").await, 200);
     assert_eq!(handshakes.try_recv().unwrap(), "a.x -");
 }

@@ -1,4 +1,4 @@
-//! Changes to one table, collected and committed as one transaction.
+//! nftables batches: changes to one table, committed as one transaction.
 
 use crate::nft::data::{DATA_VALUE, Data, write_data};
 use crate::nft::expr::Expr;
@@ -32,29 +32,30 @@ const SET_TIMEOUT: u32 = 16;
 const SET_EVAL: u32 = 32;
 pub(super) const SET_USERDATA: u16 = 13;
 const SET_DATA_VERDICT: u32 = 0xffff_ff00;
-/// The element is the first after a range.
+/// Marks the first element past the end of a range.
 const ELEMENT_RANGE_END: u32 = 1;
-/// Elements in one message: a list is one attribute, and an attribute ends at 64 KiB.
+/// Elements per message. The list is one attribute, which is limited to 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 200;
 
-/// What a base chain is for.
+/// The type of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Filter,
     Nat,
 }
 
-/// Where and when a base chain sees packets.
+/// The hook of a base chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {
     pub kind: Kind,
-    /// `NF_INET_PRE_ROUTING` (0), `LOCAL_IN` (1), `FORWARD` (2), `LOCAL_OUT` (3), `POST_ROUTING` (4); at a device ingress (0), egress (1).
+    /// `NF_INET_PRE_ROUTING` (0), `LOCAL_IN` (1), `FORWARD` (2), `LOCAL_OUT` (3), `POST_ROUTING` (4); at a device
+    /// ingress (0), egress (1).
     pub number: u32,
-    /// Smaller is earlier.
+    /// Lower values run first.
     pub priority: i32,
     /// The device, for [`Family::Netdev`].
     pub device: Option<String>,
-    /// Drop what no rule decided (otherwise accept).
+    /// Whether the chain's policy is drop instead of accept.
     pub drop: bool,
 }
 
@@ -65,8 +66,8 @@ pub struct Chain {
     pub hook: Option<Hook>,
 }
 
-/// A named set or map. The types are nft's numbers, of use only to who prints the rules (7 IPv4 address, 12 protocol, 13 port, 4 integer; joined
-/// six bits apart).
+/// A named set or map. The types are nft's numeric IDs, used only for display: 7 IPv4 address, 12 protocol, 13 port, 4
+/// integer. Concatenations use six bits per type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Map {
     pub name: String,
@@ -102,7 +103,7 @@ impl Batch {
 
     /// Its netlink messages.
     pub fn into_bytes(mut self) -> Vec<u8> {
-        self.messages.iter_mut().map(|message| message.seal(0)).collect::<Vec<_>>().concat()
+        self.messages.iter_mut().map(|message| message.finish(0)).collect::<Vec<_>>().concat()
     }
 
     pub fn family(&self) -> Family {
@@ -113,12 +114,12 @@ impl Batch {
         self.messages.is_empty()
     }
 
-    /// How many messages it has: a measure of what it costs.
+    /// The number of messages, as a measure of cost.
     pub fn len(&self) -> usize {
         self.messages.len()
     }
 
-    /// Makes the table unless it is there.
+    /// Creates the table if it does not exist.
     pub fn add_table(&mut self) {
         let table = self.table.clone();
         self.push(NEWTABLE, libc::NLM_F_CREATE, |message| {
@@ -126,8 +127,9 @@ impl Batch {
         });
     }
 
-    /// Makes the table so that the kernel deletes it when the socket that commits this closes, however its process ends (Linux 5.12).
-    pub fn add_table_of_socket(&mut self) {
+    /// Creates a table owned by the committing socket. The kernel deletes it when the socket closes, even if the
+    /// process crashes (Linux 5.12).
+    pub fn add_owned_table(&mut self) {
         const OWNER: u32 = 2;
         let table = self.table.clone();
         self.push(NEWTABLE, libc::NLM_F_CREATE, |message| {
@@ -135,7 +137,7 @@ impl Batch {
         });
     }
 
-    /// Deletes the table with all in it; it must be there.
+    /// Deletes the table and its contents. The table must exist.
     pub fn delete_table(&mut self) {
         let table = self.table.clone();
         self.push(DELTABLE, 0, |message| {
@@ -215,7 +217,7 @@ impl Batch {
         self.new_set(map, 0);
     }
 
-    /// The same with a declaration from [`crate::nft::typeof_data`].
+    /// Like [`Batch::add_map`], with a declaration from [`crate::nft::typeof_data`].
     pub fn add_map_with_typeof(&mut self, map: &Map, declaration: &[u8]) {
         self.new_set(map, 0);
         if let Some(message) = self.messages.last_mut() {
@@ -223,13 +225,13 @@ impl Batch {
         }
     }
 
-    /// Makes a set of addresses that rules fill ([`Expr::Remember`]), with 65,535 at most.
-    pub fn add_memory(&mut self, name: &str) {
+    /// Creates a dynamic set of at most 65,535 addresses, which rules update ([`Expr::Remember`]).
+    pub fn add_dynamic_set(&mut self, name: &str) {
         let (key_type, key_length) = self.family.address();
         self.new_set(&Map { name: name.to_owned(), key_type, key_length, data: None }, SET_TIMEOUT | SET_EVAL);
     }
 
-    /// Makes a constant map without a name of its own, for one rule; [`Expr::LookupAnonymous`] refers to it by the number given back.
+    /// Creates an anonymous constant map for one rule and returns its ID for [`Expr::LookupAnonymous`].
     pub fn add_anonymous(&mut self, key: (u32, u32), data: (u32, u32), elements: &[(Vec<u8>, Data)]) -> u32 {
         let map = Map { name: "__map%d".to_owned(), key_type: key.0, key_length: key.1, data: Some(Some(data)) };
         let id = self.new_set(&map, SET_ANONYMOUS | SET_CONSTANT);
@@ -237,8 +239,8 @@ impl Batch {
         id
     }
 
-    /// Makes a constant set of ranges without a name of its own, for one rule; [`Expr::InAnonymous`] refers to it by the number given back. `ranges`: first and last, in
-    /// network byte order, in order and apart from each other.
+    /// Creates an anonymous constant interval set for one rule and returns its ID for [`Expr::InAnonymous`]. `ranges`
+    /// are inclusive, in network byte order, sorted and non-adjacent.
     pub fn add_anonymous_ranges(&mut self, key: (u32, u32), ranges: &[(Vec<u8>, Vec<u8>)]) -> u32 {
         let set = Map { name: "__set%d".to_owned(), key_type: key.0, key_length: key.1, data: None };
         let id = self.new_set(&set, SET_ANONYMOUS | SET_CONSTANT | SET_INTERVAL);
@@ -295,12 +297,12 @@ impl Batch {
         id
     }
 
-    /// Adds elements to a named map; one that is there with the same data is not an error.
+    /// Adds elements to a named map. An existing element with the same data is not an error.
     pub fn add_elements(&mut self, map: &str, elements: &[(Vec<u8>, Data)]) {
         self.elements(NEWSETELEM, map, None, elements);
     }
 
-    /// Deletes elements of a named map; each must be there.
+    /// Deletes elements from a named map. Each must exist.
     pub fn delete_elements(&mut self, map: &str, keys: &[Vec<u8>]) {
         let elements: Vec<_> = keys.iter().map(|key| (key.clone(), Data::None)).collect();
         self.elements(DELSETELEM, map, None, &elements);
@@ -339,7 +341,7 @@ impl Batch {
     }
 }
 
-/// The next number of as many bytes; none after the last.
+/// Increments a big-endian number. Returns `None` on overflow.
 fn after(number: &[u8]) -> Option<Vec<u8>> {
     let mut next = number.to_vec();
     for byte in next.iter_mut().rev() {
@@ -351,7 +353,7 @@ fn after(number: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// nftables of the namespace it was opened in.
+/// An nftables client for the namespace in which it was opened.
 #[derive(Debug)]
 pub struct Nft {
     pub(super) socket: Socket,
@@ -362,15 +364,15 @@ impl Nft {
         Ok(Nft { socket: Socket::netfilter_tagged()? })
     }
 
-    /// None on a kernel that has no netfilter by netlink, or no nftables in that.
-    pub fn open_if_there() -> Result<Option<Nft>> {
+    /// Returns `None` if the kernel lacks nfnetlink or nftables.
+    pub fn open_if_supported() -> Result<Option<Nft>> {
         match Nft::open().and_then(|mut nft| nft.has_table(Family::Ipv4, "").map(|_| nft)) {
             Err(error) if [libc::EPROTONOSUPPORT, libc::EINVAL, libc::EOPNOTSUPP].contains(&error.errno()) => Ok(None),
             opened => opened.map(Some),
         }
     }
 
-    /// All of the batch, or nothing and the first refusal.
+    /// Applies the batch atomically. On failure, nothing changes and the first error is returned.
     pub fn commit(&mut self, what: &str, batch: Batch) -> Result<()> {
         let mark = |kind| {
             let mut message = Message::new(kind, 0);
@@ -381,7 +383,7 @@ impl Nft {
         self.socket.batch(what, mark(BATCH_BEGIN), batch.messages, mark(BATCH_END))
     }
 
-    /// Whether a table is there.
+    /// Whether a table exists.
     pub fn has_table(&mut self, family: Family, name: &str) -> Result<bool> {
         let mut found = false;
         let mut message = Message::new(SUBSYSTEM | GETTABLE, 0);
@@ -394,12 +396,12 @@ impl Nft {
         Ok(found)
     }
 
-    /// Deletes a table if it is there.
+    /// Deletes a table if it exists.
     pub fn drop_table(&mut self, family: Family, name: &str) -> Result<()> {
         let mut batch = Batch::new(family, name);
         batch.add_table();
         batch.delete_table();
         self.commit(&format!("delete the nftables table {name}"), batch)
-            .or_else(|error: Error| if error.is_gone() { Ok(()) } else { Err(error) })
+            .or_else(|error: Error| if error.is_not_found() { Ok(()) } else { Err(error) })
     }
 }

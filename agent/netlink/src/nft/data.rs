@@ -1,12 +1,12 @@
-//! What registers, sets and maps hold.
+//! nftables data values and verdicts, as held in registers, sets and maps.
 
 use crate::wire::Message;
 
-/// The attributes of data: a value, or a verdict.
+/// Netlink attribute types for a value and a verdict.
 pub(super) const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
 
-/// Where a packet goes next.
+/// An nftables verdict.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Drop,
@@ -16,7 +16,7 @@ pub enum Verdict {
     Goto(String),
 }
 
-/// What a map gives for a key.
+/// The value of a map element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Data {
     /// A set has no data.

@@ -1,5 +1,7 @@
-//! The expressions a rule is made of. They talk to one another through registers of four bytes each, numbered from [`REG_1`]
-//! (`NFT_REG32_00` in the kernel's header); a longer value lies in consecutive ones.
+//! nftables rule expressions.
+//!
+//! Expressions pass data through 4-byte registers numbered from [`REG_1`] (`NFT_REG32_00` in the kernel header). Longer
+//! values span consecutive registers.
 
 use std::net::IpAddr;
 
@@ -11,89 +13,89 @@ use skiff_types::cidr::{Cidr, octets};
 /// The first register.
 pub const REG_1: u32 = 8;
 
-/// The register behind the name of a device, which takes the first four.
-pub const REG_BEHIND_NAME: u32 = 12;
+/// The first register after a device name, which occupies four.
+pub const REG_AFTER_NAME: u32 = 12;
 
-/// The n-th register of four bytes, from 0.
+/// The first four registers.
 pub const REG: [u32; 4] = [8, 9, 10, 11];
 
-/// What of a packet goes into a register.
+/// A packet field or metadata value to load into a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Load {
     Source,
     Destination,
     /// One byte: TCP 6, UDP 17, SCTP 132.
     Protocol,
-    /// Of TCP, UDP or SCTP, in network byte order.
+    /// The TCP, UDP or SCTP port, in network byte order.
     DestinationPort,
     SourcePort,
     /// One byte of a TCP header (RFC 9293, 3.1).
     TcpFlags,
     Mark,
-    /// The state of its connection as a bit set in this machine's byte order.
+    /// The conntrack state bits, in host byte order.
     ConnectionState,
-    /// The status bits of its connection (`enum ip_conntrack_status`), likewise.
+    /// The conntrack status bits (`enum ip_conntrack_status`), in host byte order.
     ConnectionStatus,
-    /// Whether its destination is an address of this node: `RTN_LOCAL` in this machine's byte order.
+    /// The destination's address type in host byte order: `RTN_LOCAL` for an address of this node.
     DestinationKind,
-    /// The name of the device it came by, 16 bytes.
+    /// The input device name, 16 bytes.
     InputName,
-    /// The name of the device it leaves by, 16 bytes.
+    /// The output device name, 16 bytes.
     OutputName,
 }
 
-/// One expression.
+/// An nftables expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expr {
     Load(Load, u32),
-    /// Ends the rule unless the register holds the bytes.
+    /// Matches if the register equals the bytes.
     Equal(u32, Vec<u8>),
     NotEqual(u32, Vec<u8>),
-    /// Keeps the bits of a mask in place, then flips those of another.
+    /// Computes `(register & mask) ^ flip` in place.
     Bits {
         register: u32,
         mask: Vec<u8>,
         flip: Vec<u8>,
     },
-    /// A constant into a register.
+    /// Loads a constant into a register.
     Put(u32, Vec<u8>),
     SetMark(u32),
     /// Overwrites the source address with a register and updates the checksums, without connection tracking.
     SetSource(u32),
-    /// The same for the destination address.
+    /// Like [`Expr::SetSource`], for the destination address.
     SetDestination(u32),
-    /// Ends the rule unless the packet mark has these bits. It is the xtables match, which every version of iptables-nft can list.
+    /// Matches if the packet mark has these bits. Uses the xtables match, which every version of iptables-nft can list.
     XtMark(u32),
-    /// Ends the rule unless the set has the key in the register.
+    /// Matches if the set contains the key in the register.
     InSet(String, u32),
-    /// Ends the rule if the set has it.
+    /// Matches if the set does not contain the key.
     NotInSet(String, u32),
     /// [`Expr::InSet`] with an anonymous set of this batch.
     InAnonymous {
         set: u32,
         from: u32,
     },
-    /// Puts the key in a register into a set, or keeps it there, for so long from now. Ends the rule when the set is full.
+    /// Adds or refreshes the register's key in a set, with a timeout. Does not match if the set is full.
     Remember {
         set: String,
         from: u32,
         seconds: u32,
     },
-    /// Goes where the map says; ends the rule when it has no such key.
+    /// Applies the verdict from a map. Does not match if the key is missing.
     Verdicts(String, u32),
-    /// The data of an anonymous map of this batch into a register.
+    /// Looks up a key in an anonymous map of this batch and stores the value in a register.
     LookupAnonymous {
         set: u32,
         from: u32,
         to: u32,
     },
-    /// The same of a map that has a name.
+    /// Looks up a key in a named map and stores the value in a register.
     Lookup {
         map: String,
         from: u32,
         to: u32,
     },
-    /// A random number below the modulus, in this machine's byte order.
+    /// A random number below the modulus, in host byte order.
     Random {
         register: u32,
         modulus: u32,
@@ -104,7 +106,7 @@ pub enum Expr {
         to: u32,
         modulus: u32,
     },
-    /// To the address in one register and the port in another.
+    /// DNAT to the address and port in these registers.
     DestinationNat {
         address: u32,
         port: u32,
@@ -120,28 +122,28 @@ pub enum Expr {
 }
 
 impl Expr {
-    /// Keeps the bits of a mask.
+    /// Applies a bit mask to a register.
     pub fn only(register: u32, mask: &[u8]) -> Expr {
         Expr::Bits { register, mask: mask.to_vec(), flip: vec![0; mask.len()] }
     }
 
-    /// The rule goes on only when a 32-bit field in host byte order has one of these bits.
+    /// Matches if a 32-bit field in host byte order has any of these bits.
     pub fn any_bit(field: Load, bits: u32) -> Vec<Expr> {
         vec![Expr::Load(field, REG_1), Expr::only(REG_1, &bits.to_ne_bytes()), Expr::NotEqual(REG_1, vec![0; 4])]
     }
 
-    /// The rule goes on only when the name of a device begins with this text.
-    pub fn name_begins(device: Load, prefix: &str) -> Vec<Expr> {
+    /// Matches if a device name starts with `prefix`.
+    pub fn name_starts_with(device: Load, prefix: &str) -> Vec<Expr> {
         vec![Expr::Load(device, REG_1), Expr::Equal(REG_1, prefix.into())]
     }
 
-    /// Sets bits of the packet mark and keeps the others.
+    /// Sets bits of the packet mark, preserving the others.
     pub fn add_to_mark(bits: u32) -> Vec<Expr> {
         let (mask, flip) = ((!bits).to_ne_bytes().to_vec(), bits.to_ne_bytes().to_vec());
         vec![Expr::Load(Load::Mark, REG_1), Expr::Bits { register: REG_1, mask, flip }, Expr::SetMark(REG_1)]
     }
 
-    /// The rule goes on only when an address field is inside (or outside) a range.
+    /// Matches if an address field is inside (or outside) a range.
     pub fn within(field: Load, range: Cidr, inside: bool) -> Vec<Expr> {
         let base = octets(range.base());
         vec![
@@ -151,7 +153,7 @@ impl Expr {
         ]
     }
 
-    /// The rule goes on only when an address field is this one.
+    /// Matches if an address field equals `address`.
     pub fn address_is(field: Load, address: impl Into<IpAddr>) -> Vec<Expr> {
         vec![Expr::Load(field, REG_1), Expr::Equal(REG_1, octets(address.into()))]
     }
@@ -197,7 +199,7 @@ impl Expr {
             }),
             Expr::Hash { from, to, modulus } => named("hash", &|data| {
                 data.number_be(1, *from).number_be(2, *to).number_be(3, family.address().1).number_be(4, *modulus);
-                // A seed that does not change, so that rules written again send a client where it was sent before.
+                // A fixed seed, so that rewriting the rules preserves each client's endpoint.
                 data.number_be(5, 0x5ca1_ab1e).number_be(6, 0).number_be(7, 0);
             }),
             Expr::DestinationNat { address, port } => named("nat", &|data| {
@@ -207,7 +209,7 @@ impl Expr {
                 data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);
             }),
             Expr::Masquerade => named("masq", &|data| {
-                // Random source ports: two flows never race for the same one.
+                // Randomize source ports, so that two flows do not race for the same one.
                 data.number_be(1, 16);
             }),
             Expr::RejectTcp => reject(&mut named, 1, 0),
@@ -220,7 +222,7 @@ impl Expr {
     }
 }
 
-/// NFT_LOOKUP_F_INV: what the set does not have.
+/// NFT_LOOKUP_F_INV: inverts the lookup.
 const LOOKUP_INVERTED: u32 = 1;
 const META_MARK: u32 = 3;
 const META_INPUT_NAME: u32 = 6;
@@ -234,7 +236,7 @@ fn compare(data: &mut Message, register: u32, operation: u32, bytes: &[u8]) {
     data.nest(3, |value| write_data(value, &Data::Value(bytes.to_vec())));
 }
 
-/// Writes an expression of a name, with the data that the filler adds.
+/// Writes a named expression whose data is filled in by the closure.
 type Writer<'a> = dyn FnMut(&str, &dyn Fn(&mut Message)) + 'a;
 
 fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Message)) {

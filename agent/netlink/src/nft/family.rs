@@ -1,4 +1,4 @@
-//! What differs between tables for IPv4 and for IPv6: how long an address is, and where it stands.
+//! nftables table families, with the address size and header offsets of IPv4 and IPv6.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ pub enum Family {
     /// Both IPv4 and IPv6. Only for rules that read no address.
     Inet = 1,
     Ipv4 = 2,
-    /// Packets at a device, whatever they carry.
+    /// All packets on a device, regardless of protocol.
     Netdev = 5,
     Ipv6 = 10,
 }
@@ -36,22 +36,22 @@ impl Family {
         Family::of(address) == self
     }
 
-    /// nft's number for the type of an address, and its bytes.
+    /// nft's type ID and the size in bytes of an address.
     pub fn address(self) -> (u32, u32) {
         if self == Family::Ipv6 { (8, 16) } else { (7, 4) }
     }
 
-    /// The register behind an address that begins at this one.
-    pub fn behind(self, register: u32) -> u32 {
+    /// The first register after an address that starts at `register`.
+    pub fn register_after(self, register: u32) -> u32 {
         register + self.address().1 / 4
     }
 
-    /// Where the source stands in a header; the destination follows it.
+    /// The offset of the source address in the IP header. The destination follows it.
     pub(super) fn source_offset(self) -> u32 {
         if self == Family::Ipv6 { 8 } else { 12 }
     }
 
-    /// The code of ICMP for "port unreachable" (RFC 792; RFC 4443, 3.1).
+    /// The ICMP code for "port unreachable" (RFC 792; RFC 4443, 3.1).
     pub(super) fn port_unreachable(self) -> u8 {
         if self == Family::Ipv6 { 4 } else { 3 }
     }

@@ -1,4 +1,4 @@
-//! Reads nftables back from the kernel: the filter chains of other programs, and snapshots of whole tables.
+//! Reads nftables state from the kernel: other programs' filter chains, and table snapshots.
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ pub struct FilterChain {
     pub drops: bool,
 }
 
-/// What a rule does to every packet that reaches it.
+/// The action of a rule that applies to every packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unconditional {
     /// Drop or reject.
@@ -103,7 +103,8 @@ impl Nft {
         Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(owned))
     }
 
-    /// A batch that replaces the table with what it holds now, except for elements that expire. None if there is no such table.
+    /// A batch that restores the table's current contents, except for elements with timeouts. `None` if the table does
+    /// not exist.
     pub fn snapshot(&mut self, table: &Table) -> Result<Option<Batch>> {
         if !self.has_table(table.family, &table.name)? {
             return Ok(None);
@@ -112,7 +113,7 @@ impl Nft {
         batch.add_table();
         batch.delete_table();
         batch.add_table();
-        // Handles, positions and reference counts are the kernel's to assign.
+        // The kernel assigns handles, positions and reference counts.
         for chain in self.list(NEWCHAIN, Some(table), None)? {
             batch.push(NEWCHAIN, libc::NLM_F_CREATE, |message| copy(message, &chain, &[1, 3, 4, 5, 7]));
         }
@@ -133,7 +134,7 @@ impl Nft {
         Ok(Some(batch))
     }
 
-    /// Adds the current elements of a set to `batch`, each with the time that it has left.
+    /// Adds the current elements of a set to `batch`, with their remaining timeouts.
     pub fn copy_elements(&mut self, table: &Table, set: &str, batch: &mut Batch) -> Result<()> {
         for elements in self.list(NEWSETELEM, Some(table), Some(set))? {
             if wire::find(&elements[4..], 3).is_some_and(|list| !list.is_empty()) {

@@ -1,7 +1,7 @@
-//! nftables: tables, chains, sets, rules, and batches that change them all at once (include/uapi/linux/netfilter/nf_tables.h).
+//! nftables tables, chains, sets, rules and atomic batches (include/uapi/linux/netfilter/nf_tables.h).
 //!
-//! A [`Batch`] collects changes to one table and is committed by [`Nft::commit`] as one transaction: packets see the rules before or after it,
-//! never between.
+//! A [`Batch`] collects changes to one table. [`Nft::commit`] applies it as one transaction, so packets never see a
+//! partial update.
 
 mod batch;
 mod data;
@@ -13,6 +13,6 @@ pub mod typeof_data;
 pub use batch::{Batch, Chain, Hook, Kind, Map, Nft};
 pub(crate) use batch::{DELSETELEM, NEWGEN, NEWSETELEM};
 pub use data::{Data, Verdict};
-pub use expr::{Expr, Load, REG, REG_1, REG_BEHIND_NAME};
+pub use expr::{Expr, Load, REG, REG_1, REG_AFTER_NAME};
 pub use family::Family;
 pub use inspect::{FilterChain, Rule, Table, Unconditional};

@@ -1,6 +1,7 @@
 //! The `typeof` declaration of a map, which `nft` stores in the set's user data and the kernel ignores.
 //!
-//! A key with a `numgen` result has no type name, so without this `nft list ruleset` prints a map that `nft -f` rejects. The numbers are those that nft 1.0.6 writes.
+//! A key with a `numgen` result has no type name, so without this `nft list ruleset` prints a map that `nft -f`
+//! rejects. The numbers are those that nft 1.0.6 writes.
 
 use crate::nft::family::Family;
 

@@ -1,4 +1,4 @@
-//! One run of a plugin (CNI specification 1.0, section 2), which may hang, or say anything.
+//! Executes a CNI plugin (CNI specification 1.0, section 2), with a timeout and an output limit.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,13 +12,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
-/// What an event has room for.
-const COMPLAINT_CHARS_MAX: usize = 600;
+/// Error messages are truncated to fit in an event.
+const ERROR_CHARS_MAX: usize = 600;
 
-/// A plugin that is given up ends with those that it has called.
-struct Running(Child);
+/// Kills the plugin's process group on drop.
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         if let Some(pid) = self.0.id() {
             let _ = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL);
@@ -26,30 +26,30 @@ impl Drop for Running {
     }
 }
 
-/// What it answers; null where that is no JSON.
+/// Returns the plugin's output, or null if it is not JSON.
 pub async fn call(program: &Path, variables: &[(&str, &str)], input: &Value, within: Duration) -> Result<Value> {
     let mut command = Command::new(program);
     command.envs(variables.iter().copied()).process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = Running(command.spawn().context("start it (see --cni-dir)")?);
+    let mut running = ChildGuard(command.spawn().context("start it (see --cni-dir)")?);
     let child = &mut running.0;
     let stdin = child.stdin.take();
-    let tell = async move { stdin?.write_all(input.to_string().as_bytes()).await.ok() };
+    let write_input = async move { stdin?.write_all(input.to_string().as_bytes()).await.ok() };
     let run = async {
-        let (_, out, err) = tokio::join!(tell, read(child.stdout.take()), read(child.stderr.take()));
+        let (_, out, err) = tokio::join!(write_input, read(child.stdout.take()), read(child.stderr.take()));
         (child.wait().await, out, err)
     };
     let ended = tokio::time::timeout(within, run).await.ok();
-    let (status, out, err) = ended.with_context(|| format!("it did not end within {within:?}, and was killed"))?;
-    let (status, answer) = (status?, serde_json::from_str::<Value>(&out).unwrap_or_default());
+    let (status, out, err) = ended.with_context(|| format!("it did not exit within {within:?} and was killed"))?;
+    let (status, output) = (status?, serde_json::from_str::<Value>(&out).unwrap_or_default());
     if status.success() {
-        return Ok(answer);
+        return Ok(output);
     }
-    let complaint = match answer["msg"].as_str() {
-        Some(message) => format!("{message} {}", answer["details"].as_str().unwrap_or_default()),
+    let error_text = match output["msg"].as_str() {
+        Some(message) => format!("{message} {}", output["details"].as_str().unwrap_or_default()),
         None => format!("{status}: {err} {out}"),
     };
-    bail!("{}", complaint.trim().chars().take(COMPLAINT_CHARS_MAX).collect::<String>())
+    bail!("{}", error_text.trim().chars().take(ERROR_CHARS_MAX).collect::<String>())
 }
 
 async fn read(pipe: Option<impl AsyncRead + Unpin>) -> String {
@@ -65,8 +65,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_plugin_that_fails_hangs_or_never_stops_talking_is_an_error() {
-        // A shell takes the text of JSON for a word, and runs what is inside.
+    async fn failing_hanging_or_flooding_plugin_is_an_error() {
+        // The shell treats the JSON string as a word and runs the command inside it.
         let check = async |program: &str, input: &str, within_ms, expect: &str| {
             let said = call(program.as_ref(), &[], &input.into(), Duration::from_millis(within_ms)).await;
             assert!(format!("{said:?}").contains(expect), "{said:?}");

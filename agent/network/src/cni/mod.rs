@@ -1,10 +1,10 @@
-//! Pods' links made by CNI plugins, in place of our own.
+//! Runs external CNI plugins to set up pod interfaces, in place of Skiff's built-in veth setup.
 //!
-//! What plugins are told is on record before they hear it, and until they have all taken it back: whenever the agent ends, and whatever becomes of the configuration, each
-//! ADD has its DEL.
+//! Plugin input is persisted before ADD and retained until every DEL succeeds. Each ADD therefore gets its DEL, even
+//! after an agent crash or a configuration change.
 
 mod call;
-mod list;
+mod conflist;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,60 +22,68 @@ use skiff_netlink::route::Rt;
 use skiff_netlink::{Cidr, netns};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use crate::config::Wishes;
+use crate::config::PodNetworkOptions;
 use crate::network::Network;
 use crate::pods;
-use list::{List, Plugin};
+use conflist::{ConfList, Plugin};
 
-const CALL_WITHIN: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Held = Arc<Mutex<Option<File>>>;
+type NamespaceSlot = Arc<Mutex<Option<File>>>;
 
-pub struct Dirs {
+pub struct CniDirs {
     pub programs: PathBuf,
-    /// Read for each new pod: it is often a pod that puts a configuration there.
+    /// Read for each new pod, because a pod often installs the configuration.
     pub configurations: PathBuf,
     pub records: PathBuf,
 }
 
-/// See the module.
-pub struct Plugins {
+/// Attaches and detaches pods through CNI plugins.
+pub struct CniPlugins {
     network: Network,
-    dirs: Dirs,
+    dirs: CniDirs,
     ranges: Vec<Cidr>,
-    /// By uid, one thing at a time. A pod's namespace is held so that DEL finds it after the pod's last process.
-    namespaces: Mutex<BTreeMap<String, Held>>,
+    /// One lock per pod UID. The namespace is held open so that DEL can use it after the pod's last process exits.
+    namespaces: Mutex<BTreeMap<String, NamespaceSlot>>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct AttachmentRecord {
     uid: String,
     arguments: String,
-    list: List,
+    list: ConfList,
     offered: Map<String, Value>,
     /// On disk only when all plugins have succeeded.
     result: Option<Value>,
 }
 
-impl Plugins {
-    /// `ranges`: the node's share of the pods' addresses.
+impl CniPlugins {
+    /// `ranges` are the node's pod CIDRs.
     ///
     /// # Errors
-    /// Pods have links of ours, whose addresses the plugins would give out again.
-    pub fn new(network: Network, dirs: Dirs, ranges: Vec<Cidr>) -> Result<Plugins> {
+    /// Pods still use built-in links, whose addresses the plugins would reassign.
+    pub fn new(network: Network, dirs: CniDirs, ranges: Vec<Cidr>) -> Result<CniPlugins> {
         ensure!(
             network.pods().is_empty(),
-            "pods of this node have links that no plugin made: drain it before giving --cni-dir"
+            "pods on this node were attached without CNI plugins: drain the node before setting --cni-dir"
         );
-        std::fs::create_dir_all(&dirs.records).with_context(|| format!("make {}", dirs.records.display()))?;
-        Ok(Plugins { network, dirs, ranges, namespaces: Mutex::default() })
+        std::fs::create_dir_all(&dirs.records).with_context(|| format!("create {}", dirs.records.display()))?;
+        Ok(CniPlugins { network, dirs, ranges, namespaces: Mutex::default() })
     }
 
-    /// As [`Network::attach`], for a pod of this namespace, name and uid. After an error, [`Plugins::detach`] takes back what was made.
-    pub async fn attach(&self, [space, name, uid]: [&str; 3], netns: &Path, wishes: Wishes) -> Result<Vec<IpAddr>> {
-        let mut held = self.turn(uid).await;
+    /// Like [`Network::attach`], for the pod with this namespace, name and UID. After an error, [`CniPlugins::detach`]
+    /// cleans up.
+    pub async fn attach(
+        &self,
+        [space, name, uid]: [&str; 3],
+        netns: &Path,
+        options: PodNetworkOptions,
+    ) -> Result<Vec<IpAddr>> {
+        let mut held = self.lock_pod(uid).await;
         let namespace = netns::open(netns)?;
-        let ips = |record: &Record| list::addresses(record.result.as_ref().unwrap_or(&Value::Null), &self.ranges);
+        let ips = |record: &AttachmentRecord| {
+            conflist::addresses(record.result.as_ref().unwrap_or(&Value::Null), &self.ranges)
+        };
         let record = match self.load(uid) {
             Some(record) if !ips(&record).is_empty() && pods::is_connected(&namespace, &ips(&record))? => {
                 *held = Some(namespace);
@@ -87,39 +95,42 @@ impl Plugins {
                     "IgnoreUnknown=1;K8S_POD_NAMESPACE={space};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
                 );
                 let (list, offered) =
-                    (List::first_in(&self.dirs.configurations)?, list::offered(&wishes, &self.ranges));
-                self.add(Record { uid: uid.into(), arguments, list, offered, result: None }, held.insert(namespace))
-                    .await?
+                    (ConfList::first_in(&self.dirs.configurations)?, conflist::offered(&options, &self.ranges));
+                self.add(
+                    AttachmentRecord { uid: uid.into(), arguments, list, offered, result: None },
+                    held.insert(namespace),
+                )
+                .await?
             }
         };
         ensure!(
             !ips(&record).is_empty(),
-            "the CNI plugins gave eth0 no address of the cluster's families: see their ipam"
+            "the CNI plugins gave eth0 no address in the cluster's IP families: check their ipam configuration"
         );
-        let host_ports = if record.list.can("portMappings") { Vec::new() } else { wishes.host_ports };
+        let host_ports = if record.list.has_capability("portMappings") { Vec::new() } else { options.host_ports };
         self.network.adopt(uid, ips(&record), host_ports).await?;
         Ok(ips(&record))
     }
 
-    /// As [`Network::detach`].
+    /// Like [`Network::detach`].
     pub async fn detach(&self, uid: &str) -> Result<()> {
-        let mut held = self.turn(uid).await;
+        let mut held = self.lock_pod(uid).await;
         self.delete(uid, held.as_ref()).await?;
         *held = None;
         drop(held);
-        self.namespaces.lock().await.retain(|of, turn| of != uid || Arc::strong_count(turn) > 1);
+        self.namespaces.lock().await.retain(|of, slot| of != uid || Arc::strong_count(slot) > 1);
         Ok(())
     }
 
-    async fn turn(&self, uid: &str) -> OwnedMutexGuard<Option<File>> {
-        let turn = self.namespaces.lock().await.entry(uid.to_owned()).or_default().clone();
-        turn.lock_owned().await
+    async fn lock_pod(&self, uid: &str) -> OwnedMutexGuard<Option<File>> {
+        let slot = self.namespaces.lock().await.entry(uid.to_owned()).or_default().clone();
+        slot.lock_owned().await
     }
 
-    async fn add(&self, mut record: Record, namespace: &File) -> Result<Record> {
+    async fn add(&self, mut record: AttachmentRecord, namespace: &File) -> Result<AttachmentRecord> {
         ensure!(
-            !record.offered.contains_key("bandwidth") || record.list.can("bandwidth"),
-            "the pod has a limit of bandwidth, and no CNI plugin has that capability: add the plugin bandwidth to the list"
+            !record.offered.contains_key("bandwidth") || record.list.has_capability("bandwidth"),
+            "the pod has a bandwidth limit, but no CNI plugin has that capability: add the bandwidth plugin to the list"
         );
         netns::inside_file(namespace, || {
             let mut rt = Rt::open()?;
@@ -128,7 +139,7 @@ impl Plugins {
         self.save(&record).await?;
         for plugin in &record.list.plugins {
             let result = self.call("ADD", plugin, &record, Some(namespace)).await?;
-            ensure!(result.is_object(), "the CNI plugin {} answered ADD with no result", plugin.program);
+            ensure!(result.is_object(), "the CNI plugin {} returned no result for ADD", plugin.program);
             record.result = Some(result);
         }
         self.save(&record).await?;
@@ -140,7 +151,7 @@ impl Plugins {
         let Some(record) = self.load(uid) else { return Ok(()) };
         for plugin in record.list.plugins.iter().rev() {
             match self.call("DEL", plugin, &record, namespace).await {
-                // A configuration that never worked will not work backwards either, and must not hold its pod for ever.
+                // If ADD never succeeded, DEL is likely to fail too and must not block pod deletion.
                 Err(error) if record.result.is_none() => tracing::warn!(uid, "{error:#}"),
                 other => drop(other?),
             }
@@ -148,7 +159,13 @@ impl Plugins {
         std::fs::remove_file(self.file(uid)).context("remove the record of a pod's link")
     }
 
-    async fn call(&self, verb: &str, plugin: &Plugin, record: &Record, namespace: Option<&File>) -> Result<Value> {
+    async fn call(
+        &self,
+        verb: &str,
+        plugin: &Plugin,
+        record: &AttachmentRecord,
+        namespace: Option<&File>,
+    ) -> Result<Value> {
         let namespace = namespace.map(|held| format!("/proc/{}/fd/{}", std::process::id(), held.as_raw_fd()));
         let programs = self.dirs.programs.to_string_lossy();
         let variables = [
@@ -160,20 +177,20 @@ impl Plugins {
             ("CNI_PATH", &*programs),
         ];
         let input = record.list.input(plugin, &record.offered, record.result.as_ref());
-        let answer = call::call(&self.dirs.programs.join(&plugin.program), &variables, &input, CALL_WITHIN).await;
-        answer.with_context(|| format!("{verb} of the CNI plugin {}", plugin.program))
+        let output = call::call(&self.dirs.programs.join(&plugin.program), &variables, &input, CALL_TIMEOUT).await;
+        output.with_context(|| format!("{verb} of the CNI plugin {}", plugin.program))
     }
 
     fn file(&self, uid: &str) -> PathBuf {
         self.dirs.records.join(format!("{uid}.json"))
     }
 
-    fn load(&self, uid: &str) -> Option<Record> {
+    fn load(&self, uid: &str) -> Option<AttachmentRecord> {
         serde_json::from_slice(&std::fs::read(self.file(uid)).ok()?).ok()
     }
 
-    /// Synced, because what plugins keep outlives a power cut.
-    async fn save(&self, record: &Record) -> Result<()> {
+    /// Synced, because plugin state survives a power failure.
+    async fn save(&self, record: &AttachmentRecord) -> Result<()> {
         let (file, bytes) = (self.file(&record.uid), serde_json::to_vec(record)?);
         let write = move || {
             let mut fresh = File::create(file.with_extension("new"))?;

@@ -1,4 +1,5 @@
-//! The table `skiff-encrypted`: no packet with a pod's address comes or goes by a device of the machine. It stays when the agent ends, and depends on no route and no peer.
+//! The nftables table `skiff-encrypted`, which drops pod traffic that would cross host devices without WireGuard
+//! encryption. It outlives the agent and depends on no route or peer.
 
 use crate::config::Config;
 use crate::pods;
@@ -9,9 +10,9 @@ pub const DEVICE: &str = "skiff.wg";
 
 pub const TABLE: &str = "skiff-encrypted";
 
-/// Makes it anew in the calling thread's namespace, in one transaction for each family.
+/// Rebuilds the table in the calling thread's namespace, in one transaction per family.
 pub fn guard(config: &Config) -> Result<()> {
-    let named = |device, name: &str| Expr::name_begins(device, name);
+    let named = |device, name: &str| Expr::name_starts_with(device, name);
     let verdict = |verdict| vec![Expr::Verdict(verdict)];
     let mut nft = Nft::open()?;
     for ranges in &config.ranges {
@@ -19,7 +20,7 @@ pub fn guard(config: &Config) -> Result<()> {
         batch.add_table();
         batch.delete_table();
         batch.add_table();
-        // The filters see packets as the wire has them: before any translation, and after all.
+        // The filters see packets as they are on the wire: inbound before NAT, outbound after it.
         for (name, kind, number, priority) in
             [("in", Kind::Filter, 0, -300), ("source", Kind::Nat, 4, 99), ("out", Kind::Filter, 4, 300)]
         {
@@ -27,7 +28,8 @@ pub fn guard(config: &Config) -> Result<()> {
             batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
         }
         let foreign = |field| Expr::within(field, ranges.pods, false);
-        // The others take nothing from this node but its pods' addresses; so it must not pass on what they send.
+        // Peers accept only this node's pod addresses as sources, so masquerade others and never forward peers'
+        // traffic.
         batch.add_rule(
             "source",
             &[named(Load::OutputName, DEVICE), foreign(Load::Source), vec![Expr::Masquerade]].concat(),
@@ -37,7 +39,7 @@ pub fn guard(config: &Config) -> Result<()> {
             &[named(Load::InputName, DEVICE), foreign(Load::Destination), verdict(Verdict::Drop)].concat(),
         );
         for (chain, device) in [("in", Load::InputName), ("out", Load::OutputName)] {
-            // The overlay's name begins as those of pods' links do.
+            // The overlay device has the same name prefix as pod veths.
             for inside in [pods::DEVICES, "lo\0"] {
                 batch.add_rule(chain, &[named(device, inside), verdict(Verdict::Return)].concat());
             }
@@ -47,15 +49,15 @@ pub fn guard(config: &Config) -> Result<()> {
                 }
             }
         }
-        // Or whoever is on the wire would be led into the tunnel, as this node.
+        // Otherwise a host on the local network could enter the tunnel with this node's identity.
         batch
             .add_rule("in", &[Expr::within(Load::Destination, ranges.services, true), verdict(Verdict::Drop)].concat());
-        nft.commit("make the nftables table that keeps pods' packets off the wire", batch)?;
+        nft.commit("create the nftables table that blocks unencrypted pod traffic", batch)?;
     }
     Ok(())
 }
 
-/// Makes it again where somebody has taken it away, as a reload of the machine's firewall does.
+/// Recreates the table if it was deleted, for example by a firewall reload.
 pub fn keep(config: &Config) -> Result<()> {
     let mut nft = Nft::open()?;
     for ranges in &config.ranges {
@@ -66,9 +68,9 @@ pub fn keep(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// A kernel without nftables has none.
+/// Removes the table, if the kernel has nftables.
 pub fn remove() -> Result<()> {
-    let Some(mut nft) = Nft::open_if_there()? else { return Ok(()) };
+    let Some(mut nft) = Nft::open_if_supported()? else { return Ok(()) };
     for family in [Family::Ipv4, Family::Ipv6] {
         if nft.has_table(family, TABLE).unwrap_or(false) {
             nft.drop_table(family, TABLE)?;

@@ -1,7 +1,8 @@
-//! A node's key, and how it shows the others that this is its own.
+//! A node's WireGuard key, with a signed proof of ownership.
 //!
-//! WireGuard knows a peer by its key alone, so a node that published another's would decide where that one's packets are sent. Keys of X25519 cannot sign; so a node makes one
-//! of Ed25519 and signs its name, and WireGuard uses the same point on the equivalent curve (RFC 7748, 4.1; RFC 8032, 5.1.5).
+//! WireGuard identifies peers by key alone, so a node that published another's key could redirect its traffic. X25519
+//! keys cannot sign, so a node signs its name with an Ed25519 key, and WireGuard uses the same point on the equivalent
+//! curve (RFC 7748, 4.1; RFC 8032, 5.1.5).
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -14,45 +15,47 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use sha2::{Digest as _, Sha512};
 use skiff_netlink::wireguard::Key;
 
-/// Both halves.
-pub struct Pair {
+/// A node's key pair.
+pub struct NodeKeyPair {
     seed: Key,
     signer: Ed25519KeyPair,
 }
 
-impl Pair {
-    pub fn of(seed: Key) -> Option<Pair> {
-        Some(Pair { seed, signer: Ed25519KeyPair::from_seed_unchecked(&seed).ok()? })
+impl NodeKeyPair {
+    pub fn from_seed(seed: Key) -> Option<NodeKeyPair> {
+        Some(NodeKeyPair { seed, signer: Ed25519KeyPair::from_seed_unchecked(&seed).ok()? })
     }
 
-    /// None where the file is not there, or not whole.
-    pub fn load(file: &Path) -> Option<Pair> {
-        Pair::of(std::fs::read(file).ok()?.try_into().ok()?)
+    /// `None` if the file is missing or truncated.
+    pub fn load(file: &Path) -> Option<NodeKeyPair> {
+        NodeKeyPair::from_seed(std::fs::read(file).ok()?.try_into().ok()?)
     }
 
-    /// A new one, which is on the disk before anybody hears of it.
-    pub fn make(file: &Path) -> Result<Pair> {
+    /// Generates a key and syncs it to disk before it can be published.
+    pub fn generate(file: &Path) -> Result<NodeKeyPair> {
         let seed = ring::rand::generate::<Key>(&ring::rand::SystemRandom::new()).ok();
-        let pair = seed.and_then(|seed| Pair::of(seed.expose())).context("the kernel gives no random numbers")?;
-        let made = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(file);
-        let written = made.and_then(|mut made| made.write_all(&pair.seed).and_then(|()| made.sync_all()));
+        let pair = seed
+            .and_then(|seed| NodeKeyPair::from_seed(seed.expose()))
+            .context("cannot get random bytes from the kernel")?;
+        let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(file);
+        let written = created.and_then(|mut created| created.write_all(&pair.seed).and_then(|()| created.sync_all()));
         written.with_context(|| format!("write {}", file.display()))?;
         Ok(pair)
     }
 
-    /// As WireGuard takes it.
+    /// The private key in WireGuard's format.
     pub fn private(&self) -> Key {
         let hash = Sha512::digest(self.seed);
         std::array::from_fn(|at| hash[at])
     }
 
-    /// What the node of this name publishes.
+    /// The signed public key that the node publishes.
     pub fn claim(&self, node: &str) -> String {
         BASE64_STANDARD.encode([self.signer.public_key().as_ref(), self.signer.sign(&signed(node)).as_ref()].concat())
     }
 }
 
-/// The public key as WireGuard takes it, if the claim is this node's.
+/// The WireGuard public key, if the claim is valid for this node.
 pub fn verified(claim: &str, node: &str) -> Option<Key> {
     let bytes = BASE64_STANDARD.decode(claim).ok()?;
     let (public, signature) = bytes.split_first_chunk::<32>()?;
@@ -71,8 +74,8 @@ mod tests {
     use boringtun::x25519::{PublicKey, StaticSecret};
 
     #[test]
-    fn a_claim_is_good_for_its_node_only() {
-        let pair = Pair::of([7; 32]).unwrap();
+    fn claim_is_valid_only_for_its_node() {
+        let pair = NodeKeyPair::from_seed([7; 32]).unwrap();
         let (claim, public) = (pair.claim("a"), PublicKey::from(&StaticSecret::from(pair.private())));
         assert_eq!(verified(&claim, "a"), Some(public.to_bytes()));
         assert_eq!(verified(&claim, "thief"), None);

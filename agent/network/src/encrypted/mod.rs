@@ -1,6 +1,6 @@
-//! WireGuard between nodes: the kernel's, or, where it has none, the same protocol spoken by this process (docs/decisions/0035-ways-between-nodes.md).
+//! WireGuard overlay between nodes, in the kernel or else in user space (docs/decisions/0035-inter-node-network.md).
 //!
-//! A key is good for the ranges that the control plane gave its node, and for nothing that the node says of itself.
+//! A key's allowed IPs are the ranges that the control plane assigned to its node, never values that the node reports.
 
 mod guard;
 pub mod keys;
@@ -15,54 +15,54 @@ use skiff_netlink::route::Rt;
 use skiff_netlink::wireguard::{Key, Remote, Wireguard};
 
 use crate::config::{Config, Peer};
-use crate::peers::Way;
+use crate::peers::PeerPath;
 pub use guard::DEVICE;
 pub(crate) use guard::{TABLE as GUARD_TABLE, guard, keep as keep_guard};
-use userspace::{Order, Userspace};
+use userspace::{Command, Userspace};
 
-/// Not the customary 51820: the machine may have a WireGuard of its own.
+/// Differs from the usual 51820, which the host's own WireGuard may use.
 pub const UDP_PORT: u16 = 51830;
 
 #[derive(Debug)]
-pub(crate) enum Encrypted {
-    /// With the peers that it has; None for those of an earlier process.
+pub(crate) enum WireguardOverlay {
+    /// The kernel device and its peers. `None` marks peers from an earlier process.
     Kernel(Wireguard, BTreeMap<Key, Option<Remote>>),
     Userspace(Userspace),
 }
 
-impl Encrypted {
-    /// Makes the device in the calling thread's namespace, or finds it; from now on nothing passes beside it.
-    pub fn start(rt: &mut Rt, config: &Config) -> Result<Encrypted> {
+impl WireguardOverlay {
+    /// Creates or adopts the device in the calling thread's namespace, and blocks unencrypted pod traffic.
+    pub fn start(rt: &mut Rt, config: &Config) -> Result<WireguardOverlay> {
         guard(config)?;
         let Some(mut kernel) = Wireguard::open(DEVICE)? else {
-            return Ok(Encrypted::Userspace(Userspace::start((config.node_ips[0], UDP_PORT).into())?));
+            return Ok(WireguardOverlay::Userspace(Userspace::start((config.node_ips[0], UDP_PORT).into())?));
         };
-        // There is none, or one from before the kernel had its module.
+        // The device is missing, or is a TUN device from before the kernel module was loaded.
         if kernel.listen(UDP_PORT).is_err() {
             rt.link(DEVICE)?.map_or(Ok(()), |link| rt.delete_link(link.index))?;
             rt.add_link("wireguard", DEVICE)?;
             kernel.listen(UDP_PORT)?;
         }
         let found = kernel.peers()?.into_iter().map(|key| (key, None)).collect();
-        Ok(Encrypted::Kernel(kernel, found))
+        Ok(WireguardOverlay::Kernel(kernel, found))
     }
 
     pub fn set_key(&mut self, private: Key) -> Result<()> {
         match self {
-            Encrypted::Kernel(kernel, _) => Ok(kernel.set_key(&private)?),
-            Encrypted::Userspace(thread) => thread.order(Order::Key(private)),
+            WireguardOverlay::Kernel(kernel, _) => Ok(kernel.set_key(&private)?),
+            WireguardOverlay::Userspace(thread) => thread.send_command(Command::Key(private)),
         }
     }
 
-    pub fn set_peers(&mut self, config: &Config, peers: &[Peer], ways: &BTreeMap<Cidr, Way>) -> Result<()> {
-        let wanted = remotes(config, peers, ways);
+    pub fn set_peers(&mut self, config: &Config, peers: &[Peer], paths: &BTreeMap<Cidr, PeerPath>) -> Result<()> {
+        let desired = remotes(config, peers, paths);
         let (kernel, has) = match self {
-            Encrypted::Kernel(kernel, has) => (kernel, has),
-            Encrypted::Userspace(thread) => return thread.order(Order::Peers(wanted)),
+            WireguardOverlay::Kernel(kernel, has) => (kernel, has),
+            WireguardOverlay::Userspace(thread) => return thread.send_command(Command::Peers(desired)),
         };
-        let gone: Vec<_> = has.keys().filter(|key| !wanted.contains_key(*key)).copied().collect();
-        // The new ones first: a range passes from a node's last key to its next without being nobody's.
-        for (key, remote) in wanted {
+        let gone: Vec<_> = has.keys().filter(|key| !desired.contains_key(*key)).copied().collect();
+        // Add new peers first, so that a range always has a peer during key rotation.
+        for (key, remote) in desired {
             if has.get(&key).and_then(Option::as_ref) != Some(&remote) {
                 kernel.set_peer(&key, Some(&remote))?;
                 has.insert(key, Some(remote));
@@ -76,22 +76,23 @@ impl Encrypted {
     }
 }
 
-/// Takes away what a node that encrypted has left in the calling thread's namespace.
+/// Removes the WireGuard device and guard table from the calling thread's namespace.
 pub(crate) fn remove(rt: &mut Rt) -> Result<()> {
     if let Some(link) = rt.link(DEVICE)? {
-        tracing::warn!("what pods send to other nodes was encrypted here, and is no more: see --overlay");
+        tracing::warn!("pod traffic to other nodes is no longer encrypted; see --overlay");
         rt.delete_link(link.index)?;
     }
     guard::remove()
 }
 
-/// Nodes without a key are left out, and those that say they are inside the cluster: packets for them would be wrapped again and again.
-fn remotes(config: &Config, peers: &[Peer], ways: &BTreeMap<Cidr, Way>) -> BTreeMap<Key, Remote> {
+/// Skips nodes without a key, and nodes with an address inside the cluster ranges, which would cause an encapsulation
+/// loop.
+fn remotes(config: &Config, peers: &[Peer], paths: &BTreeMap<Cidr, PeerPath>) -> BTreeMap<Key, Remote> {
     let own = config.ranges.iter().flat_map(|ranges| [ranges.cluster, ranges.services]);
-    let inside: Vec<_> = own.chain(config.further.iter().copied()).collect();
+    let inside: Vec<_> = own.chain(config.extra_cidrs.iter().copied()).collect();
     let remote = |peer: &Peer| {
-        let allowed: Vec<_> = peer.pod_cidrs.iter().copied().filter(|to| ways.contains_key(to)).collect();
-        let at = ways.get(allowed.first()?)?.node_ip();
+        let allowed: Vec<_> = peer.pod_cidrs.iter().copied().filter(|to| paths.contains_key(to)).collect();
+        let at = paths.get(allowed.first()?)?.node_ip();
         let key = peer.key.filter(|_| !inside.iter().any(|range| range.contains(at)))?;
         Some((key, Remote { endpoint: (at, UDP_PORT).into(), allowed }))
     };

@@ -1,4 +1,5 @@
-//! Which peer a packet is for or from, around boringtun's protocol for one. A session is made when it is needed, so that thousands of silent peers cost nothing.
+//! Multi-peer WireGuard sessions on top of boringtun's single-peer state machine. Sessions are created on demand, so
+//! idle peers cost nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -12,17 +13,17 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use skiff_netlink::Cidr;
 use skiff_netlink::wireguard::{Key, Remote};
 
-/// Beyond this, who begins a handshake must first show that it hears at its address.
+/// Above this rate, initiators must prove their address with a cookie.
 const HANDSHAKES_PER_SECOND: u64 = 200;
-/// Sooner than the protocol's 5 s: two nodes never hear of a new key in the same instant.
-const GREET_AGAIN: Duration = Duration::from_secs(1);
-/// The last byte of an index on the wire is boringtun's.
+/// Shorter than the protocol's 5 s, because two nodes never learn of a new key at the same time.
+const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);
+/// boringtun uses the low byte of the session index.
 const INDEXES: u32 = 1 << 24;
 
-/// See the module.
+/// The WireGuard sessions with all peers.
 #[derive(Default)]
 pub struct Sessions {
-    own: Option<Own>,
+    own: Option<LocalKey>,
     remotes: BTreeMap<Key, Remote>,
     by_range: BTreeMap<Cidr, Key>,
     by_machine: BTreeSet<(IpAddr, Key)>,
@@ -31,7 +32,7 @@ pub struct Sessions {
     last_index: u32,
 }
 
-struct Own {
+struct LocalKey {
     private: StaticSecret,
     public: PublicKey,
     limiter: Arc<RateLimiter>,
@@ -41,11 +42,11 @@ struct Session {
     noise: Tunn,
     remote: Remote,
     index: u32,
-    greeted: Option<Instant>,
+    initiated_at: Option<Instant>,
 }
 
 impl Session {
-    /// Whether there was something to send. What the socket does not take is lost, as on any wire.
+    /// Returns whether there was a datagram to send. It is dropped if the socket is full.
     fn send(&self, socket: &UdpSocket, result: TunnResult<'_>) -> bool {
         let TunnResult::WriteToNetwork(datagram) = result else { return false };
         let _ = socket.send_to(datagram, self.remote.endpoint);
@@ -56,12 +57,12 @@ impl Session {
         self.noise.time_since_last_handshake().is_some()
     }
 
-    /// Begins a handshake if one is due.
-    fn greet(&mut self, socket: &UdpSocket, room: &mut [u8]) {
-        if !self.is_up() && self.greeted.is_none_or(|at| at.elapsed() >= GREET_AGAIN) {
-            self.greeted = Some(Instant::now());
-            let greeting = self.noise.format_handshake_initiation(room, true);
-            self.send(socket, greeting);
+    /// Starts a handshake if one is due.
+    fn initiate(&mut self, socket: &UdpSocket, buffer: &mut [u8]) {
+        if !self.is_up() && self.initiated_at.is_none_or(|at| at.elapsed() >= HANDSHAKE_RETRY) {
+            self.initiated_at = Some(Instant::now());
+            let initiation = self.noise.format_handshake_initiation(buffer, true);
+            self.send(socket, initiation);
         }
     }
 }
@@ -72,7 +73,7 @@ impl Sessions {
         let public = PublicKey::from(&private);
         if self.own.as_ref().is_none_or(|own| own.public != public) {
             self.own =
-                Some(Own { private, public, limiter: Arc::new(RateLimiter::new(&public, HANDSHAKES_PER_SECOND)) });
+                Some(LocalKey { private, public, limiter: Arc::new(RateLimiter::new(&public, HANDSHAKES_PER_SECOND)) });
             self.open.clear();
         }
     }
@@ -84,8 +85,8 @@ impl Sessions {
         self.remotes = remotes;
     }
 
-    /// None for a key that is no peer's.
-    fn with(&mut self, key: Key) -> Option<&mut Session> {
+    /// The session for a key, created if needed. `None` for an unknown key.
+    fn session_for(&mut self, key: Key) -> Option<&mut Session> {
         if !self.open.contains_key(&key) {
             let (own, remote) = (self.own.as_ref()?, self.remotes.get(&key)?.clone());
             let mut indexes = (1..INDEXES).map(|step| (self.last_index + step) % INDEXES);
@@ -93,36 +94,43 @@ impl Sessions {
             let noise = Tunn::new(own.private.clone(), key.into(), None, None, index, Some(own.limiter.clone()));
             self.last_index = index;
             self.by_index.insert(index, key);
-            self.open.insert(key, Session { noise, remote, index, greeted: None });
+            self.open.insert(key, Session { noise, remote, index, initiated_at: None });
         }
         self.open.get_mut(&key)
     }
 
-    /// Sends a packet of this node; None where it is for nobody with a key.
-    pub fn seal(&mut self, socket: &UdpSocket, packet: &[u8], room: &mut [u8]) -> Option<()> {
+    /// Encrypts and sends a local packet. `None` if no peer owns its destination.
+    pub fn encrypt(&mut self, socket: &UdpSocket, packet: &[u8], buffer: &mut [u8]) -> Option<()> {
         let to = Tunn::dst_address(packet)?;
         let (_, key) = self.by_range.range(..=Cidr::host(to)).next_back().filter(|(range, _)| range.contains(to))?;
-        let session = self.with(*key)?;
-        session.greet(socket, room);
-        let sealed = session.noise.encapsulate(packet, room);
-        session.send(socket, sealed);
+        let session = self.session_for(*key)?;
+        session.initiate(socket, buffer);
+        let encrypted = session.noise.encapsulate(packet, buffer);
+        session.send(socket, encrypted);
         Some(())
     }
 
-    /// Takes a datagram from anybody. Where it holds a packet that its sender may send, that is so many bytes at the start of `room`.
-    pub fn unseal(&mut self, socket: &UdpSocket, from: SocketAddr, datagram: &[u8], room: &mut [u8]) -> Option<usize> {
-        let sender = self.sender(socket, from, datagram, room);
-        if let Some(session) = sender.and_then(|key| self.with(key)) {
+    /// Handles an incoming datagram. If it holds a packet with an allowed source, writes it to `buffer` and returns its
+    /// length.
+    pub fn decrypt(
+        &mut self,
+        socket: &UdpSocket,
+        from: SocketAddr,
+        datagram: &[u8],
+        buffer: &mut [u8],
+    ) -> Option<usize> {
+        let sender = self.sender(socket, from, datagram, buffer);
+        if let Some(session) = sender.and_then(|key| self.session_for(key)) {
             let source = |source: IpAddr| session.remote.allowed.iter().any(|range| range.contains(source));
-            match session.noise.decapsulate(Some(from.ip()), datagram, room) {
+            match session.noise.decapsulate(Some(from.ip()), datagram, buffer) {
                 TunnResult::WriteToTunnelV4(packet, ip) => return source(ip.into()).then_some(packet.len()),
                 TunnResult::WriteToTunnelV6(packet, ip) => return source(ip.into()).then_some(packet.len()),
                 TunnResult::Err(_) => {}
-                answer => {
-                    session.send(socket, answer);
-                    // What waited for the handshake.
+                response => {
+                    session.send(socket, response);
+                    // Flush the packets queued during the handshake.
                     while session.is_up() {
-                        let waited = session.noise.decapsulate(None, &[], room);
+                        let waited = session.noise.decapsulate(None, &[], buffer);
                         if !session.send(socket, waited) {
                             break;
                         }
@@ -131,25 +139,25 @@ impl Sessions {
                 }
             }
         }
-        // A peer that goes on with the session of an earlier process would take 15 s to find that out.
-        let there = self.by_machine.range((from.ip(), [0; 32])..=(from.ip(), [u8::MAX; 32]));
-        let there: Vec<_> = there.map(|(_, key)| *key).collect();
+        // A peer that still uses an earlier process's session would take 15 s to notice, so start a handshake.
+        let candidates = self.by_machine.range((from.ip(), [0; 32])..=(from.ip(), [u8::MAX; 32]));
+        let candidates: Vec<_> = candidates.map(|(_, key)| *key).collect();
         if matches!(Tunn::parse_incoming_packet(datagram), Ok(Packet::PacketData(_))) {
-            for key in there {
-                self.with(key)?.greet(socket, room);
+            for key in candidates {
+                self.session_for(key)?.initiate(socket, buffer);
             }
         }
         None
     }
 
-    /// Whose a datagram claims to be.
-    fn sender(&self, socket: &UdpSocket, from: SocketAddr, datagram: &[u8], room: &mut [u8]) -> Option<Key> {
+    /// The key of the peer that a datagram claims to be from.
+    fn sender(&self, socket: &UdpSocket, from: SocketAddr, datagram: &[u8], buffer: &mut [u8]) -> Option<Key> {
         let own = self.own.as_ref()?;
-        let index = match own.limiter.verify_packet(Some(from.ip()), datagram, room) {
+        let index = match own.limiter.verify_packet(Some(from.ip()), datagram, buffer) {
             Ok(Packet::HandshakeInit(first)) => {
                 return Some(parse_handshake_anon(&own.private, &own.public, &first).ok()?.peer_static_public);
             }
-            Ok(Packet::HandshakeResponse(answer)) => answer.receiver_idx,
+            Ok(Packet::HandshakeResponse(response)) => response.receiver_idx,
             Ok(Packet::PacketCookieReply(cookie)) => cookie.receiver_idx,
             Ok(Packet::PacketData(data)) => data.receiver_idx,
             Err(TunnResult::WriteToNetwork(cookie)) => return socket.send_to(cookie, from).ok().and(None),
@@ -158,11 +166,11 @@ impl Sessions {
         self.by_index.get(&(index >> 8)).copied()
     }
 
-    /// Lets the protocol's timers run, and forgets the sessions that they end.
-    pub fn tick(&mut self, socket: &UdpSocket, room: &mut [u8]) {
+    /// Runs the protocol timers and removes expired sessions.
+    pub fn tick(&mut self, socket: &UdpSocket, buffer: &mut [u8]) {
         self.own.iter().for_each(|own| own.limiter.reset_count());
         self.open.retain(|_, session| {
-            let due = session.noise.update_timers(room);
+            let due = session.noise.update_timers(buffer);
             session.send(socket, due);
             !session.noise.is_expired()
         });

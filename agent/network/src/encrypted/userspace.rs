@@ -1,4 +1,4 @@
-//! WireGuard where the kernel has none: one thread between a TUN device and a UDP socket.
+//! User-space WireGuard for kernels without the module: one thread between a TUN device and a UDP socket.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,82 +21,84 @@ use super::DEVICE;
 use super::sessions::Sessions;
 
 const TICK_MS: u16 = 500;
-/// So many packets go one way before the other has its turn.
+/// Packets processed in one direction before switching to the other.
 const BATCH: usize = 64;
 const PACKET_BYTES_MAX: usize = 1 << 16;
-/// What comes at a gigabit while the thread waits 30 ms for a processor.
+/// Absorbs 30 ms of scheduling delay at 1 Gbit/s.
 const SOCKET_BYTES: usize = 4 << 20;
 
-pub enum Order {
+pub enum Command {
     Key(Key),
     Peers(BTreeMap<Key, Remote>),
 }
 
-/// The thread, which ends with this.
+/// Handle to the thread, which stops on drop.
 #[derive(Debug)]
 pub struct Userspace {
-    orders: mpsc::SyncSender<Order>,
-    bell: UnixStream,
+    commands: mpsc::SyncSender<Command>,
+    wakeup: UnixStream,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Userspace {
     pub fn start(at: SocketAddr) -> Result<Userspace> {
         let tun = open_tun().context(
-            "this kernel has no WireGuard, and /dev/net/tun gives no device: load the module wireguard, or tun",
+            "this kernel has no WireGuard and /dev/net/tun is unavailable: load the wireguard or tun module",
         )?;
         let socket = UdpSocket::bind(at).with_context(|| format!("listen at {at} (UDP)"))?;
         socket.set_nonblocking(true)?;
         setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BYTES)?;
         setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BYTES)?;
-        let ((orders, ordered), (bell, rung)) = (mpsc::sync_channel(1), UnixStream::pair()?);
+        let ((commands, command_rx), (wakeup, wakeup_rx)) = (mpsc::sync_channel(1), UnixStream::pair()?);
         let thread = std::thread::Builder::new().name("wireguard".into()).spawn(move || {
             let mut sessions = Sessions::default();
             // A panic costs one packet.
-            while catch_unwind(AssertUnwindSafe(|| carry(&tun, &socket, &rung, &ordered, &mut sessions))).is_err() {}
+            while catch_unwind(AssertUnwindSafe(|| run_loop(&tun, &socket, &wakeup_rx, &command_rx, &mut sessions)))
+                .is_err()
+            {}
         })?;
-        Ok(Userspace { orders, bell, thread: Some(thread) })
+        Ok(Userspace { commands, wakeup, thread: Some(thread) })
     }
 
-    pub fn order(&mut self, order: Order) -> Result<()> {
-        self.orders.send(order).ok().context("nothing is encrypted or sent any more: start the agent again")?;
-        Ok(self.bell.write_all(&[0])?)
+    pub fn send_command(&mut self, send_command: Command) -> Result<()> {
+        self.commands.send(send_command).ok().context("the WireGuard thread has stopped: restart the agent")?;
+        Ok(self.wakeup.write_all(&[0])?)
     }
 }
 
 impl Drop for Userspace {
     fn drop(&mut self) {
-        let _ = self.bell.shutdown(Shutdown::Both);
+        let _ = self.wakeup.shutdown(Shutdown::Both);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-fn carry(
+fn run_loop(
     mut tun: &File,
     socket: &UdpSocket,
-    mut bell: &UnixStream,
-    orders: &mpsc::Receiver<Order>,
+    mut wakeup: &UnixStream,
+    commands: &mpsc::Receiver<Command>,
     sessions: &mut Sessions,
 ) {
-    let (mut packet, mut room) = (vec![0; PACKET_BYTES_MAX], vec![0; 2 * PACKET_BYTES_MAX]);
+    let (mut packet, mut buffer) = (vec![0; PACKET_BYTES_MAX], vec![0; 2 * PACKET_BYTES_MAX]);
     let mut ticked = Instant::now();
     loop {
-        let mut all = [bell.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut all = [wakeup.as_fd(), tun.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         let _ = poll(&mut all, TICK_MS);
-        if all[0].any() == Some(true) && matches!(bell.read(&mut packet), Ok(0)) {
+        if all[0].any() == Some(true) && matches!(wakeup.read(&mut packet), Ok(0)) {
             return;
         }
-        orders.try_iter().for_each(|order| match order {
-            Order::Key(private) => sessions.set_key(private),
-            Order::Peers(remotes) => sessions.set_peers(remotes),
+        commands.try_iter().for_each(|send_command| match send_command {
+            Command::Key(private) => sessions.set_key(private),
+            Command::Peers(remotes) => sessions.set_peers(remotes),
         });
         if ticked.elapsed() >= Duration::from_millis(TICK_MS.into()) {
             ticked = Instant::now();
-            sessions.tick(socket, &mut room);
+            sessions.tick(socket, &mut buffer);
         }
         for _ in 0..BATCH {
             match tun.read(&mut packet) {
-                Ok(length) => sessions.seal(socket, &packet[..length], &mut room),
+                Ok(length) => sessions.encrypt(socket, &packet[..length], &mut buffer),
                 // The device was deleted. The repair loop starts another thread with a new one.
                 Err(error) if error.raw_os_error() == Some(libc::EBADFD) => return,
                 Err(_) => break,
@@ -104,14 +106,15 @@ fn carry(
         }
         for _ in 0..BATCH {
             let Ok((length, from)) = socket.recv_from(&mut packet) else { break };
-            if let Some(length) = sessions.unseal(socket, from, &packet[..length], &mut room) {
-                let _ = tun.write_all(&room[..length]);
+            if let Some(length) = sessions.decrypt(socket, from, &packet[..length], &mut buffer) {
+                let _ = tun.write_all(&buffer[..length]);
             }
         }
     }
 }
 
-/// The device outlives this process, and its routes with it: connections wait for the next, and find no other way.
+/// The device and its routes outlive this process, so connections wait for the next one and never take an unencrypted
+/// route.
 fn open_tun() -> io::Result<File> {
     let tun = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
     let mut request = [0u8; size_of::<libc::ifreq>()];

@@ -1,6 +1,8 @@
-//! Keeps the pod ranges and the cluster's members in the `trusted` zone of a firewalld that locks its nftables table (version 2.2 and later).
+//! Maintains the pod ranges and cluster members in the `trusted` zone of a firewalld that locks its nftables table
+//! (version 2.2 and later).
 //!
-//! Only the runtime configuration is changed, which a reload resets. A narrower zone or policy would have to be permanent and need a reload.
+//! Only the runtime configuration is changed, which a reload resets. A narrower zone or policy would have to be
+//! permanent and need a reload.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +13,20 @@ use skiff_netlink::nft::Table;
 use super::tool;
 use crate::observed::Repairs;
 
-pub fn is_its_table(table: &Table) -> bool {
+pub fn is_firewalld_table(table: &Table) -> bool {
     table.name == "firewalld"
 }
 
 #[derive(Debug, Default)]
-pub struct Trusted {
+pub struct TrustedZone {
     /// The sources that the zone is known to have. `firewall-cmd` is too slow to run without a reason.
     verified: Option<BTreeSet<Cidr>>,
     /// The sources that this process added; it removes no others.
     added: BTreeSet<Cidr>,
 }
 
-impl Trusted {
-    /// firewalld has changed its rules.
+impl TrustedZone {
+    /// Call when firewalld has changed its rules.
     pub fn invalidate(&mut self) {
         self.verified = None;
     }

@@ -1,7 +1,7 @@
-//! Keeps the accept rule in the filter table of iptables-legacy.
+//! Maintains the rule that accepts cluster traffic in the host's iptables-legacy filter table.
 //!
-//! That table has no netlink interface. A change is detected from its size, and applied with the host's own `iptables-legacy`. A change of policy does
-//! not alter the size, so the rule is added whatever the policy is.
+//! That table has no netlink interface. Changes are detected from its size and applied with the host's
+//! `iptables-legacy`. A policy change does not alter the size, so the rule is added regardless of the policy.
 
 use std::os::fd::AsRawFd as _;
 

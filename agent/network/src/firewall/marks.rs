@@ -1,4 +1,5 @@
-//! The table that marks cluster traffic for the accept rules. It changes no verdict itself.
+//! The nftables table that sets a packet mark on cluster traffic, which Skiff's rules in the host firewall then accept.
+//! It changes no verdict itself.
 //!
 //! ```text
 //! input:    from a member: ICMP, or to one of Skiff's ports
@@ -84,7 +85,7 @@ pub fn remove(nft: &mut Nft, table: &str) -> Result<()> {
 
 fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
     let mut batch = Batch::new(family, table);
-    let add_table = if traffic.is_temporary { Batch::add_table_of_socket } else { Batch::add_table };
+    let add_table = if traffic.is_temporary { Batch::add_owned_table } else { Batch::add_table };
     add_table(&mut batch);
     batch.delete_table();
     add_table(&mut batch);
@@ -102,7 +103,7 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
     };
     let from_member = [Expr::Load(Load::Source, REG_1), Expr::InSet(MEMBERS.into(), REG_1)];
     if !traffic.members.is_empty() {
-        // Path MTU discovery needs it, and the probes that tell a dead node from a blocked path.
+        // Required by path MTU discovery, and by the probes that distinguish a dead node from a blocked path.
         let icmp = if family == Family::Ipv4 { libc::IPPROTO_ICMP } else { libc::IPPROTO_ICMPV6 };
         mark(Hook::Input, &[&[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![icmp as u8])], &from_member]);
     }
@@ -112,7 +113,7 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
         mark(Hook::Input, &[&protocol, &port, &from_member]);
     }
     for PodTraffic { own, cluster, by_device } in traffic.pods.iter().filter(|pods| family.has(pods.own.base())) {
-        let device = if *by_device { Expr::name_begins(Load::InputName, pods::DEVICES) } else { Vec::new() };
+        let device = if *by_device { Expr::name_starts_with(Load::InputName, pods::DEVICES) } else { Vec::new() };
         let [from_own, to_own] = [Load::Source, Load::Destination].map(|field| Expr::within(field, *own, true));
         let established = Expr::any_bit(Load::ConnectionState, ESTABLISHED_OR_RELATED);
         mark(Hook::Input, &[&device, &from_own]);

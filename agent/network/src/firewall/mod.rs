@@ -1,12 +1,15 @@
-//! Lets cluster traffic through a default-deny firewall on the host: Docker's, ufw's, firewalld's or a hand-written one.
+//! Lets cluster traffic through a default-deny host firewall: Docker's, ufw's, firewalld's or a custom one.
 //!
-//! A packet must pass every base chain, so an accept in Skiff's own table overrides no drop elsewhere. The work is split in two:
+//! A packet must pass every base chain, so an accept in Skiff's own table overrides no drop elsewhere. The work is
+//! split in two:
 //!
-//! - `marks`: a table of Skiff's own sets one bit of the packet mark on cluster traffic. All knowledge of ranges, nodes and ports is there.
-//! - One constant rule in each default-deny input and forward chain accepts that bit. It stands after the administrator's rules and before the default
-//!   verdict (`placement`). `nftables` adds it over netlink, which covers iptables-nft, and `legacy` with `iptables-legacy`.
+//! - `marks`: a separate table sets one bit of the packet mark on cluster traffic. Only this table depends on ranges,
+//!   nodes and ports.
+//! - One constant rule in each default-deny input and forward chain accepts that bit. It comes after the
+//!   administrator's rules and before the default verdict (`placement`). `nftables` adds it over netlink, which covers
+//!   iptables-nft, and `legacy` with `iptables-legacy`.
 //!
-//! A firewalld that locks its table gets trusted sources through its own client instead (`firewalld`).
+//! If firewalld locks its table, trusted sources are added through its client instead (`firewalld`).
 
 mod firewalld;
 mod legacy;
@@ -39,7 +42,8 @@ const PERIOD: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Network {
-    /// Keeps pod traffic accepted, and traffic from other nodes and from `servers` to the overlay, the API and the TCP port `layer_port` (0: none).
+    /// Allows pod traffic, and traffic from other nodes and `servers` to the overlay, the API and the TCP port
+    /// `layer_port` (0 for none).
     pub fn start_firewall(
         &self,
         layer_port: u16,
@@ -73,8 +77,8 @@ impl Network {
     }
 }
 
-/// Keeps a server's TCP `ports` open to the addresses that `members` returns, until it returns None. A server cannot leave this to its agent, which
-/// may be absent or not have joined yet.
+/// Opens a server's TCP `ports` to the addresses that `members` returns, until it returns `None`. A server cannot rely
+/// on its agent, which may be absent or not yet joined.
 pub fn start_for_server(
     ports: [u16; 2],
     members: impl Fn() -> Option<BTreeSet<IpAddr>> + Send + 'static,
@@ -85,7 +89,8 @@ pub fn start_for_server(
     Ok(())
 }
 
-/// Keeps the traffic of a local cluster accepted while this process runs. Its nodes are in `subnet`, behind a veth device whose name begins with `sk`.
+/// Allows a local cluster's traffic while this process runs. Its nodes are in `subnet`, behind a veth device with the
+/// prefix `sk`.
 pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
     let pods = vec![PodTraffic { own: subnet, cluster: vec![subnet], by_device: true }];
     let (table, traffic) =
@@ -96,12 +101,12 @@ pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
 
 /// Removes the marking tables from the calling thread's namespace. The accept rules then match nothing.
 pub fn withdraw() -> Result<()> {
-    let Some(mut nft) = Nft::open_if_there()? else { return Ok(()) };
+    let Some(mut nft) = Nft::open_if_supported()? else { return Ok(()) };
     [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))
 }
 
 fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
-    let (nft, mut monitor) = match Nft::open_if_there().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
+    let (nft, mut monitor) = match Nft::open_if_supported().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
         // Without nftables nothing can be marked, and a server without root cannot change the firewall.
         Ok((None, _)) => return,
@@ -117,7 +122,7 @@ fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
         if is_damaged {
             firewall.marked = None;
         }
-        if changes.overrun || changes.restructured.iter().any(firewalld::is_its_table) {
+        if changes.overrun || changes.restructured.iter().any(firewalld::is_firewalld_table) {
             firewall.trusted.invalidate();
         }
         let now = (traffic, legacy::fingerprints());
@@ -138,8 +143,8 @@ struct Firewall<'a> {
     nft: Nft,
     /// The content of the marking table, if it is known. The default means that there is no table.
     marked: Option<Traffic>,
-    trusted: firewalld::Trusted,
-    /// The last one that was logged.
+    trusted: firewalld::TrustedZone,
+    /// The last failure that was logged.
     failure: String,
 }
 
@@ -161,7 +166,7 @@ impl Firewall<'_> {
     }
 
     fn apply(&mut self, traffic: &Traffic, repairs: &mut Repairs) -> Result<()> {
-        let mut found = nftables::Found::default();
+        let mut found = nftables::DetectedFirewalls::default();
         for hook in traffic.hooks() {
             nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut found, repairs)?;
             for family in traffic.families().into_iter().filter(|family| legacy::is_loaded(*family)) {

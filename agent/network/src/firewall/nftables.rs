@@ -1,4 +1,5 @@
-//! Keeps the accept rule in the default-deny chains of other programs' nftables tables, including those of iptables-nft.
+//! Maintains the rule that accepts cluster traffic in the default-deny nftables chains of host firewalls, including
+//! iptables-nft.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::observed::Repairs;
 
 /// The kinds of firewall that were seen.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct DetectedFirewalls {
     pub needs_marks: bool,
     pub is_firewalld_locked: bool,
 }
@@ -20,7 +21,7 @@ pub fn reconcile(
     nft: &mut Nft,
     hook: Hook,
     families: &BTreeSet<Family>,
-    found: &mut Found,
+    found: &mut DetectedFirewalls,
     repairs: &mut Repairs,
 ) -> Result<()> {
     for chain in nft.filter_chains()? {
@@ -35,7 +36,7 @@ pub fn reconcile(
         if !chain.drops && !roles.contains(&Role::CatchAll) {
             continue;
         }
-        if firewalld::is_its_table(table) && nft.is_owned(table)? {
+        if firewalld::is_firewalld_table(table) && nft.is_owned(table)? {
             found.is_firewalld_locked = true;
             continue;
         }
@@ -43,7 +44,7 @@ pub fn reconcile(
         let Some(plan) = placement::plan(&roles) else { continue };
         match place(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {
             // The chain changed meanwhile, which causes another pass.
-            Err(error) if error.is_gone() => {}
+            Err(error) if error.is_not_found() => {}
             outcome => repairs.note(format!("chain {name} of nftables table {table}"), outcome),
         }
     }
@@ -69,7 +70,8 @@ fn place(nft: &mut Nft, chain: &FilterChain, rules: &[Rule], before: Option<u64>
     };
     let bits = MARK.to_ne_bytes();
     let native = vec![Expr::Load(Load::Mark, REG_1), Expr::only(REG_1, &bits), Expr::Equal(REG_1, bits.to_vec())];
-    // Older versions of iptables-nft cannot read a native mark match. A kernel without xtables modules has no such version in use.
+    // Older versions of iptables-nft cannot read a native mark match. A kernel without xtables modules has no such
+    // version in use.
     let is_iptables = table.family != Family::Inet && [Hook::Input.chain(), Hook::Forward.chain()].contains(&&**name);
     if is_iptables && commit(vec![Expr::XtMark(MARK)]).is_ok() { Ok(()) } else { commit(native) }
 }

@@ -1,6 +1,7 @@
-//! Where the accept rule belongs in another program's chain. Pure.
+//! Chooses where in a host firewall's chain to insert the rule that accepts cluster traffic. Pure.
 //!
-//! It overrides only the default verdict: rules that deny specific traffic (`ufw deny`, `DOCKER-USER`) stay ahead of it and keep their effect.
+//! The rule overrides only the default verdict. Rules that deny specific traffic (`ufw deny`, `DOCKER-USER`) stay ahead
+//! of it and still apply.
 
 /// The bit of the packet mark that the rule accepts. kube-proxy, the CNI plugins, Calico and Tailscale use higher ones.
 pub const MARK: u32 = 0x1000;
@@ -30,7 +31,8 @@ pub enum Role {
     Other,
 }
 
-/// Whether an unconditional jump to this chain starts the default handling of ufw (logging, then rejecting) or firewalld (zones).
+/// Whether an unconditional jump to this chain starts the default handling of ufw (logging, then rejecting) or
+/// firewalld (zones).
 pub fn is_default_handler(chain: &str) -> bool {
     chain.starts_with("ufw-after-")
         || chain.starts_with("ufw6-after-")
@@ -40,11 +42,11 @@ pub fn is_default_handler(chain: &str) -> bool {
 /// Delete all of our rules, then insert one.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The index of the rule before which it goes; None for the end.
+    /// The index of the rule to insert before; None to append.
     pub before: Option<usize>,
 }
 
-/// None if the chain has the rule once, in its place.
+/// None if the chain has the rule exactly once, at the correct position.
 pub fn plan(rules: &[Role]) -> Option<Plan> {
     let before = rules.iter().position(|role| *role == Role::CatchAll);
     let is_in_place = rules[..before.unwrap_or(rules.len())].last() == Some(&Role::Ours);
@@ -57,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule_stands_once_between_specific_rules_and_the_default() {
+    fn places_rule_once_before_the_default_verdict() {
         let before = |rules: &[Role]| plan(rules).map(|plan| plan.before);
         assert_eq!(before(&[]), Some(None));
         assert_eq!(before(&[Other, Ours]), None);

@@ -1,4 +1,4 @@
-//! Runs a firewall's command-line client.
+//! Runs a host firewall's command-line tool, such as `firewall-cmd` or `iptables-legacy`.
 
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};

@@ -1,7 +1,7 @@
-//! What may pass to or from a pod that is isolated: lines, of which a connection must match one.
+//! NetworkPolicy allow rules for one isolated pod. A connection must match at least one.
 //!
-//! Policies add up, and many say the same. What they allow together is brought into its shortest form, which is what each first packet of a connection pays for: a line for
-//! all address blocks with the same ports, and one for each group of pods and protocol.
+//! Policies are additive and often overlap. The first packet of each connection pays for every rule, so they are
+//! minimized: one rule for all address blocks with the same ports, and one per pod group and protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,56 +11,56 @@ use skiff_netlink::Cidr;
 use crate::config::Protocol;
 use crate::policies::intervals::{Interval, merged, number, of_family, without};
 
-/// Connections with these peers, to these ports.
+/// Allows connections with these peers on these ports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct AllowRule {
     pub peers: Peers,
     pub ports: Ports,
 }
 
-/// Who is at the other end.
+/// The remote side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peers {
-    Anybody,
-    /// The pods of a group, by its name.
+    Any,
+    /// The pods of a named group.
     Group(String),
-    /// Addresses, as numbers.
+    /// Address ranges, as integers.
     Blocks(Vec<Interval>),
 }
 
-/// Where connections go.
+/// Destination ports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ports {
-    /// And what has no ports.
-    Every,
+    /// All ports, and protocols without ports.
+    All,
     Numbers(Protocol, Vec<Interval>),
-    /// The port that the destination calls by a name: the group of all who have one, each with its number.
+    /// A named port, given as the group of pods that define it, each with its port number.
     Named(Protocol, String),
 }
 
-/// What is allowed, in its shortest form. The default is nothing.
+/// A minimized set of allow rules. The default allows nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Allowed {
-    /// Equal for what is equal, and for nothing else.
+pub struct AllowList {
+    /// A collision-resistant hash of the rules.
     pub name: String,
-    pub lines: Vec<Line>,
+    pub lines: Vec<AllowRule>,
 }
 
-impl Default for Allowed {
+impl Default for AllowList {
     fn default() -> Self {
-        Allowed::new(Vec::new())
+        AllowList::new(Vec::new())
     }
 }
 
 impl Peers {
-    /// The addresses of a block, but for some.
+    /// An `ipBlock` with its exceptions.
     pub fn block(block: Cidr, except: &[Cidr]) -> Peers {
         let interval = |cidr: &Cidr| (number(cidr.base()), number(cidr.last()));
         let left = without(interval(&block), except.iter().map(interval).collect());
         Peers::Blocks(left.into_iter().flat_map(|part| of_family(part, block.base().is_ipv4())).collect())
     }
 
-    /// The same peers with all blocks in one value, so that they do not multiply with ports.
+    /// Merges all blocks into one value, so that they do not multiply with ports.
     pub fn joined(all: impl IntoIterator<Item = Peers>) -> Vec<Peers> {
         let (mut blocks, mut others) = (Vec::new(), Vec::new());
         for peers in all {
@@ -75,50 +75,52 @@ impl Peers {
 }
 
 impl Ports {
-    /// From one port to another.
+    /// An inclusive port range.
     pub fn numbers(protocol: Protocol, first: u16, last: u16) -> Ports {
         Ports::Numbers(protocol, vec![(first.into(), last.into())])
     }
 }
 
-impl Allowed {
-    /// What these lines allow together; None where that is everything.
-    pub fn together(lines: impl IntoIterator<Item = Line>) -> Option<Allowed> {
+impl AllowList {
+    /// The union of these rules, or `None` if it allows everything.
+    pub fn union(lines: impl IntoIterator<Item = AllowRule>) -> Option<AllowList> {
         let (mut blocks, mut others) = (BTreeMap::<Ports, Vec<Interval>>::new(), BTreeMap::<Peers, Vec<Ports>>::new());
-        for Line { peers, ports } in lines {
+        for AllowRule { peers, ports } in lines {
             match peers {
                 Peers::Blocks(intervals) => blocks.entry(ports).or_default().extend(intervals),
                 peers => others.entry(peers).or_default().push(ports),
             }
         }
         let others = others.into_iter().flat_map(|(peers, ports)| {
-            joined(ports).into_iter().map(move |ports| Line { peers: peers.clone(), ports })
+            joined(ports).into_iter().map(move |ports| AllowRule { peers: peers.clone(), ports })
         });
         let blocks = blocks.into_iter().map(|(ports, all)| (ports, merged(all))).filter(|(_, all)| !all.is_empty());
-        let whole = [(0, u128::MAX)];
-        let blocks = blocks
-            .map(|(ports, all)| Line { peers: if all == whole { Peers::Anybody } else { Peers::Blocks(all) }, ports });
-        let lines: BTreeSet<Line> = others.chain(blocks).collect();
-        let everything = Line { peers: Peers::Anybody, ports: Ports::Every };
-        (!lines.contains(&everything)).then(|| Allowed::new(lines.into_iter().collect()))
+        let full_range = [(0, u128::MAX)];
+        let blocks = blocks.map(|(ports, all)| AllowRule {
+            peers: if all == full_range { Peers::Any } else { Peers::Blocks(all) },
+            ports,
+        });
+        let lines: BTreeSet<AllowRule> = others.chain(blocks).collect();
+        let everything = AllowRule { peers: Peers::Any, ports: Ports::All };
+        (!lines.contains(&everything)).then(|| AllowList::new(lines.into_iter().collect()))
     }
 
-    fn new(lines: Vec<Line>) -> Allowed {
-        // Whoever may write a policy must not find one that is called like another's: a hash of few bits will not do.
+    fn new(lines: Vec<AllowRule>) -> AllowList {
+        // The hash must be long enough that a policy author cannot produce a collision with another's rules.
         let digest = Sha256::digest(format!("{lines:?}"));
-        Allowed { name: hex::encode(&digest[..16]), lines }
+        AllowList { name: hex::encode(&digest[..16]), lines }
     }
 
-    /// The number of address and port intervals in its lines.
+    /// The number of address and port intervals in the rules.
     pub fn elements(&self) -> usize {
-        let of = |line: &Line| {
+        let of = |line: &AllowRule| {
             let blocks = if let Peers::Blocks(all) = &line.peers { all.len() } else { 0 };
             blocks + if let Ports::Numbers(_, all) = &line.ports { all.len() } else { 0 }
         };
         self.lines.iter().map(of).sum()
     }
 
-    /// The groups that it names, and whether their ports matter.
+    /// The referenced groups, and whether their ports are used.
     pub fn groups(&self) -> impl Iterator<Item = (&String, bool)> {
         self.lines.iter().flat_map(|line| {
             let pods = if let Peers::Group(name) = &line.peers { Some((name, false)) } else { None };
@@ -128,12 +130,12 @@ impl Allowed {
     }
 }
 
-/// The same ports in as few values as can be.
+/// Merges ports into as few values as possible.
 pub fn joined(all: Vec<Ports>) -> Vec<Ports> {
     let (mut numbers, mut named) = (BTreeMap::<Protocol, Vec<Interval>>::new(), BTreeSet::new());
     for ports in all {
         match ports {
-            Ports::Every => return vec![Ports::Every],
+            Ports::All => return vec![Ports::All],
             Ports::Numbers(protocol, intervals) => numbers.entry(protocol).or_default().extend(intervals),
             Ports::Named(..) => drop(named.insert(ports)),
         }
@@ -156,38 +158,38 @@ mod tests {
         Peers::Group(name.into())
     }
 
-    fn together(lines: &[(Peers, Ports)]) -> Option<Vec<(Peers, Ports)>> {
-        let lines = lines.iter().cloned().map(|(peers, ports)| Line { peers, ports });
-        Allowed::together(lines).map(|all| all.lines.into_iter().map(|line| (line.peers, line.ports)).collect())
+    fn union(lines: &[(Peers, Ports)]) -> Option<Vec<(Peers, Ports)>> {
+        let lines = lines.iter().cloned().map(|(peers, ports)| AllowRule { peers, ports });
+        AllowList::union(lines).map(|all| all.lines.into_iter().map(|line| (line.peers, line.ports)).collect())
     }
 
     #[test]
-    fn what_is_allowed_twice_is_one_line() {
+    fn merges_overlapping_rules() {
         let (http, https) = (Ports::numbers(TCP, 80, 80), Ports::numbers(TCP, 443, 443));
         let check = |lines: &[(Peers, Ports)], expect: Option<&[(Peers, Ports)]>| {
-            assert_eq!(together(lines).as_deref(), expect, "{lines:?}");
+            assert_eq!(union(lines).as_deref(), expect, "{lines:?}");
         };
         check(&[], Some(&[]));
-        check(&[(Peers::Anybody, Ports::Every), (group("a"), http.clone())], None);
-        let all = ["0.0.0.0/1", "128.0.0.0/1", "::/0"].map(|text| (block(text, &[]), Ports::Every));
+        check(&[(Peers::Any, Ports::All), (group("a"), http.clone())], None);
+        let all = ["0.0.0.0/1", "128.0.0.0/1", "::/0"].map(|text| (block(text, &[]), Ports::All));
         check(&all, None);
-        // All of one family is not everybody.
-        check(&all[..2], Some(&[(block("0.0.0.0/0", &[]), Ports::Every)]));
+        // An entire IP family is not the same as all peers.
+        check(&all[..2], Some(&[(block("0.0.0.0/0", &[]), Ports::All)]));
         check(&all[2..], Some(&all[2..]));
         let both = Ports::Numbers(TCP, vec![(80, 80), (443, 443)]);
         check(&[(group("a"), https.clone()), (group("a"), http.clone())], Some(&[(group("a"), both)]));
-        check(&[(group("a"), http.clone()), (group("a"), Ports::Every)], Some(&[(group("a"), Ports::Every)]));
+        check(&[(group("a"), http.clone()), (group("a"), Ports::All)], Some(&[(group("a"), Ports::All)]));
         let (high, low) = (block("10.1.0.0/16", &[]), block("10.0.0.0/16", &[]));
         check(&[(high, http.clone()), (low, http.clone())], Some(&[(block("10.0.0.0/15", &[]), http.clone())]));
-        // Nothing is left of it.
+        // The exceptions cover the entire block.
         check(&[(block("10.0.0.0/8", &["10.0.0.0/9", "10.128.0.0/9"]), http)], Some(&[]));
     }
 
     #[test]
-    fn only_what_is_equal_has_one_name() {
-        let name = |peers: Peers| Allowed::together([Line { peers, ports: Ports::Every }]).unwrap().name;
+    fn only_equal_lists_share_a_name() {
+        let name = |peers: Peers| AllowList::union([AllowRule { peers, ports: Ports::All }]).unwrap().name;
         assert_eq!(name(group("a")), name(group("a")));
         assert_ne!(name(group("a")), name(group("b")));
-        assert_ne!(name(group("a")), Allowed::default().name);
+        assert_ne!(name(group("a")), AllowList::default().name);
     }
 }

@@ -1,11 +1,11 @@
-//! Sets of numbers as intervals: addresses and ports.
+//! Interval set operations for addresses and ports.
 
 use std::net::IpAddr;
 
-/// First and last.
+/// An inclusive range.
 pub type Interval = (u128, u128);
 
-/// Addresses of both families are numbers on one line: those of IPv4 lie where IPv6 keeps room for them (RFC 4291, 2.5.5.2).
+/// Both families share one number space, with IPv4 in the IPv4-mapped range (RFC 4291, 2.5.5.2).
 pub const IPV4: Interval = (0xffff_0000_0000, 0xffff_ffff_ffff);
 
 pub fn number(ip: IpAddr) -> u128 {
@@ -15,12 +15,12 @@ pub fn number(ip: IpAddr) -> u128 {
     }
 }
 
-/// What of an interval of addresses is IPv4; or what is not.
+/// The IPv4 part of an interval, or the rest.
 pub fn of_family(all: Interval, is_ipv4: bool) -> Vec<Interval> {
     if is_ipv4 { merged(vec![(all.0.max(IPV4.0), all.1.min(IPV4.1))]) } else { without(all, vec![IPV4]) }
 }
 
-/// The same numbers in as few intervals as can be, in order.
+/// Sorts and merges overlapping or adjacent intervals.
 pub fn merged(mut all: Vec<Interval>) -> Vec<Interval> {
     all.sort_unstable();
     let mut merged: Vec<Interval> = Vec::with_capacity(all.len());
@@ -33,17 +33,17 @@ pub fn merged(mut all: Vec<Interval>) -> Vec<Interval> {
     merged
 }
 
-/// What is left of an interval without others.
-pub fn without(whole: Interval, except: Vec<Interval>) -> Vec<Interval> {
-    let (mut left, mut next) = (Vec::new(), Some(whole.0));
+/// Subtracts intervals from an interval.
+pub fn without(range: Interval, except: Vec<Interval>) -> Vec<Interval> {
+    let (mut left, mut next) = (Vec::new(), Some(range.0));
     for (first, last) in merged(except) {
-        let Some(from) = next.filter(|from| *from <= whole.1) else { break };
+        let Some(from) = next.filter(|from| *from <= range.1) else { break };
         if first > from {
-            left.push((from, whole.1.min(first - 1)));
+            left.push((from, range.1.min(first - 1)));
         }
         next = last.checked_add(1).map(|after| after.max(from));
     }
-    left.extend(next.filter(|from| *from <= whole.1).map(|from| (from, whole.1)));
+    left.extend(next.filter(|from| *from <= range.1).map(|from| (from, range.1)));
     left
 }
 
@@ -54,7 +54,7 @@ mod tests {
     const END: u128 = u128::MAX;
 
     #[test]
-    fn intervals_that_touch_are_one() {
+    fn merges_adjacent_intervals() {
         let check = |all: &[Interval], expect: &[Interval]| assert_eq!(merged(all.to_vec()), expect, "{all:?}");
         check(&[], &[]);
         check(&[(5, 9), (1, 2), (3, 3)], &[(1, 3), (5, 9)]);
@@ -64,9 +64,9 @@ mod tests {
     }
 
     #[test]
-    fn exceptions_are_taken_out() {
-        let check = |whole, except: &[Interval], expect: &[Interval]| {
-            assert_eq!(without(whole, except.to_vec()), expect, "{whole:?} without {except:?}");
+    fn subtracts_exceptions() {
+        let check = |range, except: &[Interval], expect: &[Interval]| {
+            assert_eq!(without(range, except.to_vec()), expect, "{range:?} without {except:?}");
         };
         check((10, 20), &[], &[(10, 20)]);
         check((10, 20), &[(12, 13), (15, 15)], &[(10, 11), (14, 14), (16, 20)]);

@@ -1,19 +1,20 @@
-//! Which connections the pods of this node may have, as NetworkPolicies say, and the table of the kernel that holds them to it.
+//! NetworkPolicy enforcement for this node's pods, with nftables.
 //!
-//! - [`allowed`]: what may pass to or from a pod, in its shortest form. Pure.
-//! - [`state`]: the pods of a node with what holds for each, and the addresses behind the groups that this names: a value, made by who knows policies.
-//! - [`program`]: such a value as what the table should hold, and the smallest batch from one to another. Pure.
-//! - [`table`]: the table's layout, and how a line is written. Pure.
-//! - [`enforced`]: the table in the kernel.
+//! - [`allowed`]: a pod's allow rules in minimal form. Pure.
+//! - [`state`]: the isolation of each pod, and the addresses of peer groups.
+//! - [`program`]: compiles that state to table contents, and computes the minimal batch between two. Pure.
+//! - [`table`]: the table layout and rule encoding. Pure.
+//! - [`enforcer`]: applies the table to the kernel.
 //!
-//! Packets between a node and its own pods are never forwarded, so that what looks at forwarded ones alone holds up no probe, no DNS and no API server beside the pod.
+//! Only forwarded packets are filtered. Traffic between a node and its own pods is not forwarded, so probes, DNS and a
+//! local API server are never blocked.
 
 pub mod allowed;
-mod enforced;
+mod enforcer;
 mod intervals;
 pub mod program;
 pub mod state;
 mod table;
 
-pub use enforced::Enforced;
+pub use enforcer::PolicyEnforcer;
 pub(crate) use table::TABLE;

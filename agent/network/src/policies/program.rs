@@ -1,7 +1,8 @@
-//! What the table of policies should hold, and the smallest batch from one such value to another.
+//! Compiles NetworkPolicy state to an nftables ruleset (`Program`), and computes the minimal transaction between two
+//! rulesets.
 //!
-//! Pods for which the same holds share a chain, and all chains share the sets of the groups that they name. So a pod more is two elements, and a peer more is one,
-//! whatever the number of policies.
+//! Pods with identical rules share a chain, and chains share the sets of peer groups. A new pod costs two elements and
+//! a new peer one, regardless of the number of policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,25 +12,25 @@ use imbl::ordmap::DiffItem;
 use skiff_netlink::nft::{Batch, Chain, Data};
 
 use crate::pods::{device_key, source_key};
-use crate::policies::allowed::Allowed;
+use crate::policies::allowed::AllowList;
 use crate::policies::state::{Isolation, Members, Policies};
 use crate::policies::table::{self, Direction, FROM_PODS, SELVES, TO_PODS};
 
-/// See the module. The default is that nobody is isolated: then there is no table.
+/// The contents of the policy table. By default no pod is isolated and there is no table.
 #[derive(Debug, Clone, Default)]
 pub struct Program {
-    chains: BTreeMap<String, (Direction, Arc<Allowed>)>,
-    /// By map and key: the chain.
+    chains: BTreeMap<String, (Direction, Arc<AllowList>)>,
+    /// The target chain, by map and key.
     elements: BTreeMap<(&'static str, Vec<u8>), String>,
     selves: BTreeSet<Vec<u8>>,
-    /// By name, and whether ports matter.
+    /// Keyed by group name and whether ports are used.
     groups: BTreeMap<(String, bool), Members>,
 }
 
 impl Program {
-    /// For pods, by uid and address. A pod of which nothing is known is isolated, and nothing is allowed.
+    /// Builds the program for pods given by UID and address. Unknown pods are fully isolated.
     pub fn new<'a>(policies: &Policies, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Program {
-        let nothing = Arc::new(Allowed::default());
+        let nothing = Arc::new(AllowList::default());
         let closed = Isolation { ingress: Some(nothing.clone()), egress: Some(nothing) };
         let mut program = Program::default();
         for (uid, ip) in pods {
@@ -51,11 +52,11 @@ impl Program {
         &mut self,
         element: (&'static str, Vec<u8>),
         direction: Direction,
-        allowed: &Arc<Allowed>,
+        allowed: &Arc<AllowList>,
         policies: &Policies,
     ) {
-        let way = if direction == Direction::In { "in" } else { "out" };
-        let chain = format!("{way}/{}", allowed.name);
+        let prefix = if direction == Direction::In { "in" } else { "out" };
+        let chain = format!("{prefix}/{}", allowed.name);
         if !self.chains.contains_key(&chain) {
             for (group, with_ports) in allowed.groups() {
                 self.groups.entry((group.clone(), with_ports)).or_insert_with(|| policies.group(group));
@@ -65,13 +66,13 @@ impl Program {
         self.elements.insert(element, chain);
     }
 
-    /// Whether nobody is isolated.
+    /// Whether no pod is isolated.
     pub fn is_empty(&self) -> bool {
         self.elements.is_empty()
     }
 }
 
-/// Adds to `batch` only what differs, in an order in which nothing refers to what is not there.
+/// Adds the differences to `batch`, ordered so that nothing references a missing object.
 pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     match (from.is_empty(), to.is_empty()) {
         (true, true) => return,
@@ -119,7 +120,7 @@ fn change_elements(batch: &mut Batch, from: &Program, to: &Program) {
         let of = |all: &'_ Program, other: &Program| -> Vec<(Vec<u8>, Data)> {
             let own = all.elements.iter().filter(|((of, _), _)| *of == map);
             let differ = own.filter(|(element, chain)| other.elements.get(*element) != Some(chain));
-            differ.map(|((_, key), chain)| (key.clone(), table::leads_to(chain))).collect()
+            differ.map(|((_, key), chain)| (key.clone(), table::jump_to(chain))).collect()
         };
         let gone: Vec<_> = of(from, to).into_iter().map(|(key, _)| key).collect();
         batch.delete_elements(map, &gone);
@@ -134,7 +135,7 @@ fn change_elements(batch: &mut Batch, from: &Program, to: &Program) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policies::allowed::{Line, Peers, Ports};
+    use crate::policies::allowed::{AllowRule, Peers, Ports};
     use crate::policies::state::Member;
     use skiff_netlink::nft::Family;
 
@@ -142,10 +143,10 @@ mod tests {
         IpAddr::V4((0x0a2a_0000 + n).into())
     }
 
-    /// Pods that may be reached by a group.
+    /// Pods that allow ingress from one group.
     fn policies(pods: u32, peers: std::ops::Range<u32>) -> Policies {
-        let line = Line { peers: Peers::Group("g".into()), ports: Ports::Every };
-        let ingress = Allowed::together([line]).map(Arc::new);
+        let line = AllowRule { peers: Peers::Group("g".into()), ports: Ports::All };
+        let ingress = AllowList::union([line]).map(Arc::new);
         let mut policies = Policies::default();
         for n in 0..pods {
             policies.set_pod(&n.to_string(), Some(Isolation { ingress: ingress.clone(), egress: None }));
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_costs_what_changed() {
+    fn batch_size_is_proportional_to_change() {
         let cost = |from: &Program, to: &Program| {
             let mut batch = Batch::new(Family::Ipv4, "t");
             change(&mut batch, from, to);
@@ -173,12 +174,12 @@ mod tests {
         assert_eq!(cost(&all, &of(50, 0..101)), 1, "a peer more");
         assert_eq!(cost(&all, &of(50, 1..101)), 2, "another peer");
         assert_eq!(cost(&all, &of(51, 0..100)), 2, "a pod more, and itself");
-        assert_eq!(cost(&all, &Program::default()), 1, "the table goes");
+        assert_eq!(cost(&all, &Program::default()), 1, "the table is deleted");
         assert_eq!(all.chains.len(), 1, "pods for which the same holds share a chain");
     }
 
     #[test]
-    fn a_pod_of_which_nothing_is_known_is_closed() {
+    fn unknown_pod_is_denied_all_traffic() {
         let check = |known: bool, expect: usize| {
             let mut policies = Policies::default();
             policies.set_pod("0", known.then(Isolation::default));

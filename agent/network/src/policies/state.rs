@@ -1,4 +1,4 @@
-//! What holds for the pods of a node: a value, whose copies share what did not change.
+//! NetworkPolicy state for a node's pods. Clones share unchanged data.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::policies::allowed::Allowed;
+use crate::policies::allowed::AllowList;
 
-/// What may come to a pod, and where it may go. None: it is not isolated in that direction.
+/// A pod's ingress and egress rules. `None` means not isolated in that direction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Isolation {
-    pub ingress: Option<Arc<Allowed>>,
-    pub egress: Option<Arc<Allowed>>,
+    pub ingress: Option<Arc<AllowList>>,
+    pub egress: Option<Arc<AllowList>>,
 }
 
-/// A pod of a group, with one of its ports where that matters (otherwise 0).
+/// A pod in a group, with a port for named-port groups and 0 otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
     pub ip: IpAddr,
@@ -33,19 +33,19 @@ impl FromStr for Member {
     }
 }
 
-/// The members of a group, and by how many parts each is named.
+/// The members of a group, with the number of parts that list each.
 pub type Members = OrdMap<Member, usize>;
 
-/// See the module.
+/// Pod isolation and peer groups.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Policies {
-    /// By uid, every pod of which it is known what isolates it. Nothing passes to or from any other.
+    /// The pods whose isolation is known, by UID. All traffic of other pods is denied.
     pods: OrdMap<String, Isolation>,
     groups: OrdMap<String, Members>,
 }
 
 impl Policies {
-    /// What holds for a pod from now on; None where the node has it no more.
+    /// Sets a pod's isolation. `None` removes the pod.
     pub fn set_pod(&mut self, uid: &str, isolation: Option<Isolation>) {
         match isolation {
             Some(isolation) if self.pods.get(uid) != Some(&isolation) => {
@@ -56,7 +56,7 @@ impl Policies {
         }
     }
 
-    /// A part of a group has other members than before.
+    /// Applies a membership change in one part of a group.
     pub fn change_group(&mut self, name: &str, before: &BTreeSet<Member>, after: &BTreeSet<Member>) {
         let mut members = self.groups.get(name).cloned().unwrap_or_default();
         for member in after.difference(before) {
@@ -74,7 +74,7 @@ impl Policies {
         }
     }
 
-    /// What holds for a pod; None where nothing is known of it.
+    /// A pod's isolation, or `None` if it is unknown.
     pub fn pod(&self, uid: &str) -> Option<&Isolation> {
         self.pods.get(uid)
     }
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_stays_while_a_part_has_it() {
+    fn member_remains_while_any_part_lists_it() {
         let part =
             |text: &str| -> BTreeSet<Member> { text.split_terminator(' ').map(|m| m.parse().unwrap()).collect() };
         let mut policies = Policies::default();

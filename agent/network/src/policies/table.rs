@@ -1,20 +1,22 @@
-//! The table `skiff-policies`: there only while a pod of this node is isolated, so that nobody else pays for it.
+//! Chains and sets of the nftables table `skiff-policies`, which enforces NetworkPolicies and exists only while a local
+//! pod is isolated.
 //!
 //! ```text
-//! filter forward:  of a connection that is established   accept
+//! filter forward:  established connection                accept
 //!                  from a pod to itself                  accept
-//!                  device it came by   -> @from-pods     -> what may leave the pod: a line returns, the end drops
-//!                  destination         -> @to-pods       -> what may reach the pod: the same
+//!                  input device        -> @from-pods     -> egress rules: a match returns, otherwise drop
+//!                  destination         -> @to-pods       -> ingress rules: the same
 //! ```
 //!
-//! A pod is known by its device where it sends, not by the source that it writes. Services are translated before packets are forwarded: what counts is the pod at the end.
+//! A sending pod is identified by its device, not its source address. Service NAT runs before forwarding, so rules see
+//! the backend pod.
 
 use skiff_netlink::nft::{
-    Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict,
+    Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_AFTER_NAME, Verdict,
 };
 
 use crate::layout::{DEVICE, PORT, set, verdicts};
-use crate::policies::allowed::{Line, Peers, Ports};
+use crate::policies::allowed::{AllowRule, Peers, Ports};
 use crate::policies::intervals::{Interval, of_family};
 use crate::policies::state::Member;
 
@@ -29,9 +31,9 @@ pub const SELVES: &str = "selves";
 
 const FORWARD: &str = "forward";
 /// ESTABLISHED and RELATED (enum ip_conntrack_info, as bits).
-const GOES_ON: u32 = 1 << 1 | 1 << 2;
+const ESTABLISHED_OR_RELATED: u32 = 1 << 1 | 1 << 2;
 
-/// Which way a chain looks.
+/// The traffic direction of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// To a pod.
@@ -40,7 +42,7 @@ pub enum Direction {
     Out,
 }
 
-/// Makes the table with nobody isolated in it.
+/// Creates the table with no isolated pods.
 pub fn base(batch: &mut Batch) {
     batch.add_table();
     let address = batch.family().address();
@@ -52,13 +54,13 @@ pub fn base(batch: &mut Batch) {
     let accept = || Expr::Verdict(Verdict::Accept);
     let established = [
         Expr::Load(Load::ConnectionState, REG_1),
-        Expr::only(REG_1, &GOES_ON.to_ne_bytes()),
+        Expr::only(REG_1, &ESTABLISHED_OR_RELATED.to_ne_bytes()),
         Expr::NotEqual(REG_1, vec![0; 4]),
         accept(),
     ];
     let to_itself = [
         Expr::Load(Load::InputName, REG_1),
-        Expr::Load(Load::Destination, REG_BEHIND_NAME),
+        Expr::Load(Load::Destination, REG_AFTER_NAME),
         Expr::InSet(SELVES.to_owned(), REG[0]),
         accept(),
     ];
@@ -68,7 +70,7 @@ pub fn base(batch: &mut Batch) {
     batch.add_rule(FORWARD, &[Expr::Load(Load::Destination, REG_1), Expr::Verdicts(TO_PODS.to_owned(), REG_1)]);
 }
 
-/// The set that holds a group, with ports or without.
+/// The set definition for a group, with or without ports.
 pub fn group_set(name: &str, with_ports: bool, family: Family) -> Map {
     set(&group_name(name), &[family.address(), PORT][..if with_ports { 2 } else { 1 }])
 }
@@ -77,7 +79,7 @@ pub fn group_name(name: &str) -> String {
     format!("peers/{name}")
 }
 
-/// A member as its group's set has it.
+/// Encodes a member as a set key.
 pub fn member(member: &Member, with_ports: bool) -> Vec<u8> {
     let mut key = skiff_netlink::octets(member.ip);
     if with_ports {
@@ -87,8 +89,8 @@ pub fn member(member: &Member, with_ports: bool) -> Vec<u8> {
     key
 }
 
-/// Writes what may pass into a chain; whatever matches nothing is dropped.
-pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[Line]) {
+/// Writes the allow rules to a chain, followed by a drop.
+pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[AllowRule]) {
     for line in lines {
         let Some(mut rule) = peers(batch, direction, &line.peers) else { continue };
         rule.extend(ports(batch, &line.ports));
@@ -98,16 +100,16 @@ pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[Line
     batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]);
 }
 
-/// None where nobody of the table's family is meant.
+/// `None` if no peer is in the table's IP family.
 fn peers(batch: &mut Batch, direction: Direction, peers: &Peers) -> Option<Vec<Expr>> {
     let other_end = Expr::Load(if direction == Direction::In { Load::Source } else { Load::Destination }, REG_1);
     match peers {
-        Peers::Anybody => Some(Vec::new()),
+        Peers::Any => Some(Vec::new()),
         Peers::Group(name) => Some(vec![other_end, Expr::InSet(group_name(name), REG_1)]),
         Peers::Blocks(all) => {
             let family = batch.family();
             let all: Vec<_> = all.iter().flat_map(|block| of_family(*block, family == Family::Ipv4)).collect();
-            (!all.is_empty()).then(|| vec![other_end, among(batch, family.address(), &all)])
+            (!all.is_empty()).then(|| vec![other_end, in_intervals(batch, family.address(), &all)])
         }
     }
 }
@@ -116,21 +118,21 @@ fn ports(batch: &mut Batch, ports: &Ports) -> Vec<Expr> {
     let (Ports::Numbers(protocol, _) | Ports::Named(protocol, _)) = ports else { return Vec::new() };
     let mut rule = vec![Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
     match ports {
-        Ports::Every => {}
+        Ports::All => {}
         Ports::Numbers(_, all) => {
-            rule.extend([Expr::Load(Load::DestinationPort, REG_1), among(batch, (PORT.0, 2), all)]);
+            rule.extend([Expr::Load(Load::DestinationPort, REG_1), in_intervals(batch, (PORT.0, 2), all)]);
         }
         Ports::Named(_, group) => rule.extend([
             Expr::Load(Load::Destination, REG[0]),
-            Expr::Load(Load::DestinationPort, batch.family().behind(REG[0])),
+            Expr::Load(Load::DestinationPort, batch.family().register_after(REG[0])),
             Expr::InSet(group_name(group), REG[0]),
         ]),
     }
     rule
 }
 
-/// Ends the rule unless the first register is in one of the intervals.
-fn among(batch: &mut Batch, key: (u32, u32), all: &[Interval]) -> Expr {
+/// Matches if the first register is in one of the intervals.
+fn in_intervals(batch: &mut Batch, key: (u32, u32), all: &[Interval]) -> Expr {
     let bytes = |number: u128| number.to_be_bytes()[16 - key.1 as usize..].to_vec();
     match all {
         [(only, last)] if only == last => Expr::Equal(REG_1, bytes(*only)),
@@ -141,7 +143,7 @@ fn among(batch: &mut Batch, key: (u32, u32), all: &[Interval]) -> Expr {
     }
 }
 
-/// An element that leads to a chain.
-pub fn leads_to(chain: &str) -> Data {
+/// A map value that jumps to a chain.
+pub fn jump_to(chain: &str) -> Data {
     Data::Verdict(Verdict::Jump(chain.to_owned()))
 }

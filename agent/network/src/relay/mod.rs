@@ -1,10 +1,11 @@
-//! Services on a kernel without nftables: the agent listens at their addresses and carries the bytes itself, by the same [`Program`].
+//! User-space Service proxy for kernels without nftables. The agent listens on Service addresses and relays traffic
+//! according to the same [`Program`].
 //!
-//! Cluster addresses are held by a namespace of their own, wired like a pod's: on the node, whatever listens at all addresses would take their ports.
-//! It ends with the agent.
+//! Cluster IPs are assigned in a separate namespace, connected like a pod, so that wildcard listeners on the node
+//! cannot take their ports. The namespace is destroyed when the agent exits.
 
-mod carry;
-mod doors;
+mod forwarder;
+mod frontends;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, setsockopt, sockopt};
-use skiff_netlink::route::{Address, End, Mac, Route, Rt};
+use skiff_netlink::route::{Address, Mac, Route, Rt, VethEnd};
 use skiff_netlink::{Cidr, netns};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Runtime;
@@ -25,33 +26,32 @@ use tokio::task::JoinHandle;
 use crate::config::Protocol;
 use crate::pods::{self, NODE_MAC, PROTOCOL};
 use crate::program::{ChainId, Program};
-use carry::Keeper;
-use doors::{Door, Doors};
+use forwarder::Forwarder;
+use frontends::{Frontend, Frontends};
 
-/// What an operator must know of such a node.
-pub const WARNING: &str = "this kernel has no nftables, so the agent relays Services itself: their connections end with it and come from the node's address, \
-    pods are not masqueraded or held to their own addresses, and those that a NetworkPolicy isolates get no network; load the module nf_tables and restart the agent";
+/// The operator warning for such a node.
+pub const WARNING: &str = "this kernel has no nftables, so the agent relays Services itself: connections use the node's address and close when the agent stops, pods get no masquerading or source address checks, and pods that a NetworkPolicy isolates get no network; load the module nf_tables and restart the agent";
 const FLOWS_MAX: usize = 4096;
 const MAC: Mac = [0x0e, 0x5c, 0x1f, 0xf0, 0x00, 0x02];
 const MTU: u32 = 1500;
 
-/// See the module; for one family of addresses.
+/// The Service relay for one IP family.
 #[derive(Debug)]
 pub struct Relay {
     node_ip: IpAddr,
     dns_ip: Option<IpAddr>,
     node: Side,
     own: Side,
-    held: BTreeSet<IpAddr>,
-    doors: watch::Sender<Doors>,
-    /// None: it could not be opened, which was said.
-    open: BTreeMap<Door, Option<JoinHandle<()>>>,
-    room: Arc<Semaphore>,
-    /// Its thread is in the node's namespace, and keeps the traffic away from the agent's other work. None only when it is dropped.
+    assigned: BTreeSet<IpAddr>,
+    frontends: watch::Sender<Frontends>,
+    /// `None` if binding failed, which has been logged.
+    open: BTreeMap<Frontend, Option<JoinHandle<()>>>,
+    flow_permits: Arc<Semaphore>,
+    /// Runs in the node's namespace and isolates relay traffic from the agent's other work. `None` only during drop.
     runtime: Option<Runtime>,
 }
 
-/// A namespace, and its end of the wire.
+/// A network namespace and its side of the veth pair.
 #[derive(Debug)]
 struct Side {
     namespace: File,
@@ -62,68 +62,72 @@ struct Side {
 impl Side {
     fn up(namespace: File, name: &str) -> Result<Side> {
         let mut rt = netns::inside_file(&namespace, Rt::open)??;
-        let device = rt.link(name)?.context("the relay's wire vanished")?.index;
+        let device = rt.link(name)?.context("the relay's veth device disappeared")?.index;
         rt.set_up(device)?;
         Ok(Side { namespace, rt, device })
     }
 }
 
 impl Relay {
-    /// For the calling thread's namespace. `dns_ip` is left to the node.
+    /// Starts a relay for the calling thread's namespace. `dns_ip` is not relayed.
     pub fn start(node_ip: IpAddr, dns_ip: Option<IpAddr>) -> Result<Relay> {
         let name = if node_ip.is_ipv4() { "skiff-relay4" } else { "skiff-relay6" };
         let (namespace, mut rt) = (netns::create()?, Rt::open()?);
-        // The kernel takes an earlier agent's apart in its own time.
+        // The kernel destroys an earlier agent's namespace asynchronously.
         rt.link(name)?.map_or(Ok(()), |old| rt.delete_link(old.index))?;
-        let far = End { name, mac: Some(MAC), namespace: Some(namespace.as_fd()) };
-        rt.add_veth(End { name, mac: Some(NODE_MAC), namespace: None }, far, MTU, "")?;
+        let far = VethEnd { name, mac: Some(MAC), namespace: Some(namespace.as_fd()) };
+        rt.add_veth(VethEnd { name, mac: Some(NODE_MAC), namespace: None }, far, MTU, "")?;
         let (node, mut own) = (Side::up(netns::current()?, name)?, Side::up(namespace, name)?);
         // A device that loses its last address loses its routes.
         own.rt.add_address(Address::host(own.device, IpAddr::from([169, 254, 1, 2]), libc::RT_SCOPE_LINK))?;
-        pods::lead_to_node(&mut own.rt, own.device, node_ip)?;
+        pods::add_default_route(&mut own.rt, own.device, node_ip)?;
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
-        let (held, doors, open) = Default::default();
+        let (assigned, frontends, open) = Default::default();
         Ok(Relay {
             node_ip,
             dns_ip,
             node,
             own,
-            held,
-            doors,
+            assigned,
+            frontends,
             open,
-            room: Arc::new(Semaphore::new(FLOWS_MAX)),
+            flow_permits: Arc::new(Semaphore::new(FLOWS_MAX)),
             runtime: Some(runtime),
         })
     }
 
-    /// New connections go by this program from now on. It waits for doors to close, so it is not for async code.
-    pub fn follow(&mut self, program: &Program) -> Result<()> {
-        self.hold(program.cluster_ips().filter(|ip| Some(*ip) != self.dns_ip).collect())?;
-        self.doors.send_replace(Doors::of(program.clone(), self.node_ip, self.dns_ip));
-        let (doors, runtime) = (self.doors.borrow(), self.runtime.as_ref().context("the relay has ended")?);
-        for task in self.open.extract_if(.., |door, _| !doors.chains.contains_key(door)).filter_map(|(_, task)| task) {
+    /// Applies a program to new connections. Blocks until removed listeners close, so do not call it from async code.
+    pub fn apply(&mut self, program: &Program) -> Result<()> {
+        self.assign_ips(program.cluster_ips().filter(|ip| Some(*ip) != self.dns_ip).collect())?;
+        self.frontends.send_replace(Frontends::of(program.clone(), self.node_ip, self.dns_ip));
+        let (frontends, runtime) = (self.frontends.borrow(), self.runtime.as_ref().context("the relay has stopped")?);
+        for task in self
+            .open
+            .extract_if(.., |frontend, _| !frontends.chains.contains_key(frontend))
+            .filter_map(|(_, task)| task)
+        {
             task.abort();
             let _ = runtime.block_on(task);
         }
         let _inside = runtime.enter();
-        for (door, chain) in &doors.chains {
-            let known = self.open.get(door);
+        for (frontend, chain) in &frontends.chains {
+            let known = self.open.get(frontend);
             if known.is_none_or(Option::is_none) {
-                let task = self.keep(*door, chain);
+                let task = self.spawn_listener(*frontend, chain);
                 if let (Err(error), None) = (&task, known) {
-                    tracing::warn!("{chain} is not reached at {}: {error:#}", door.at);
+                    tracing::warn!("cannot serve {chain} at {}: {error:#}", frontend.at);
                 }
-                self.open.insert(*door, task.ok());
+                self.open.insert(*frontend, task.ok());
             }
         }
         Ok(())
     }
 
-    /// Leads these addresses to the relay, and no others.
-    fn hold(&mut self, ips: BTreeSet<IpAddr>) -> Result<()> {
+    /// Routes exactly these addresses to the relay.
+    fn assign_ips(&mut self, ips: BTreeSet<IpAddr>) -> Result<()> {
         let (node, own) = (&mut self.node, &mut self.own);
-        for &ip in ips.symmetric_difference(&self.held) {
+        for &ip in ips.symmetric_difference(&self.assigned) {
             let address = Address::host(own.device, ip, libc::RT_SCOPE_UNIVERSE);
             let route = Route { source: Some(self.node_ip), ..Route::direct(Cidr::host(ip), node.device, PROTOCOL) };
             if ips.contains(&ip) {
@@ -136,28 +140,28 @@ impl Relay {
                 own.rt.delete_address(address)?;
             }
         }
-        self.held = ips;
+        self.assigned = ips;
         Ok(())
     }
 
-    fn keep(&self, door: Door, chain: &ChainId) -> Result<JoinHandle<()>> {
-        let side = if matches!(chain, ChainId::Inside(_)) { &self.own } else { &self.node };
-        let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(door, kind))??);
-        let keeper = Keeper {
-            door,
-            doors: self.doors.subscribe(),
-            room: [Arc::new(Semaphore::new(FLOWS_MAX / 4)), self.room.clone()],
+    fn spawn_listener(&self, frontend: Frontend, chain: &ChainId) -> Result<JoinHandle<()>> {
+        let side = if matches!(chain, ChainId::ClusterIp(_)) { &self.own } else { &self.node };
+        let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(frontend, kind))??);
+        let forwarder = Forwarder {
+            frontend,
+            frontends: self.frontends.subscribe(),
+            limits: [Arc::new(Semaphore::new(FLOWS_MAX / 4)), self.flow_permits.clone()],
         };
-        Ok(match door.protocol {
-            Protocol::Tcp => tokio::spawn(keeper.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),
-            Protocol::Udp => tokio::spawn(keeper.udp(UdpSocket::from_std(bound(SockType::Datagram)?.into())?)),
+        Ok(match frontend.protocol {
+            Protocol::Tcp => tokio::spawn(forwarder.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),
+            Protocol::Udp => tokio::spawn(forwarder.udp(UdpSocket::from_std(bound(SockType::Datagram)?.into())?)),
             Protocol::Sctp => anyhow::bail!("SCTP needs nftables"),
         })
     }
 
-    /// Closes all doors, and takes the wire away.
-    pub fn end(&mut self) -> Result<()> {
-        self.follow(&Program::default())?;
+    /// Closes all listeners and deletes the veth pair.
+    pub fn teardown(&mut self) -> Result<()> {
+        self.apply(&Program::default())?;
         Ok(self.node.rt.delete_link(self.node.device)?)
     }
 }
@@ -168,13 +172,13 @@ impl Drop for Relay {
     }
 }
 
-fn bind(door: Door, kind: SockType) -> io::Result<OwnedFd> {
-    let family = if door.at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+fn bind(frontend: Frontend, kind: SockType) -> io::Result<OwnedFd> {
+    let family = if frontend.at.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
-    // The node has a load balancer's address only while it answers for it.
+    // A load balancer address is assigned to the node only while the node announces it.
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
-    socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(door.at))?;
+    socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(frontend.at))?;
     if kind == SockType::Stream {
         socket::listen(&socket, Backlog::MAXCONN)?;
     }

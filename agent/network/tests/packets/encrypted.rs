@@ -1,4 +1,4 @@
-//! The encrypted overlay as somebody on the wire sees it, and as wireguard-go does; and ways that are narrower than they say.
+//! Tests of the WireGuard overlay by packet capture and against wireguard-go, and of path MTU black holes.
 
 use std::fs::File;
 use std::net::{IpAddr, UdpSocket};
@@ -11,12 +11,12 @@ use skiff_netlink::netns;
 use skiff_network::encrypted::UDP_PORT;
 use skiff_network::{Network, Overlay, Peer, Protocol};
 
-use crate::nodes::{Node, ask, config, of_families, pair, peer, pod, serve, sh, two_nodes, until};
+use crate::nodes::{Node, config, of_families, pair, peer, pod, request, serve, sh, two_nodes, until};
 use crate::{SERVICE, SERVICE6, service};
 
 const SECRET: &str = "attack-at-dawn";
 
-/// Hears all that passes the devices of a namespace.
+/// Captures all packets on a namespace's devices.
 struct Tap(UdpSocket);
 
 impl Tap {
@@ -28,14 +28,14 @@ impl Tap {
         Tap(tap.into())
     }
 
-    /// Whether the secret was in a frame from or to this link-layer address since the last look.
-    fn heard(&self, mac: [u8; 6]) -> bool {
-        let (mut frame, mut heard) = ([0; 2000], false);
+    /// Whether a frame from or to this MAC address contained the secret since the last call.
+    fn saw_secret(&self, mac: [u8; 6]) -> bool {
+        let (mut frame, mut saw_secret) = ([0; 2000], false);
         while let Ok(length) = self.0.recv(&mut frame) {
-            heard |= frame[..12].chunks(6).any(|end| end == mac)
+            saw_secret |= frame[..12].chunks(6).any(|end| end == mac)
                 && String::from_utf8_lossy(&frame[..length]).contains(SECRET);
         }
-        heard
+        saw_secret
     }
 }
 
@@ -45,13 +45,13 @@ fn udp(namespace: &File, at: &str) -> UdpSocket {
     socket
 }
 
-fn answers(from: &File, to: (IpAddr, u16)) {
-    until(&format!("{to:?} answers"), || ask(from, to).is_ok_and(|said| said.starts_with(SECRET)));
+fn wait_for_response(from: &File, to: (IpAddr, u16)) {
+    until(&format!("{to:?} responds"), || request(from, to).is_ok_and(|response| response.starts_with(SECRET)));
 }
 
 #[tokio::test]
 #[ignore = "needs root and nft"]
-async fn the_wire_carries_no_plaintext_whatever_is_missing() {
+async fn never_sends_plaintext_between_nodes() {
     let [one, two] = two_nodes("sealed", Overlay::Wireguard).await;
     sh(&one.namespace, "ip route add default via 172.31.9.2; ip route add default via fd31::2");
     let uplink = || skiff_netlink::route::Rt::open().unwrap().link("up0").unwrap().unwrap().mac.unwrap();
@@ -61,12 +61,12 @@ async fn the_wire_carries_no_plaintext_whatever_is_missing() {
     [&client, &web].iter().for_each(|pod| serve(&pod.namespace, 8080, SECRET));
     one.network.set_services(service(&ips, Protocol::Tcp, None, None)).await.unwrap();
     for to in [(ips[0], 8080), (ips[1], 8080), (SERVICE, 80), (SERVICE6, 80)] {
-        answers(&client.namespace, to);
-        answers(&one.namespace, to);
+        wait_for_response(&client.namespace, to);
+        wait_for_response(&one.namespace, to);
     }
     let mouth = udp(&client.namespace, "[::]:0");
     let shout = || ips.iter().for_each(|ip| drop(mouth.send_to(SECRET.as_bytes(), (*ip, 9))));
-    // A peer without a key; one that is not known; no agent.
+    // Cases: a peer without a key, an unknown peer, and no agent.
     for peers in [vec![Peer { key: None, ..peer("46", "46", 2) }], vec![]] {
         one.network.set_nodes(peers).await.unwrap();
         shout();
@@ -86,35 +86,35 @@ async fn the_wire_carries_no_plaintext_whatever_is_missing() {
     let again = again.expect("the device is let go of");
     again.set_key(&pair(1)).await.unwrap();
     again.set_nodes(vec![peer("46", "46", 2)]).await.unwrap();
-    answers(&web.namespace, (client.ip, 8080));
-    assert!(!tap.heard(wire));
+    wait_for_response(&web.namespace, (client.ip, 8080));
+    assert!(!tap.saw_secret(wire));
 
-    // The other node is stolen: it speaks as a third one's pod, and then beside the tunnel.
+    // The other node is compromised. It spoofs a third node's pod, then bypasses the tunnel.
     sh(&two.namespace, "nft flush ruleset; ip address add 10.42.3.3 dev lo");
     let (ear, honest) = (udp(&client.namespace, "[::]:9"), udp(&web.namespace, "[::]:0"));
     udp(&two.namespace, "10.42.3.3:0").send_to(SECRET.as_bytes(), (client.ip, 9)).unwrap();
     sh(&two.namespace, &format!("ip route add {} via 172.31.9.1", client.ip));
     honest.send_to(SECRET.as_bytes(), (client.ip, 9)).unwrap();
-    until("the tap hears what is plain", || tap.heard(wire));
+    until("the tap captures plaintext traffic", || tap.saw_secret(wire));
     sh(&two.namespace, &format!("ip route del {}", client.ip));
     for (kind, length) in [(0, 0), (1, 148), (2, 92), (3, 64), (4, 32), (4, 60_000)] {
         let noise: Vec<u8> = [kind, 0, 0, 0, 1, 1, 0, 0].into_iter().cycle().take(length).collect();
         udp(&two.namespace, "0.0.0.0:0").send_to(&noise, ("172.31.9.1", UDP_PORT)).unwrap();
     }
-    until("an honest word comes", || honest.send_to(b"!", (client.ip, 9)).is_ok() && ear.peek(&mut [0]).is_ok());
+    until("a legitimate packet arrives", || honest.send_to(b"!", (client.ip, 9)).is_ok() && ear.peek(&mut [0]).is_ok());
     assert_eq!(ear.recv(&mut [0; 100]).unwrap(), 1, "and it is the first");
 }
 
 #[tokio::test]
 #[ignore = "needs root and nft"]
-async fn no_service_leads_in_from_the_wire_also_after_a_flush() {
+async fn blocks_service_access_from_underlay_after_flush() {
     let [one, two] = two_nodes("flushed", Overlay::Wireguard).await;
     let web = pod(&one, "web", vec![]).await;
     serve(&web.namespace, 8080, SECRET);
     sh(&one.namespace, "nft flush ruleset");
     one.network.set_services(service(&[web.ip], Protocol::Tcp, Some(30080), None)).await.unwrap();
     sh(&two.namespace, &format!("nft flush ruleset; ip route add {SERVICE} via 172.31.9.1"));
-    answers(&two.namespace, (one.ip, 30080));
+    wait_for_response(&two.namespace, (one.ip, 30080));
     assert!(!crate::policies::tcp(&two.namespace, (SERVICE, 80)));
 }
 
@@ -128,7 +128,7 @@ impl Drop for Foreign {
 
 #[tokio::test]
 #[ignore = "needs root, wireguard-go and wireguard-tools"]
-async fn wireguard_go_understands_us() {
+async fn interoperates_with_wireguard_go() {
     let [one, two] = of_families("foreign", Overlay::Wireguard, "6", "4").await;
     two.network.teardown().await.unwrap();
     let device = format!("go{}", std::process::id());
@@ -143,7 +143,7 @@ async fn wireguard_go_understands_us() {
     let web = pod(&one, "web", vec![]).await;
     [&*web.namespace, &two.namespace].iter().for_each(|namespace| serve(namespace, 80, SECRET));
     sh(&two.namespace, &format!("ip link set {device} up; ip address add 10.42.2.2/16 dev {device}"));
-    // With each new key of ours, another side begins.
+    // After each key rotation, the other side initiates.
     for (n, from, to) in [(3, &two.namespace, web.ip), (4, &*web.namespace, IpAddr::from([10, 42, 2, 2]))] {
         one.network.set_key(&pair(n)).await.unwrap();
         let [private, ours] =
@@ -153,7 +153,7 @@ async fn wireguard_go_understands_us() {
             &two.namespace,
             &format!("echo {private} | wg set {device} private-key /dev/stdin listen-port {UDP_PORT} {peer}"),
         );
-        answers(from, (to, 80));
+        wait_for_response(from, (to, 80));
     }
 }
 
@@ -165,13 +165,13 @@ async fn black_hole(overlay: Overlay, mtu: u32) {
     let routes_say = async |words: &str, count: usize| {
         let mut seen = String::new();
         for _ in 0..10 {
-            let found = one.network.survey("n2".into()).await.unwrap();
+            let found = one.network.probe_node("n2".into()).await.unwrap();
             seen = sh(&one.namespace, "ip route; ip -6 route");
             if seen.matches(words).count() == count && found.iter().all(|way| way.fault.is_none()) {
                 return;
             }
         }
-        panic!("{overlay:?}: not {count} times {words}: {seen}");
+        panic!("{overlay:?}: expected {count} occurrences of {words}: {seen}");
     };
     sh(
         &two.namespace,
@@ -187,6 +187,6 @@ async fn black_hole(overlay: Overlay, mtu: u32) {
 
 #[tokio::test]
 #[ignore = "needs root and nft"]
-async fn a_black_hole_is_measured_and_pods_are_told() {
+async fn detects_mtu_black_hole_and_notifies_pods() {
     tokio::join!(black_hole(Overlay::Auto, 1400), black_hole(Overlay::Vxlan, 1350));
 }

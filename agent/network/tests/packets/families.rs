@@ -1,4 +1,4 @@
-//! Pods with an address of each family: what holds for one is no way round the other.
+//! Dual-stack tests: rules for one IP family cannot be bypassed through the other.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
@@ -9,13 +9,13 @@ use skiff_network::policies::allowed::{Peers, Ports};
 use skiff_network::policies::state::Isolation;
 use skiff_network::{HostPort, Overlay, Protocol};
 
-use crate::nodes::{ask, of_families, pod, serve, two_nodes};
+use crate::nodes::{of_families, pod, request, serve, two_nodes};
 use crate::policies::{allowed, group, policies, tcp};
 use crate::{SERVICE6, service};
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn policies_hold_in_each_family() {
+async fn policies_apply_in_each_family() {
     let [one, two] = two_nodes("both", Overlay::Auto).await;
     let (a, c) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-c", vec![]).await);
     let [of_a, of_c] = [&one, &two].map(|node| node.network.pods().remove(0).ips);
@@ -35,16 +35,16 @@ async fn policies_hold_in_each_family() {
     let block = |text: &str, except: &[&str]| {
         (
             Peers::block(text.parse().unwrap(), &except.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>()),
-            Ports::Every,
+            Ports::All,
         )
     };
     let (four, six) = (of_c[0].to_string(), of_c[1].to_string());
-    check((group(), Ports::Every), &[&four, &six], "46", "46").await;
-    check((group(), Ports::Every), &[&four], "4", "4").await;
+    check((group(), Ports::All), &[&four, &six], "46", "46").await;
+    check((group(), Ports::All), &[&four], "4", "4").await;
     check(block("0.0.0.0/0", &[]), &[], "4", "4").await;
     check(block("::/0", &[]), &[], "6", "6").await;
     check(block("fd42::/56", &["fd42:0:0:2::/64"]), &[], "", "").await;
-    check((Peers::Anybody, Ports::Named(Protocol::Tcp, "g".into())), &[&format!("[{six}]:80")], "", "6").await;
+    check((Peers::Any, Ports::Named(Protocol::Tcp, "g".into())), &[&format!("[{six}]:80")], "", "6").await;
 }
 
 #[tokio::test]
@@ -54,10 +54,11 @@ async fn host_ports_masquerade_and_flows_of_ipv6() {
     let port = |host_ip, host_port| HostPort { host_ip, host_port, container_port: 8080, protocol: Protocol::Tcp };
     let a = pod(&one, "pod-a", vec![port(None, 81), port("0.0.0.0".parse().ok(), 82)]).await;
     serve(&a.namespace, 8080, "a");
-    let open = [81, 82].map(|port| [[172, 31, 9, 1].into(), one.ip].map(|ip| ask(&two.namespace, (ip, port)).is_ok()));
+    let open =
+        [81, 82].map(|port| [[172, 31, 9, 1].into(), one.ip].map(|ip| request(&two.namespace, (ip, port)).is_ok()));
     assert_eq!(open, [[true, true], [true, false]]);
     serve(&two.namespace, 9000, "outside");
-    assert_eq!(ask(&a.namespace, (two.ip, 9000)).unwrap(), format!("outside {}", one.ip));
+    assert_eq!(request(&a.namespace, (two.ip, 9000)).unwrap(), format!("outside {}", one.ip));
 
     let (b, c) = (pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
     let [client, at_b, at_c] = [&a, &b, &c]
@@ -67,7 +68,7 @@ async fn host_ports_masquerade_and_flows_of_ipv6() {
         UdpSocket::bind("[fd42:0:0:1::99]:0").unwrap()
     });
     forger.unwrap().send_to(b"forged", (b.ip, 8080)).unwrap();
-    // The flow follows its endpoint, and what was forged never came before it.
+    // The flow follows its endpoint, and no spoofed datagram arrived before it.
     for (ip, socket) in [(b.ip, at_b), (c.ip, at_c)] {
         one.network.set_services(service(&[ip], Protocol::Udp, None, None)).await.unwrap();
         client.send_to(b"x", (SERVICE6, 80)).unwrap();

@@ -10,7 +10,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind,
 use skiff_netlink::netns;
 use skiff_network::{HostPort, Overlay, Protocol};
 
-use crate::nodes::{ask, of_families, pod, serve, sh, two_nodes};
+use crate::nodes::{of_families, pod, request, serve, sh, two_nodes};
 
 fn udp(namespace: &File, at: (IpAddr, u16)) -> UdpSocket {
     let socket = netns::inside_file(namespace, || UdpSocket::bind(at).unwrap()).unwrap();
@@ -19,7 +19,7 @@ fn udp(namespace: &File, at: (IpAddr, u16)) -> UdpSocket {
 }
 
 /// As `curl --interface` does.
-fn ask_from(namespace: &File, source: IpAddr, to: (IpAddr, u16)) -> String {
+fn request_from(namespace: &File, source: IpAddr, to: (IpAddr, u16)) -> String {
     let family = if source.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let open = || socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
     let (client, mut text) = (netns::inside_file(namespace, open).unwrap(), String::new());
@@ -42,11 +42,11 @@ async fn loopback_host_port_is_served_to_the_node_only() {
         serve(&a.namespace, 8080, "a");
         serve(&b.namespace, 8080, "b");
         serve(&one.namespace, 83, "node");
-        assert!(ask(&one.namespace, (localhost, 81)).unwrap().starts_with("a "));
-        assert_eq!(ask_from(&one.namespace, one.ip, (localhost, 81)), format!("a {}", one.ip));
-        assert!(ask(&one.namespace, (one.ip, 81)).unwrap().starts_with("b "));
-        assert_eq!(ask(&one.namespace, (localhost, 83)).unwrap(), format!("node {localhost}"));
-        assert!(ask(&two.namespace, (one.ip, 82)).is_err());
+        assert!(request(&one.namespace, (localhost, 81)).unwrap().starts_with("a "));
+        assert_eq!(request_from(&one.namespace, one.ip, (localhost, 81)), format!("a {}", one.ip));
+        assert!(request(&one.namespace, (one.ip, 81)).unwrap().starts_with("b "));
+        assert_eq!(request(&one.namespace, (localhost, 83)).unwrap(), format!("node {localhost}"));
+        assert!(request(&two.namespace, (one.ip, 82)).is_err());
         assert_eq!(sh(&one.namespace, "sort -u /proc/sys/net/ipv4/conf/*/route_localnet"), "0\n");
 
         let (client, server) = (udp(&one.namespace, (localhost, 0)), udp(&a.namespace, (a.ip, 8080)));

@@ -1,15 +1,16 @@
-//! Packets between pods, nodes and services, in namespaces that each test makes: two nodes joined by a wire, pods on each, a stranger outside.
+//! Packet-level tests of pods, nodes and Services. Each test builds two linked nodes, their pods and an external host
+//! in network namespaces.
 
 mod encrypted;
 mod families;
 mod host_ports;
-mod many;
+mod links;
 mod nodes;
 mod policies;
 mod relayed;
 mod repairs;
+mod scale;
 mod sctp;
-mod wires;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,18 +20,20 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodes::{TestPod, ask, config, of_families, open, path_of, pod, serve, two_nodes};
+use nodes::{TestPod, config, of_families, open, path_of, pod, request, serve, two_nodes};
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Route, Rt};
-use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort, ServiceState};
-use skiff_network::{HostPort, Network, Overlay, Protocol, Wishes};
+use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort, ServiceState};
+use skiff_network::{HostPort, Network, Overlay, PodNetworkOptions, Protocol};
 
 const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 50));
 const SERVICE6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd43, 0, 0, 0, 0, 0, 0, 0x50));
 
 fn service(endpoints: &[IpAddr], protocol: Protocol, node_port: Option<u16>, sticky: Option<u32>) -> ServiceState {
-    let choice =
-        Choice { endpoints: endpoints.iter().map(|ip| Endpoint { ip: *ip, port: 8080 }).collect(), elsewhere: false };
+    let choice = EndpointSet {
+        endpoints: endpoints.iter().map(|ip| Endpoint { ip: *ip, port: 8080 }).collect(),
+        has_remote_endpoints: false,
+    };
     let key = PortKey { namespace: "default".into(), service: "web".into(), protocol, port: 80 };
     let port = ServicePort {
         cluster_ips: vec![SERVICE, SERVICE6],
@@ -48,7 +51,7 @@ fn service(endpoints: &[IpAddr], protocol: Protocol, node_port: Option<u16>, sti
 fn tally(namespace: &File, to: (IpAddr, u16), times: usize) -> BTreeMap<String, usize> {
     let mut seen = BTreeMap::new();
     for _ in 0..times {
-        let answer = ask(namespace, to).unwrap();
+        let answer = request(namespace, to).unwrap();
         *seen.entry(answer.split(' ').next().unwrap().to_owned()).or_default() += 1;
     }
     seen
@@ -64,20 +67,23 @@ async fn pods_and_services(test: &str, overlay: Overlay, machines: &str, pods: &
     for (pod, name) in [(&a, "a"), (&b, "b"), (&c, "c")] {
         serve(&pod.namespace, 8080, name);
     }
-    // Pods see one another by their own addresses, on one node and across two; nodes reach pods.
-    assert_eq!(ask(&a.namespace, (b.ip, 8080)).unwrap(), format!("b {}", a.ip));
-    assert_eq!(ask(&a.namespace, (c.ip, 8080)).unwrap(), format!("c {}", a.ip));
-    assert_eq!(ask(&c.namespace, (a.ip, 8080)).unwrap(), format!("a {}", c.ip));
-    assert!(ask(&one.namespace, (a.ip, 8080)).unwrap().starts_with("a "));
-    assert!(ask(&one.namespace, (c.ip, 8080)).unwrap().starts_with("c "));
-    // A pod address that nobody has is refused. (TCP over IPv6 hears that only of its second try: the first answer comes before `connect` listens.)
-    let nobody = skiff_network::Cidr::around(a.ip, if a.ip.is_ipv4() { 24 } else { 64 }).nth(200).unwrap();
-    let socket =
-        netns::inside_file(&a.namespace, || TcpStream::connect_timeout(&(nobody, 80).into(), Duration::from_secs(9)));
+    // Pods see each other's real addresses, within and across nodes, and nodes reach pods.
+    assert_eq!(request(&a.namespace, (b.ip, 8080)).unwrap(), format!("b {}", a.ip));
+    assert_eq!(request(&a.namespace, (c.ip, 8080)).unwrap(), format!("c {}", a.ip));
+    assert_eq!(request(&c.namespace, (a.ip, 8080)).unwrap(), format!("a {}", c.ip));
+    assert!(request(&one.namespace, (a.ip, 8080)).unwrap().starts_with("a "));
+    assert!(request(&one.namespace, (c.ip, 8080)).unwrap().starts_with("c "));
+    // An unassigned pod address is rejected. IPv6 TCP sees that only on its second SYN, because the first error arrives
+    // before `connect` listens for it.
+    let unassigned = skiff_network::Cidr::around(a.ip, if a.ip.is_ipv4() { 24 } else { 64 }).nth(200).unwrap();
+    let socket = netns::inside_file(&a.namespace, || {
+        TcpStream::connect_timeout(&(unassigned, 80).into(), Duration::from_secs(9))
+    });
     assert!(matches!(socket.unwrap().unwrap_err().kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable));
 
-    // No service yet: refused. No endpoints: refused. With endpoints: balanced, from pods of both nodes and from the node itself.
-    let refused = |from: &File| assert_eq!(ask(from, web).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    // Connections are refused without a Service or endpoints. With endpoints, they are balanced from both nodes' pods
+    // and from the node.
+    let refused = |from: &File| assert_eq!(request(from, web).unwrap_err().kind(), ErrorKind::ConnectionRefused);
     refused(&a.namespace);
     refused(&one.namespace);
     for node in [&one, &two] {
@@ -94,20 +100,20 @@ async fn pods_and_services(test: &str, overlay: Overlay, machines: &str, pods: &
         assert_eq!(seen.len(), 3, "{seen:?}");
     }
     assert_eq!(tally(&one.namespace, web, 60).len(), 3);
-    // The node port of either node leads to all pods; a stranger would come from the wire.
+    // The node port of either node reaches all pods.
     assert_eq!(tally(&two.namespace, (one.ip, 30080), 60).len(), 3);
     assert_eq!(tally(&one.namespace, (one.ip, 30080), 60).len(), 3);
     assert_eq!(tally(&a.namespace, (two.ip, 30080), 60).len(), 3);
 
-    // Alone behind its service, a pod meets itself, as coming from the node.
+    // Hairpin: a pod that reaches itself through its Service sees the node as the source.
     one.network.set_services(service(&[a.ip], Protocol::Tcp, Some(30080), None)).await.unwrap();
-    assert_eq!(ask(&a.namespace, web).unwrap(), format!("a {}", one.ip));
-    assert_eq!(ask(&b.namespace, web).unwrap(), format!("a {}", b.ip));
-    // Sticky: always the same.
+    assert_eq!(request(&a.namespace, web).unwrap(), format!("a {}", one.ip));
+    assert_eq!(request(&b.namespace, web).unwrap(), format!("a {}", b.ip));
+    // With session affinity, the endpoint is always the same.
     one.network.set_services(service(&all, Protocol::Tcp, None, Some(100))).await.unwrap();
     assert_eq!(tally(&a.namespace, web, 20).len(), 1);
-    assert!(ask(&two.namespace, (one.ip, 30080)).is_err(), "the node port is gone");
-    // Gone again: refused.
+    assert!(request(&two.namespace, (one.ip, 30080)).is_err(), "the node port is gone");
+    // Connections are refused after the Service is deleted.
     one.network.set_services(ServiceState::default()).await.unwrap();
     refused(&a.namespace);
 
@@ -142,13 +148,13 @@ async fn pods_and_services_by_vxlan() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_restart_finds_pods_and_rules() {
+async fn restart_recovers_pods_and_rules() {
     let [one, two] = two_nodes("restart", Overlay::Auto).await;
     let port = HostPort { host_ip: None, host_port: 8081, container_port: 8080, protocol: Protocol::Tcp };
     let a = pod(&one, "pod-a", vec![port.clone()]).await;
     serve(&a.namespace, 8080, "a");
     one.network.set_services(service(&[a.ip], Protocol::Tcp, None, None)).await.unwrap();
-    assert_eq!(ask(&two.namespace, (one.ip, 8081)).unwrap(), format!("a {}", two.ip));
+    assert_eq!(request(&two.namespace, (one.ip, 8081)).unwrap(), format!("a {}", two.ip));
 
     let again =
         netns::inside_file(&one.namespace, || Network::start(config("restart", 1, Overlay::Auto)).unwrap()).unwrap();
@@ -156,11 +162,15 @@ async fn a_restart_finds_pods_and_rules() {
         again.pods().into_iter().map(|pod| (pod.uid, pod.ips[0])).collect::<Vec<_>>(),
         [("pod-a".to_owned(), a.ip)]
     );
-    // What the first process programmed goes on; the second adds to it and replaces it without a gap.
-    assert!(ask(&one.namespace, (SERVICE, 80)).unwrap().starts_with("a "));
+    // The first process's rules stay active, and the second replaces them without a gap.
+    assert!(request(&one.namespace, (SERVICE, 80)).unwrap().starts_with("a "));
     assert_eq!(
         again
-            .attach("pod-a", &path_of(&a.namespace), Wishes { host_ports: vec![port], ..Wishes::default() })
+            .attach(
+                "pod-a",
+                &path_of(&a.namespace),
+                PodNetworkOptions { host_ports: vec![port], ..PodNetworkOptions::default() }
+            )
             .await
             .unwrap()[0],
         a.ip
@@ -170,21 +180,21 @@ async fn a_restart_finds_pods_and_rules() {
     let b_ip = again.attach("pod-b", &path_of(&b.namespace), Default::default()).await.unwrap()[0];
     assert_ne!(b_ip, a.ip);
     again.set_services(service(&[a.ip], Protocol::Tcp, None, None)).await.unwrap();
-    assert_eq!(ask(&b.namespace, (SERVICE, 80)).unwrap(), format!("a {b_ip}"));
-    assert!(ask(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
+    assert_eq!(request(&b.namespace, (SERVICE, 80)).unwrap(), format!("a {b_ip}"));
+    assert!(request(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
     again.detach("pod-a").await.unwrap();
     again.detach("pod-a").await.unwrap();
-    assert!(ask(&two.namespace, (one.ip, 8081)).is_err());
+    assert!(request(&two.namespace, (one.ip, 8081)).is_err());
     assert_eq!(again.pods().len(), 1);
     again.teardown().await.unwrap();
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn what_leaves_the_cluster_is_masqueraded() {
+async fn masquerades_egress_traffic() {
     let [one, two] = two_nodes("masquerade", Overlay::Auto).await;
     let a = pod(&one, "pod-a", vec![]).await;
-    // A stranger beyond node two, which knows nothing of pods: reached by an address of its own.
+    // An external host behind node two, with no route to pods.
     let outside = IpAddr::from([203, 0, 113, 7]);
     netns::inside_file(&two.namespace, || {
         let mut rt = Rt::open().unwrap();
@@ -200,14 +210,14 @@ async fn what_leaves_the_cluster_is_masqueraded() {
     })
     .unwrap();
     serve(&two.namespace, 9000, "outside");
-    assert_eq!(ask(&a.namespace, (outside, 9000)).unwrap(), format!("outside {}", one.ip));
+    assert_eq!(request(&a.namespace, (outside, 9000)).unwrap(), format!("outside {}", one.ip));
     for node in [&one, &two] {
         node.network.teardown().await.unwrap();
     }
 }
 
-/// Connects from a port that the caller chooses, as a client does that comes round to a port again.
-fn ask_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<String> {
+/// Connects from a chosen source port, to simulate port reuse.
+fn request_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<String> {
     use nix::sys::socket::*;
     netns::inside_file(namespace, || {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
@@ -226,16 +236,16 @@ fn ask_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs root"]
-async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
+async fn source_port_is_reusable_after_dead_endpoint() {
     let [one, two] = two_nodes("reuse", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&b.namespace, 8080, "b");
-    let nobody = IpAddr::from([10, 42, 2, 99]);
-    one.network.set_services(service(&[nobody], Protocol::Tcp, None, None)).await.unwrap();
-    ask_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap_err();
+    let unassigned = IpAddr::from([10, 42, 2, 99]);
+    one.network.set_services(service(&[unassigned], Protocol::Tcp, None, None)).await.unwrap();
+    request_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap_err();
     one.network.set_services(service(&[b.ip], Protocol::Tcp, None, None)).await.unwrap();
     one.network.settle().await.unwrap();
-    let answer = ask_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap();
+    let answer = request_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap();
     assert!(answer.starts_with("b "), "{answer}");
     for node in [&one, &two] {
         node.network.teardown().await.unwrap();
@@ -244,7 +254,7 @@ async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs root"]
-async fn connections_end_with_their_pod_and_leave_their_ports_good() {
+async fn pod_deletion_resets_connections_and_frees_ports() {
     let [one, two] = two_nodes("departed", Overlay::Auto).await;
     let (client, heir) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&heir.namespace, 8080, "heir");
@@ -260,8 +270,8 @@ async fn connections_end_with_their_pod_and_leave_their_ports_good() {
         node.network.detach("pod-c").await.unwrap();
         drop(late);
         let is_closed = || nodes::sh(&client.namespace, "ss -Htn state last-ack").is_empty();
-        nodes::until("the client's FIN is answered", is_closed);
-        let answer = ask_from(&client.namespace, port, (SERVICE, 80)).unwrap();
+        nodes::until("the client's FIN is acknowledged", is_closed);
+        let answer = request_from(&client.namespace, port, (SERVICE, 80)).unwrap();
         assert!(answer.starts_with("heir "), "{answer}");
     }
     for node in [&one, &two] {
@@ -271,7 +281,7 @@ async fn connections_end_with_their_pod_and_leave_their_ports_good() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn udp_follows_its_endpoints_and_dns_stays_here() {
+async fn udp_follows_endpoints_and_dns_stays_local() {
     let [one, two] = two_nodes("udp", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
@@ -292,7 +302,7 @@ async fn udp_follows_its_endpoints_and_dns_stays_here() {
         let mut buffer = [0; 64];
         client.send_to(b"x", SocketAddr::from(to)).unwrap();
         let (length, from) = client.recv_from(&mut buffer).unwrap();
-        assert_eq!(from, SocketAddr::from(to), "the answer comes from whom was asked");
+        assert_eq!(from, SocketAddr::from(to), "the reply comes from the request's destination");
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
     one.network.set_services(service(&[b.ip], Protocol::Udp, None, None)).await.unwrap();
@@ -302,7 +312,7 @@ async fn udp_follows_its_endpoints_and_dns_stays_here() {
     let dns = IpAddr::from([10, 43, 0, 10]);
     echo(&one.namespace, (dns, 53), "dns");
     assert_eq!(say((dns, 53)), "dns");
-    // Also as a Service (kube-dns) that has no endpoints, for which others are refused.
+    // This also applies when the address belongs to a Service (kube-dns) without endpoints.
     let mut named = service(&[c.ip], Protocol::Udp, None, None);
     let key =
         PortKey { namespace: "kube-system".into(), service: "kube-dns".into(), protocol: Protocol::Udp, port: 53 };

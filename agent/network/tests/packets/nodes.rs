@@ -1,4 +1,4 @@
-//! Two nodes on one wire, and pods on them.
+//! Test fixture: two nodes on one link, with pods.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skiff_netlink::netns;
-use skiff_netlink::route::{Address, End, Rt};
-use skiff_network::encrypted::keys::{Pair, verified};
+use skiff_netlink::route::{Address, Rt, VethEnd};
+use skiff_network::encrypted::keys::{NodeKeyPair, verified};
 use skiff_network::policies::state::{Isolation, Policies};
-use skiff_network::{Config, HostPort, Network, Overlay, Peer, Ranges, Wishes};
+use skiff_network::{Config, HostPort, Network, Overlay, Peer, PodNetworkOptions, Ranges};
 
 pub struct Node {
     pub namespace: File,
@@ -57,16 +57,16 @@ pub fn config(test: &str, n: u8, overlay: Overlay) -> Config {
         dns_ip: Some(IpAddr::from([10, 43, 0, 10])),
         state_dir: state_dir(test, n),
         overlay,
-        further: vec![],
+        extra_cidrs: vec![],
         plugins: false,
     }
 }
 
-pub fn pair(n: u8) -> Pair {
-    Pair::of([n; 32]).unwrap()
+pub fn pair(n: u8) -> NodeKeyPair {
+    NodeKeyPair::from_seed([n; 32]).unwrap()
 }
 
-/// Node `n` as the others know it.
+/// Node `n` as a peer.
 pub fn peer(machines: &str, pods: &str, n: u8) -> Peer {
     Peer {
         name: format!("n{n}"),
@@ -76,7 +76,7 @@ pub fn peer(machines: &str, pods: &str, n: u8) -> Peer {
     }
 }
 
-/// Runs a line of the shell in a namespace.
+/// Runs a shell command in a namespace.
 pub fn sh(namespace: &File, line: &str) -> String {
     let run = || std::process::Command::new("sh").args(["-ec", line]).output().unwrap();
     let output = netns::inside_file(namespace, run).unwrap();
@@ -84,26 +84,26 @@ pub fn sh(namespace: &File, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Tries until it is so; each try takes its own time.
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = std::time::Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "still not: {what}");
+/// Retries until the condition is true, without sleeping between attempts.
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let started = std::time::Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Two nodes on one wire, each knowing the other.
+/// Two nodes on one link, configured as each other's peers.
 pub async fn two_nodes(test: &str, overlay: Overlay) -> [Node; 2] {
     of_families(test, overlay, "46", "46").await
 }
 
-/// The same, where the machines and their pods have these families.
+/// Like [`two_nodes`], with these IP families for machines and pods.
 pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &str) -> [Node; 2] {
     let spaces = [netns::create().unwrap(), netns::create().unwrap()];
     netns::inside_file(&spaces[0], || {
-        let one = End { name: "up0", mac: None, namespace: None };
-        let other = End { name: "up0", mac: None, namespace: Some(spaces[1].as_fd()) };
+        let one = VethEnd { name: "up0", mac: None, namespace: None };
+        let other = VethEnd { name: "up0", mac: None, namespace: Some(spaces[1].as_fd()) };
         Rt::open().unwrap().add_veth(one, other, 1500, "").unwrap();
     })
     .unwrap();
@@ -131,7 +131,7 @@ pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &st
         }
         node.network.set_nodes(vec![peer(machines, pods, 1), peer(machines, pods, 2)]).await.unwrap();
     }
-    // A link that has just come up takes a moment to speak IPv6.
+    // IPv6 is briefly unavailable on a link that has just come up.
     let faults =
         async || nodes[0].network.probe().await.unwrap().into_iter().filter_map(|way| way.fault).collect::<Vec<_>>();
     if !faults().await.is_empty() {
@@ -149,28 +149,28 @@ pub fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Policies under which nobody is isolated.
+/// Policies that isolate no pod.
 pub fn open(uids: &[&str]) -> Policies {
     let mut policies = Policies::default();
     uids.iter().for_each(|uid| policies.set_pod(uid, Some(Isolation::default())));
     policies
 }
 
-/// A pod that is not isolated; neither are the others of its node.
+/// Attaches a pod, leaving all pods on its node unisolated.
 pub async fn pod(node: &Node, uid: &str, host_ports: Vec<HostPort>) -> TestPod {
-    wishing(node, uid, Wishes { host_ports, ..Wishes::default() }).await
+    pod_with_options(node, uid, PodNetworkOptions { host_ports, ..PodNetworkOptions::default() }).await
 }
 
-pub async fn wishing(node: &Node, uid: &str, wishes: Wishes) -> TestPod {
+pub async fn pod_with_options(node: &Node, uid: &str, options: PodNetworkOptions) -> TestPod {
     let others = node.network.pods();
     let all: Vec<_> = others.iter().map(|pod| pod.uid.as_str()).chain([uid]).collect();
     node.network.set_policies(open(&all)).await.unwrap();
     let namespace = netns::create().unwrap();
-    let ip = node.network.attach(uid, &path_of(&namespace), wishes).await.unwrap()[0];
+    let ip = node.network.attach(uid, &path_of(&namespace), options).await.unwrap()[0];
     TestPod { namespace: Arc::new(namespace), ip }
 }
 
-/// A server that answers each connection with its name and whom it sees, until the process ends.
+/// Starts a server that replies with its name and the client's address, until the process exits.
 pub fn serve(namespace: &File, port: u16, name: &str) {
     let listener = netns::inside_file(namespace, || TcpListener::bind(("::", port)).unwrap()).unwrap();
     let name = name.to_owned();
@@ -183,7 +183,7 @@ pub fn serve(namespace: &File, port: u16, name: &str) {
     });
 }
 
-pub fn ask(namespace: &File, to: (IpAddr, u16)) -> std::io::Result<String> {
+pub fn request(namespace: &File, to: (IpAddr, u16)) -> std::io::Result<String> {
     netns::inside_file(namespace, || {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), Duration::from_secs(2))?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;

@@ -1,4 +1,4 @@
-//! What policies let through, seen from inside the pods.
+//! NetworkPolicy enforcement tests, observed from inside pods.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Rt};
-use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports, joined};
+use skiff_network::policies::allowed::{AllowList, AllowRule, Peers, Ports, joined};
 use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{TestPod, ask, config, open, path_of, pod, serve, two_nodes};
+use crate::nodes::{TestPod, config, open, path_of, pod, request, serve, two_nodes};
 use crate::{SERVICE, service};
 
-/// What is dropped is not answered; what passes here is answered within a millisecond or some.
-const UNANSWERED: Duration = Duration::from_millis(300);
+/// Allowed traffic gets a response within a few milliseconds; dropped traffic gets none.
+const DROP_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub fn tcp(from: &File, to: (IpAddr, u16)) -> bool {
-    netns::inside_file(from, || TcpStream::connect_timeout(&SocketAddr::from(to), UNANSWERED).is_ok()).unwrap()
+    netns::inside_file(from, || TcpStream::connect_timeout(&SocketAddr::from(to), DROP_TIMEOUT).is_ok()).unwrap()
 }
 
 fn udp(from: &File, to: (IpAddr, u16)) -> bool {
     netns::inside_file(from, || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-        socket.set_read_timeout(Some(UNANSWERED)).unwrap();
+        socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
         socket.send_to(b"x", to).is_ok() && socket.recv_from(&mut [0; 8]).is_ok()
     })
     .unwrap()
@@ -42,15 +42,15 @@ fn echo(namespace: &File, port: u16) {
     });
 }
 
-pub fn allowed(lines: &[(Peers, Ports)]) -> Option<Arc<Allowed>> {
-    Allowed::together(lines.iter().cloned().map(|(peers, ports)| Line { peers, ports })).map(Arc::new)
+pub fn allowed(lines: &[(Peers, Ports)]) -> Option<Arc<AllowList>> {
+    AllowList::union(lines.iter().cloned().map(|(peers, ports)| AllowRule { peers, ports })).map(Arc::new)
 }
 
 pub fn group() -> Peers {
     Peers::Group("g".into())
 }
 
-/// Everybody is open but `a`, for whom this holds; the group `g` has these members.
+/// Only `a` is isolated, with these rules. The group `g` has these members.
 pub fn policies(isolation: Isolation, members: &[&str]) -> Policies {
     let mut policies = open(&["pod-a", "pod-b", "pod-c"]);
     policies.set_pod("pod-a", Some(isolation));
@@ -61,7 +61,7 @@ pub fn policies(isolation: Isolation, members: &[&str]) -> Policies {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn what_may_reach_a_pod() {
+async fn enforces_ingress_rules() {
     let [one, two] = two_nodes("ingress", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
@@ -86,29 +86,29 @@ async fn what_may_reach_a_pod() {
 
     hold(&[], &[]).await;
     check("nothing is allowed", "----", "----");
-    // Its node, itself through its service, and whom it asks.
+    // Still allowed: its node, itself through its Service, and replies to its own connections.
     assert!(tcp(&one.namespace, (a.ip, 80)) && udp(&one.namespace, (a.ip, 80)));
-    assert_eq!(ask(&a.namespace, (SERVICE, 80)).unwrap(), format!("a {}", one.ip));
-    assert_eq!(ask(&a.namespace, (b.ip, 8080)).unwrap(), format!("b {}", a.ip));
+    assert_eq!(request(&a.namespace, (SERVICE, 80)).unwrap(), format!("a {}", one.ip));
+    assert_eq!(request(&a.namespace, (b.ip, 8080)).unwrap(), format!("b {}", a.ip));
     assert!(!tcp(&b.namespace, (SERVICE, 80)) && !tcp(&two.namespace, (one.ip, 30080)));
 
     let (own_b, own_c) = (b.ip.to_string(), c.ip.to_string());
-    hold(&[(group(), Ports::Every)], &[&own_b]).await;
+    hold(&[(group(), Ports::All)], &[&own_b]).await;
     check("b is a peer", "yyyy", "----");
     assert!(tcp(&b.namespace, (SERVICE, 80)), "rules are for the pod behind the service");
-    hold(&[(group(), Ports::Every)], &[&own_b, &own_c]).await;
+    hold(&[(group(), Ports::All)], &[&own_b, &own_c]).await;
     check("so is c", "yyyy", "yyyy");
-    hold(&[(group(), Ports::Every)], &[&own_c]).await;
-    check("b is none any more", "----", "yyyy");
+    hold(&[(group(), Ports::All)], &[&own_c]).await;
+    check("b is no longer a peer", "----", "yyyy");
 
     let high = Ports::numbers(Protocol::Tcp, 8000, 9000);
-    hold(&[(group(), high.clone()), (Peers::Anybody, Ports::numbers(Protocol::Udp, 80, 80))], &[&own_c]).await;
+    hold(&[(group(), high.clone()), (Peers::Any, Ports::numbers(Protocol::Udp, 80, 80))], &[&own_c]).await;
     check("ports of a protocol", "-y--", "-yy-");
     let two_ports = Ports::Numbers(Protocol::Tcp, vec![(80, 80), (8080, 8080)]);
     let block = Peers::block("10.42.0.0/16".parse().unwrap(), &[format!("{own_c}/32").parse().unwrap()]);
     hold(&[(block, two_ports)], &[]).await;
     check("a block but for c", "y-y-", "----");
-    hold(&[(Peers::block("0.0.0.0/0".parse().unwrap(), &["10.42.2.0/24".parse().unwrap()]), Ports::Every)], &[]).await;
+    hold(&[(Peers::block("0.0.0.0/0".parse().unwrap(), &["10.42.2.0/24".parse().unwrap()]), Ports::All)], &[]).await;
     check("everything but the pods of node two", "yyyy", "----");
     one.network.set_policies(open(&["pod-a", "pod-b"])).await.unwrap();
     check("nothing holds again", "yyyy", "yyyy");
@@ -119,7 +119,7 @@ async fn what_may_reach_a_pod() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn where_a_pod_may_go() {
+async fn enforces_egress_rules() {
     let [one, two] = two_nodes("egress", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
@@ -130,7 +130,7 @@ async fn where_a_pod_may_go() {
     serve(&one.namespace, 9000, "node");
     serve(&two.namespace, 9000, "node");
     one.network.set_services(service(&[c.ip], Protocol::Tcp, None, None)).await.unwrap();
-    // What was begun goes on.
+    // Established connections continue.
     let listener = netns::inside_file(&c.namespace, || TcpListener::bind((c.ip, 7000)).unwrap()).unwrap();
     let mut begun = netns::inside_file(&a.namespace, || TcpStream::connect((c.ip, 7000)).unwrap()).unwrap();
     let hold = async |lines: &[(Peers, Ports)], members: &[&str]| {
@@ -145,7 +145,7 @@ async fn where_a_pod_may_go() {
     assert_eq!(seen(), "----");
     assert!(tcp(&a.namespace, (one.ip, 9000)) && !tcp(&a.namespace, (two.ip, 9000)), "its own node, no other");
     assert!(!tcp(&a.namespace, (SERVICE, 80)));
-    assert!(tcp(&b.namespace, (a.ip, 80)) && tcp(&c.namespace, (a.ip, 80)), "who asks is answered");
+    assert!(tcp(&b.namespace, (a.ip, 80)) && tcp(&c.namespace, (a.ip, 80)), "replies to allowed connections pass");
     let mut other = listener.accept().unwrap().0;
     begun.write_all(b"still").unwrap();
     let mut heard = [0; 5];
@@ -153,12 +153,12 @@ async fn where_a_pod_may_go() {
     assert_eq!(&heard, b"still");
 
     let (own_b, own_c) = (b.ip.to_string(), c.ip.to_string());
-    hold(&[(group(), Ports::Every)], &[&own_c]).await;
+    hold(&[(group(), Ports::All)], &[&own_c]).await;
     assert_eq!(seen(), "--yy");
     assert!(tcp(&a.namespace, (SERVICE, 80)), "it may reach the pod behind the service");
-    // Each calls another port so.
+    // The port name maps to a different number in each pod.
     let named = Ports::Named(Protocol::Tcp, "g".into());
-    hold(&[(Peers::Anybody, named.clone())], &[&format!("{own_b}:80"), &format!("{own_c}:8080")]).await;
+    hold(&[(Peers::Any, named.clone())], &[&format!("{own_b}:80"), &format!("{own_c}:8080")]).await;
     assert_eq!(seen(), "y--y");
     let block = Peers::block("10.42.2.0/24".parse().unwrap(), &[]);
     hold(&[(block, named)], &[&format!("{own_b}:80"), &format!("{own_c}:8080")]).await;
@@ -168,16 +168,16 @@ async fn where_a_pod_may_go() {
     }
 }
 
-/// Peers are known by their addresses, so nobody may send by another's.
+/// Policies match peers by address, so spoofing must be impossible.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_pod_sends_by_its_own_address_only() {
+async fn pod_cannot_spoof_source_address() {
     let [one, two] = two_nodes("spoofed", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
     let listen = |pod: &TestPod| {
         let socket = netns::inside_file(&pod.namespace, || UdpSocket::bind((pod.ip, 80)).unwrap()).unwrap();
-        socket.set_read_timeout(Some(UNANSWERED)).unwrap();
+        socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
         socket
     };
     let at_c = listen(&c);
@@ -201,10 +201,10 @@ async fn a_pod_sends_by_its_own_address_only() {
     }
 }
 
-/// Nothing passes before it is known what isolates a pod; and an agent that begins anew takes over what held.
+/// Nothing passes before a pod's isolation is known, and a restarted agent adopts the existing rules.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn no_door_is_open_before_it_is_known() {
+async fn denies_traffic_until_policies_are_known() {
     let [one, two] = two_nodes("closed", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&a.namespace, 80, "a");
@@ -215,7 +215,7 @@ async fn no_door_is_open_before_it_is_known() {
 
     let again =
         netns::inside_file(&one.namespace, || Network::start(config("closed", 1, Overlay::Auto)).unwrap()).unwrap();
-    assert!(!tcp(&b.namespace, (a.ip, 80)) && tcp(&a.namespace, (b.ip, 80)), "what held goes on");
+    assert!(!tcp(&b.namespace, (a.ip, 80)) && tcp(&a.namespace, (b.ip, 80)), "the existing policy stays in effect");
     let namespace = Arc::new(netns::create().unwrap());
     let ip = again.attach("pod-c", &path_of(&namespace), Default::default()).await.unwrap()[0];
     serve(&namespace, 80, "c");
@@ -229,7 +229,7 @@ async fn no_door_is_open_before_it_is_known() {
     known.set_pod("pod-c", Some(Isolation { ingress: None, egress: allowed(&[]) }));
     again.set_policies(known.clone()).await.unwrap();
     assert_eq!(door(), (false, true, true));
-    // Its object is gone, and it still runs.
+    // The pod's object is deleted while it still runs.
     known.set_pod("pod-c", None);
     again.set_policies(known).await.unwrap();
     assert_eq!(door(), (false, false, true));
@@ -237,7 +237,7 @@ async fn no_door_is_open_before_it_is_known() {
     two.network.teardown().await.unwrap();
 }
 
-/// More than anybody writes: the kernel takes it in, and what it says holds.
+/// An unrealistically large policy is loaded and enforced.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_thousand_rules_and_many_peers() {

@@ -1,4 +1,4 @@
-//! Services on a kernel without nftables.
+//! Tests of the user-space Service proxy, which runs on kernels without nftables.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use skiff_netlink::netns;
 use skiff_network::policies::state::Isolation;
-use skiff_network::{HostPort, Overlay, Protocol, ServiceState, Wishes};
+use skiff_network::{HostPort, Overlay, PodNetworkOptions, Protocol, ServiceState};
 
-use crate::nodes::{ask, of_families, path_of, pod, serve, two_nodes, until};
+use crate::nodes::{of_families, path_of, pod, request, serve, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service, tally};
 
-/// For this thread and those that it starts, `socket` says what it says on such a kernel.
+/// Makes `socket` fail as on such a kernel, for this thread and its children.
 fn lose_netfilter() {
     let step = |code: u32, k: u32, otherwise| libc::sock_filter { code: code as u16, jt: 0, jf: otherwise, k };
     let (load, equal) = (libc::BPF_LD | libc::BPF_ABS, libc::BPF_JMP | libc::BPF_JEQ);
@@ -29,7 +29,7 @@ fn lose_netfilter() {
     assert_eq!(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &filter) }, 0);
 }
 
-/// On a thread of its own, so that no other test loses anything.
+/// Runs on a separate thread, so that other tests are unaffected.
 fn without_nftables(test: impl AsyncFnOnce() + Send + 'static) {
     let thread = std::thread::spawn(move || {
         lose_netfilter();
@@ -40,11 +40,11 @@ fn without_nftables(test: impl AsyncFnOnce() + Send + 'static) {
 
 #[test]
 #[ignore = "needs root"]
-fn the_agent_carries_connections() {
+fn agent_relays_connections() {
     without_nftables(async || {
         for (family, web) in [("4", (SERVICE, 80)), ("6", (SERVICE6, 80))] {
             let [one, two] = of_families("relayed", Overlay::Auto, family, family).await;
-            assert!(one.network.shortcoming().unwrap().contains("no nftables"));
+            assert!(one.network.degraded_warning().unwrap().contains("no nftables"));
             let port = HostPort { host_ip: None, host_port: 8081, container_port: 8080, protocol: Protocol::Tcp };
             let (a, b) = (pod(&one, "pod-a", vec![port]).await, pod(&two, "pod-b", vec![]).await);
             serve(&a.namespace, 8080, "a");
@@ -57,9 +57,11 @@ fn the_agent_carries_connections() {
             for (from, to) in [(&*a.namespace, web), (&one.namespace, web), (&two.namespace, (one.ip, 30080))] {
                 assert_eq!(tally(from, to, 4).into_keys().collect::<Vec<_>>(), ["a", "b"]);
             }
-            assert!(ask(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
+            assert!(request(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
             lead(&[], None).await;
-            until("it is refused", || ask(&a.namespace, web).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused));
+            until("the connection is refused", || {
+                request(&a.namespace, web).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
+            });
             one.network.set_services(ServiceState::default()).await.unwrap();
             assert!(!tcp(&a.namespace, web));
             lead(&[a.ip, b.ip], Some(10)).await;
@@ -104,11 +106,12 @@ fn an_isolated_pod_gets_no_network() {
         one.network.set_policies(isolated.clone()).await.unwrap();
         assert!(!tcp(&b.namespace, (a.ip, 80)));
         one.network.set_policies(policies(Isolation::default(), &[])).await.unwrap();
-        // The far end of the wire takes a moment to notice.
-        until("it answers again", || ask(&b.namespace, (a.ip, 80)).is_ok());
+        // The peer veth takes a moment to see the link come up.
+        until("the pod responds again", || request(&b.namespace, (a.ip, 80)).is_ok());
         one.network.detach("pod-a").await.unwrap();
         one.network.set_policies(isolated).await.unwrap();
-        let refused = one.network.attach("pod-a", &path_of(&a.namespace), Wishes::default()).await.unwrap_err();
+        let refused =
+            one.network.attach("pod-a", &path_of(&a.namespace), PodNetworkOptions::default()).await.unwrap_err();
         assert!(refused.to_string().contains("load the module nf_tables"), "{refused}");
     });
 }

@@ -1,4 +1,4 @@
-//! The repair loop with each overlay, in both address families.
+//! Tests that routes, devices and nftables rules are restored after outside changes, with each overlay and IP family.
 
 use std::net::IpAddr;
 use std::sync::mpsc;
@@ -8,7 +8,7 @@ use skiff_netlink::netns;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{ask, config, pod, serve, sh, two_nodes, until};
+use crate::nodes::{config, pod, request, serve, sh, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service};
 
@@ -26,10 +26,10 @@ async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
         for (from, to) in
             [&*client.namespace, &one.namespace].into_iter().flat_map(|from| [(from, SERVICE), (from, SERVICE6)])
         {
-            until(&format!("{to} responds after {damage}"), || ask(from, (to, 80)).is_ok());
+            until(&format!("{to} responds after {damage}"), || request(from, (to, 80)).is_ok());
         }
     }
-    // Every comparison that this notification causes must find the kernel in order.
+    // The pass that this notification triggers must find nothing to repair.
     while repairs.recv_timeout(Duration::from_secs(1)).is_ok() {}
     sh(&one.namespace, "ip link set lo alias changed");
     assert_eq!(repairs.recv_timeout(Duration::from_secs(1)).ok(), None);
@@ -75,7 +75,7 @@ async fn tables_flushed_while_stopped_return_without_a_server() {
     sh(&one.namespace, "nft flush ruleset");
     assert!(tcp(&client.namespace, (closed.ip, 8080)));
     let _restarted = netns::inside_file(&one.namespace, || Network::start(config).unwrap()).unwrap();
-    assert!(ask(&client.namespace, (SERVICE, 80)).unwrap().starts_with("web "));
+    assert!(request(&client.namespace, (SERVICE, 80)).unwrap().starts_with("web "));
     assert!(!tcp(&client.namespace, (closed.ip, 8080)));
 }
 
@@ -95,7 +95,7 @@ async fn listed_ruleset_loads_again() {
     one.network.set_policies(policies(Isolation { ingress: allowed(&lines), egress: None }, &[])).await.unwrap();
     let endpoints: Vec<_> =
         one.network.pods().into_iter().filter(|pod| pod.uid != "pod-b").flat_map(|pod| pod.ips).collect();
-    // Repeated, they are enough for a map.
+    // Repeat the endpoints until they need a map.
     let endpoints = endpoints.repeat(9);
     for (node_port, sticky, backends) in [(None, None, 2), (Some(30080), None, 2), (None, Some(100), 1)] {
         one.network.set_services(service(&endpoints, Protocol::Tcp, node_port, sticky)).await.unwrap();

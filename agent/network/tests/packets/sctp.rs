@@ -1,4 +1,5 @@
-//! SCTP through a Service and a policy. Many kernels lack it, so this runs when it is asked for, as `tests/other-kernel/tests` does.
+//! SCTP through a Service and a policy. Many kernels lack SCTP, so this runs only on request, as in
+//! `tests/other-kernel/tests`.
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
@@ -34,7 +35,7 @@ fn reaches_the_service(from: &File) -> bool {
 
 #[tokio::test]
 #[ignore = "it needs a kernel with SCTP: tests/other-kernel/tests runs it"]
-async fn associations_are_led_and_refused() {
+async fn associations_are_forwarded_or_rejected() {
     open().expect("a kernel with SCTP");
     let [one, two] = two_nodes("sctp", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-b", vec![]).await);

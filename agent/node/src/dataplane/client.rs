@@ -1,4 +1,5 @@
-//! The agent's connection to one data plane process, which it has adopted or started.
+//! The agent's control connection to the data plane process (cluster DNS and the ingress proxy), which it has adopted
+//! or started.
 
 use super::protocol::{self, Status, Update};
 use crate::tables::Tables;
@@ -44,7 +45,8 @@ impl Client {
         Ok(Client { stream, pid, sent: None })
     }
 
-    /// Brings the process up to `tables`; without tables it keeps its state. Returns its status, and whether anything changed.
+    /// Syncs the process to `tables`; with `None`, its state is unchanged. Returns its status and whether anything
+    /// changed.
     pub async fn sync(&mut self, tables: Option<Arc<Tables>>, node: &str) -> anyhow::Result<(Status, bool)> {
         let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now, node)).unwrap_or_default();
         self.sent = tables;
@@ -61,7 +63,8 @@ impl Client {
         tokio::select! {
             status = exchange => Ok((status.map_err(|_| anyhow::anyhow!("it has exited"))?, !update.is_empty())),
             () = deadline => {
-                // The connection is still open, so the pid is still that process's. It is 0 in another PID namespace.
+                // The connection is still open, so the PID has not been reused. It is 0 if the process is in another
+                // PID namespace.
                 if let Some(pid) = self.pid.filter(|pid| *pid > 0) {
                     let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 }

@@ -1,7 +1,7 @@
 //! Cluster DNS in the data plane process: its sockets and its upstream resolvers.
 //!
-//! Linux allows no listener on one address while another program, such as dnsmasq, holds the same port on the wildcard address. DNS then
-//! listens on [`FALLBACK_PORT`], and nftables redirects port 53 there.
+//! Linux allows no listener on one address while another program, such as dnsmasq, holds the same port on the wildcard
+//! address. DNS then listens on [`FALLBACK_PORT`], and nftables redirects port 53 there.
 
 use super::protocol::Config;
 use anyhow::Context as _;
@@ -16,9 +16,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const DNS_PORT: u16 = 53;
-/// A privileged port that nothing uses, so no local user can occupy it.
+/// An unused privileged port, so no unprivileged user can occupy it.
 const FALLBACK_PORT: u16 = 54;
-/// A process that has just exited may hold port 53 a moment longer, so the port is tried this often before the fallback.
+/// A process that has just exited may hold port 53 a moment longer, so the port is tried this often before the
+/// fallback.
 const ATTEMPTS: u32 = 10;
 const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
 
@@ -76,7 +77,7 @@ impl Dns {
 /// The resolvers of `--dns-upstream`, and the host's unless one of those covers all domains.
 fn upstreams(configured: &[Upstream], own: IpAddr) -> Vec<Upstream> {
     let mut upstreams = configured.to_vec();
-    if !configured.iter().any(Upstream::is_general) {
+    if !configured.iter().any(Upstream::is_default) {
         upstreams.extend(skiff_dns::host_upstreams(Some(own)).into_iter().map(Upstream::from));
     }
     upstreams

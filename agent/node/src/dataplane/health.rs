@@ -1,5 +1,5 @@
-//! Tells load balancers outside whether this node has pods of a Service whose traffic stays on the node that it comes to (`healthCheckNodePort`).
-//! Source: Kubernetes documentation, "Virtual IPs and Service Proxies".
+//! Serves `healthCheckNodePort`, which reports to external load balancers whether this node has ready endpoints of a
+//! Service with `externalTrafficPolicy: Local`. Source: Kubernetes documentation, "Virtual IPs and Service Proxies".
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -14,44 +14,44 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Anybody may ask: so many at a time at one port, each for so long.
-const ASKERS_MAX: usize = 64;
-pub const ASKED_WITHIN: Duration = Duration::from_secs(2);
-const TAKE_AGAIN: Duration = Duration::from_secs(2);
+/// The ports are unauthenticated, so concurrent connections per port and their duration are limited.
+const CONNECTIONS_MAX: usize = 64;
+pub const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// By Service: its port, and how many ready endpoints are here.
-pub type Wanted = BTreeMap<Key, (u16, usize)>;
+/// By Service: its health check port and the number of ready local endpoints.
+pub type DesiredHealthChecks = BTreeMap<Key, (u16, usize)>;
 
-/// The ports that are open; they close with this.
-pub struct Checks {
+/// The open health check ports, which close when this is dropped.
+pub struct HealthCheckServers {
     sockets: Sockets,
-    open: BTreeMap<(Key, u16), Check>,
+    open: BTreeMap<(Key, u16), HealthCheckServer>,
 }
 
-struct Check {
+struct HealthCheckServer {
     ready: watch::Sender<usize>,
     _serving: AbortOnDropHandle<()>,
 }
 
-impl Checks {
-    pub fn new(sockets: Sockets) -> Checks {
-        Checks { sockets, open: BTreeMap::new() }
+impl HealthCheckServers {
+    pub fn new(sockets: Sockets) -> HealthCheckServers {
+        HealthCheckServers { sockets, open: BTreeMap::new() }
     }
 
-    pub fn follow(&mut self, wanted: &Wanted) {
+    pub fn update(&mut self, wanted: &DesiredHealthChecks) {
         self.open.retain(|(service, port), _| wanted.get(service).is_some_and(|(wanted, _)| wanted == port));
         for (service, &(port, count)) in wanted {
             let open = || {
                 let (ready, counts) = watch::channel(count);
-                let serving = tokio::spawn(keep(self.sockets.clone(), service.clone(), port, counts));
-                Check { ready, _serving: AbortOnDropHandle::new(serving) }
+                let serving = tokio::spawn(serve_with_retry(self.sockets.clone(), service.clone(), port, counts));
+                HealthCheckServer { ready, _serving: AbortOnDropHandle::new(serving) }
             };
             self.open.entry((service.clone(), port)).or_insert_with(open).ready.send_replace(count);
         }
     }
 }
 
-async fn keep(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<usize>) {
+async fn serve_with_retry(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<usize>) {
     let mut logged = None;
     while let Err(error) = serve(&sockets, &service, port, &ready).await {
         if logged.replace(error.kind()) != Some(error.kind()) {
@@ -60,24 +60,24 @@ async fn keep(sockets: Sockets, service: Key, port: u16, ready: watch::Receiver<
                 "cannot serve health checks of Service {namespace}/{name} on port {port}, retrying: {error}"
             );
         }
-        tokio::time::sleep(TAKE_AGAIN).await;
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
     }
 }
 
 async fn serve(sockets: &Sockets, service: &Key, port: u16, ready: &watch::Receiver<usize>) -> std::io::Result<()> {
-    let ((listener, _registration), slots) = (sockets.listen(port)?, Arc::new(Semaphore::new(ASKERS_MAX)));
+    let ((listener, _registration), slots) = (sockets.listen(port)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let stream = TokioIo::new(listener.accept().await?.0);
         let (service, ready) = (service.clone(), *ready.borrow());
-        let answers = service_fn(move |_| std::future::ready(answer(&service, ready)));
-        let connection = hyper::server::conn::http1::Builder::new().keep_alive(false).serve_connection(stream, answers);
+        let handler = service_fn(move |_| std::future::ready(response(&service, ready)));
+        let connection = hyper::server::conn::http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         // Detached, so that closing the port drops no request in flight.
-        tokio::spawn(async move { drop((tokio::time::timeout(ASKED_WITHIN, connection).await, slot)) });
+        tokio::spawn(async move { drop((tokio::time::timeout(CONNECTION_TIMEOUT, connection).await, slot)) });
     }
     Ok(())
 }
 
-fn answer((namespace, name): &Key, ready: usize) -> http::Result<Response<Full<Bytes>>> {
+fn response((namespace, name): &Key, ready: usize) -> http::Result<Response<Full<Bytes>>> {
     let body = serde_json::json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": ready, "serviceProxyHealthy": true});
     Response::builder()
         .status(if ready > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })

@@ -1,10 +1,11 @@
-//! What this node serves to the outside, as it follows from the tables: which requests go to which pods, and with which certificates.
+//! Builds the Ingress and Gateway proxy's routing table (routes, backends and certificates) from the node's cached API
+//! objects.
 
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use skiff_api::ingress;
-use skiff_ingress::certificates::Pair;
-use skiff_ingress::{Backend, Routes, Speaks, Table};
+use skiff_ingress::certificates::PemKeyPair;
+use skiff_ingress::{Backend, BackendProtocol, Routes, Table};
 use skiff_network::rules;
 use skiff_pods::Key;
 use skiff_routing::{Port, Target};
@@ -12,9 +13,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Brings `table` in step with `now`. It was with `before`, from which these services differ. Where this `node` is to serve nothing, it is told of no certificates
-/// either, and the table is empty.
-pub fn follow(table: &mut Table, before: &Tables, now: &Tables, services: &BTreeSet<Key>, node: &str) {
+/// Updates `table` from `before` to `now`; `services` are those that changed. A node without Ingress ports receives no
+/// certificates, and its table is empty.
+pub fn update_table(table: &mut Table, before: &Tables, now: &Tables, services: &BTreeSet<Key>, node: &str) {
     if !serves(now, node) {
         *table = Table::default();
         return;
@@ -23,7 +24,7 @@ pub fn follow(table: &mut Table, before: &Tables, now: &Tables, services: &BTree
     if is_rerouted {
         table.routes =
             Arc::new(Routes::new(now.ingresses.values().map(Arc::as_ref), now.routing.values().map(Arc::as_ref)));
-        table.keep_targets();
+        table.prune_backends();
     }
     if is_rerouted || before.desired.secrets.differences(&now.desired.secrets).next().is_some() {
         let secret = |namespace: &str, name: &str| pair(now.desired.secrets.get(&(namespace.into(), name.into()))?);
@@ -43,16 +44,16 @@ fn serves(tables: &Tables, node: &str) -> bool {
     node.is_some_and(|node| !ingress::ports(node).is_empty())
 }
 
-pub fn pair(secret: &Secret) -> Option<Pair> {
+pub fn pair(secret: &Secret) -> Option<PemKeyPair> {
     let part = |name: &str| secret.data.as_ref()?.get(name).map(|bytes| bytes.0.clone());
-    Some(Pair { certificate: part("tls.crt")?, key: part("tls.key")? })
+    Some(PemKeyPair { certificate: part("tls.crt")?, key: part("tls.key")? })
 }
 
 fn backend(target: &Target, service: &Key, now: &Tables) -> Option<Backend> {
     let port = port(now.desired.services.get(service)?, &target.port)?;
     let endpoints = rules::endpoints(port, &now.slices_of(service));
     let endpoints = endpoints.into_iter().map(|endpoint| SocketAddr::from((endpoint.ip, endpoint.port))).collect();
-    Some(Backend { endpoints, speaks: Speaks::of(port.app_protocol.as_deref()) })
+    Some(Backend { endpoints, protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()) })
 }
 
 fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
@@ -72,7 +73,7 @@ mod tests {
     use skiff_proto::fleet::Object;
 
     #[test]
-    fn a_node_that_is_to_serve_nothing_has_an_empty_table() {
+    fn node_without_ingress_ports_has_empty_table() {
         let object = |resource: &str, name: &str, json: Value| {
             let json = json.to_string().into_bytes().into();
             Object { resource: resource.into(), name: name.into(), json, ..Object::default() }
@@ -85,7 +86,7 @@ mod tests {
             let before = now.clone();
             let node = json!({"metadata": {"labels": labels, "annotations": {PORTS: "80,443"}}});
             now.apply(&[object("nodes", "n", node)], 2, false);
-            follow(&mut table, &before, &now, &BTreeSet::new(), "n");
+            update_table(&mut table, &before, &now, &BTreeSet::new(), "n");
             assert_eq!(table.routes.has_ingresses(), expect, "{labels}");
         };
         check(json!({}), true);

@@ -1,8 +1,10 @@
-//! The data plane process: cluster DNS, the Ingress and Gateway proxy, and health check ports, in a process that outlives the agent.
+//! The data plane process: cluster DNS, the Ingress and Gateway proxy, and health check ports, in a process that
+//! outlives the agent.
 //!
-//! The agent starts one per node, sends it every change of Services, endpoints and routes, and restarts it if it dies. Without an agent it
-//! serves its last state. An agent with another binary or other options starts a new process as soon as it has the cluster's state; the new
-//! process takes over the listening sockets and the old one drains (docs/data-plane.md).
+//! The agent starts one per node, sends it every change of Services, endpoints and routes, and restarts it if it dies.
+//! Without an agent it serves its last state. An agent with another binary or other options starts a new process as
+//! soon as it has the cluster's state; the new process takes over the listening sockets and the old one drains
+//! (docs/tasks/upgrade.md).
 //!
 //! This file and `client` run in the agent. `protocol` is shared, and the other modules run in the data plane process.
 
@@ -12,12 +14,12 @@ mod health;
 mod ingress;
 mod process;
 mod protocol;
-mod served;
 mod services;
+mod state;
 
 pub use process::maybe_run;
 #[cfg(test)]
-pub(super) use {protocol::Update, served::Served};
+pub(super) use {protocol::Update, state::DataPlaneState};
 
 use super::Options;
 use super::link::Link;
@@ -37,13 +39,13 @@ use tokio::time::{Instant, timeout};
 /// The agent requests the status this often, and sooner after a change, because ports open asynchronously.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const POLL_AFTER_CHANGE: Duration = Duration::from_millis(50);
-/// The backoff between restarts, which starts over after a process has run for the longest delay.
+/// Restart backoff, which resets after a process has run for the maximum delay.
 const RESTART_MIN: Duration = Duration::from_millis(20);
 const RESTART_MAX: Duration = Duration::from_secs(5);
 /// How long the agent's start and a metrics request wait for the process.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The agent's handle on the process. Cheap to clone.
+/// The agent's handle to the process. Cheap to clone.
 #[derive(Clone)]
 pub struct DataPlane(Arc<Inner>);
 
@@ -52,7 +54,7 @@ struct Inner {
     node: String,
     /// The [`Config`] as JSON.
     config: String,
-    /// A sequence number, and the state to serve: None until a server has sent it.
+    /// A sequence number and the state to serve, which is `None` until a server has sent it.
     wanted: watch::Sender<(u64, Option<Arc<Tables>>)>,
     /// No request is routed by a state older than this sequence number.
     applied: watch::Sender<u64>,
@@ -61,7 +63,8 @@ struct Inner {
 }
 
 impl DataPlane {
-    /// Adopts or starts the process and supervises it from now on. The network must have put the cluster DNS address on the loopback device.
+    /// Adopts or starts the process and supervises it from now on. The network must have put the cluster DNS address on
+    /// the loopback device.
     pub(super) fn start(
         options: &Options,
         welcome: &Welcome,
@@ -69,7 +72,7 @@ impl DataPlane {
         link: &Link,
     ) -> anyhow::Result<DataPlane> {
         let config = Config {
-            build: build()?,
+            build: build_id()?,
             node: options.node.clone(),
             cgroup: runtime.helper_cgroup(),
             dns_ip: welcome.cluster_dns.parse().context("the cluster DNS address from the server")?,
@@ -101,7 +104,7 @@ impl DataPlane {
         self.0.wanted.send_modify(|wanted| *wanted = (wanted.0 + 1, Some(tables)));
     }
 
-    /// Waits until new requests are served by everything published so far.
+    /// Waits until all published state applies to new requests.
     pub(super) async fn caught_up(&self) {
         let sequence = self.0.wanted.borrow().0;
         drop(self.0.applied.subscribe().wait_for(|applied| *applied >= sequence).await);
@@ -114,8 +117,8 @@ impl DataPlane {
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
     }
 
-    /// What is wrong with cluster DNS: failing upstream resolvers, or no listener.
-    pub(super) fn complaints(&self) -> Vec<String> {
+    /// Returns cluster DNS problems: failing upstream resolvers, or no listener.
+    pub(super) fn dns_problems(&self) -> Vec<String> {
         let absent =
             || vec!["the data plane process, which serves cluster DNS, is not running (see the agent's log)".into()];
         self.0.status.borrow().as_ref().map_or_else(absent, |status| status.dns_problems.clone())
@@ -126,10 +129,10 @@ impl Inner {
     async fn supervise(self: Arc<Self>) {
         let (mut delay, mut logged) = (RESTART_MIN, String::new());
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let Err(error) = self.drive().await;
             self.status.send_replace(None);
-            if begun.elapsed() > RESTART_MAX {
+            if started_at.elapsed() > RESTART_MAX {
                 (delay, logged) = (RESTART_MIN, String::new());
             }
             let error = format!("{error:#}");
@@ -142,7 +145,7 @@ impl Inner {
         }
     }
 
-    /// Keeps a process up to date until it fails.
+    /// Syncs state to a process until it fails.
     async fn drive(&self) -> anyhow::Result<std::convert::Infallible> {
         let (dir, mut wanted) = (self.link.dir(), self.wanted.subscribe());
         let mut client = match Client::adopt(dir).await {
@@ -179,7 +182,7 @@ impl Inner {
             reason: if status.is_ingress_ready { "Listening" } else { "PortTaken" },
             message: status.ingress_message.clone(),
         });
-        // A new process reports before its ports are open, which must not cost the Ingresses this node's address.
+        // A new process reports before its ports are open. That must not remove this node's address from the Ingresses.
         let is_new = self.status.borrow().as_ref().is_none_or(|before| before.config != status.config);
         if condition.is_some() || !is_new {
             self.link.change_state(|state| state.ingress = condition);
@@ -189,7 +192,7 @@ impl Inner {
 }
 
 /// Identifies this binary, also among builds of one commit, and the environment variables that the process reads.
-fn build() -> anyhow::Result<String> {
+fn build_id() -> anyhow::Result<String> {
     let binary = std::fs::metadata("/proc/self/exe").context("reading /proc/self/exe")?;
     let variables = ["SKIFF_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| std::env::var(name).unwrap_or_default());
     Ok(format!(

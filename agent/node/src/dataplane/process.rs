@@ -1,8 +1,9 @@
-//! The life of the data plane process: take over from a predecessor, serve whichever agent connects, hand over, drain.
+//! Lifecycle of the data plane process (cluster DNS and the ingress proxy): socket takeover from the old process,
+//! serving, handover and draining.
 
 use super::protocol::{self, Config, Update};
-use super::served::Served;
 use super::services::Services;
+use super::state::DataPlaneState;
 use anyhow::Context as _;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -26,7 +27,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 const DRAIN_AFTER_HANDOVER: Duration = Duration::from_secs(3600);
 const DRAIN_AFTER_SIGNAL: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
-/// For each step of the predecessor. Shorter than the agent's timeout for this process.
+/// Timeout for each exchange with the predecessor. Shorter than the agent's timeout for this process.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(8);
 
 struct Shared {
@@ -55,7 +56,8 @@ pub fn maybe_run() {
     std::process::exit(result.is_err().into());
 }
 
-/// Leaves the agent's session and cgroup. Returns the configuration and the connection to the agent, which arrives as stdin.
+/// Leaves the agent's session and cgroup. Returns the configuration and the connection to the agent, which arrives as
+/// stdin.
 fn detach() -> anyhow::Result<((Config, String), std::os::unix::net::UnixStream)> {
     let text = std::env::var(protocol::CONFIG_VARIABLE).context("only an agent starts this process")?;
     let config: Config = serde_json::from_str(&text).context("reading the configuration")?;
@@ -81,7 +83,7 @@ async fn run(
 ) -> anyhow::Result<()> {
     let mut agent = UnixStream::from_std(agent)?;
     let first: Update = protocol::read(&mut agent).await.context("reading the agent's first update")?;
-    let mut served = Served::new(config.node.clone(), &config.cluster_domain, config.dns_ip);
+    let mut served = DataPlaneState::new(config.node.clone(), &config.cluster_domain, config.dns_ip);
     if first.is_snapshot {
         served.apply(&first);
     }
@@ -108,7 +110,7 @@ async fn run(
     drop(lock);
     let status = services.status(text.clone());
     let shared = Arc::new(Shared { config: text, services: Mutex::new(services), forward, replaced: Notify::new() });
-    // If the agent is gone already, the next one adopts this process.
+    // If the agent has already exited, the next one adopts this process.
     let _ = protocol::write(&mut agent, &status).await;
     let grace = serve(&dir, &shared, listener, agent).await?;
     log_to_file(&dir);
@@ -121,7 +123,7 @@ async fn run(
     Ok(())
 }
 
-/// Serves until this process has to go; returns how long it may drain.
+/// Serves until this process must exit, and returns the drain timeout.
 async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: UnixStream) -> io::Result<Duration> {
     let mut terminate = signal(SignalKind::terminate())?;
     let lock_watch =
@@ -134,7 +136,7 @@ async fn serve(dir: &Path, shared: &Arc<Shared>, listener: UnixListener, agent: 
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => drop(greetings.spawn(async { (protocol::read_tag(&stream).await, stream) })),
-                // Out of descriptors, which passes.
+                // File descriptor exhaustion is temporary.
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             },
             Some(Ok((Ok(greeting), stream))) = greetings.join_next() => match greeting {
@@ -211,13 +213,14 @@ async fn feed_predecessor(mut predecessor: UnixStream, mut updates: mpsc::Unboun
     }
 }
 
-/// Releases the agent's stderr: it may be a pipe whose reader waits for its end.
+/// Releases the agent's stderr, which may be a pipe whose reader waits for EOF.
 fn log_to_file(dir: &Path) {
     let file = File::options().create(true).append(true).open(dir.join(protocol::LOG_FILE));
     let _ = file.or_else(|_| File::create("/dev/null")).map(nix::unistd::dup2_stderr);
 }
 
-/// Watches the agent's lock file. Agents of version 0.1 truncate it when they start, and need this process's ports after a rollback.
+/// Watches the agent's lock file. Agents of version 0.1 truncate it when they start, and need this process's ports
+/// after a rollback.
 fn watch_lock(dir: &Path) -> io::Result<AsyncFd<File>> {
     let path = std::ffi::CString::new(dir.join("lock").as_os_str().as_bytes())?;
     // SAFETY: a system call without pointers.

@@ -1,17 +1,17 @@
-//! The control socket of the data plane process.
+//! Control socket protocol between the agent and the data plane process (cluster DNS and the ingress proxy).
 //!
 //! ```text
 //!   agent:      AGENT + its stderr ─►      then in turn:  Update ─►  ◄─ Status
 //!   successor:  SUCCESSOR ─►  ◄─ SOCKET + a descriptor, ..., END      then:  DRAIN ─►  Update ─►  Update ─► ...
 //! ```
 //!
-//! The two ends may be different versions of Skiff, so messages only ever gain fields.
+//! The two sides may run different versions of Skiff, so messages may only gain fields.
 
 use super::ingress;
 use crate::tables::Tables;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};
-use skiff_pods::{Key, Objects};
+use skiff_pods::{Key, ObjectMap};
 use skiff_proto::fleet::Object;
 use skiff_runtime::cgroup::Cgroup;
 use std::fs::File;
@@ -35,7 +35,7 @@ pub const SOCKET: u8 = b'F';
 pub const END: u8 = b'E';
 pub const DRAIN: u8 = b'D';
 
-/// Fixed for the life of a process. An agent that wants another configuration replaces the process.
+/// Fixed for the lifetime of a process. The agent replaces the process to change it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Config {
     /// Identifies the binary and the environment that it reads.
@@ -57,12 +57,12 @@ pub struct Config {
 pub struct Update {
     #[prost(message, repeated, tag = "1")]
     pub objects: Vec<Object>,
-    /// Objects that are not listed are gone.
+    /// If set, unlisted objects are deleted.
     #[prost(bool, tag = "2")]
     pub is_snapshot: bool,
 }
 
-/// The response to an [`Update`], sent once new requests are served by it.
+/// The response to an [`Update`], sent once the update applies to new requests.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Status {
     /// The [`Config`] as the process received it.
@@ -98,7 +98,7 @@ impl Update {
     fn add<T: Serialize>(
         &mut self,
         resource: &str,
-        (before, now): (&Objects<T>, &Objects<T>),
+        (before, now): (&ObjectMap<T>, &ObjectMap<T>),
         is_needed: impl Fn(&Key, &T) -> bool,
     ) {
         for (key, was, is) in before.differences(now) {
@@ -116,7 +116,7 @@ impl Update {
     }
 }
 
-/// Through a descriptor, because the directory's path may be longer than a socket address.
+/// Returns the socket path through a descriptor, because the directory's path may exceed the socket address limit.
 fn address(dir: &File) -> String {
     format!("/proc/self/fd/{}/dataplane.sock", dir.as_raw_fd())
 }
@@ -127,7 +127,7 @@ pub async fn connect(dir: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(address(&dir)).await
 }
 
-/// Becomes the process that serves `dir`.
+/// Binds the control socket of `dir`, replacing any existing one.
 pub fn listen(dir: &Path) -> io::Result<UnixListener> {
     let dir = File::open(dir)?;
     let _ = std::fs::remove_file(address(&dir));

@@ -1,29 +1,30 @@
-//! `/metrics/cadvisor`: what dashboards and alerts for Kubernetes read of containers, under cAdvisor's names and labels.
+//! `/metrics/cadvisor`: container metrics with cAdvisor's names and labels, as used by Kubernetes dashboards and
+//! alerts.
 
 use super::prometheus::seconds;
 use skiff_daemon::metrics::{family, labels, single};
-use skiff_pods::{Directory, Memory};
-use skiff_runtime::{Details, Stats};
+use skiff_pods::{Memory, PodDirectory};
+use skiff_runtime::{DetailedStats, Stats};
 
-/// Name, help and value; a counter where the name ends in `_total`.
-type Metric = (&'static str, &'static str, fn(&Stats, &Details) -> f64);
+/// Name, help text and value. Names ending in `_total` are counters.
+type Metric = (&'static str, &'static str, fn(&Stats, &DetailedStats) -> f64);
 
-const OF_CONTAINERS: [Metric; 11] = [
+const CONTAINER_METRICS: [Metric; 11] = [
     ("container_cpu_usage_seconds_total", "CPU time used", |s, _| seconds(s.cpu_usage_us)),
-    ("container_cpu_cfs_periods_total", "Periods in which it ran", |_, d| d.periods as f64),
-    ("container_cpu_cfs_throttled_periods_total", "Periods at its limit", |_, d| d.throttled_periods as f64),
-    ("container_cpu_cfs_throttled_seconds_total", "Time waited at its limit", |_, d| seconds(d.throttled_us)),
-    ("container_memory_usage_bytes", "Memory with the page cache", |s, _| s.memory_bytes as f64),
-    ("container_memory_working_set_bytes", "Memory that it needs now", |s, _| s.working_set_bytes as f64),
-    ("container_memory_rss", "Bytes that no file is behind", |_, d| d.rss_bytes as f64),
+    ("container_cpu_cfs_periods_total", "Elapsed CFS enforcement periods", |_, d| d.periods as f64),
+    ("container_cpu_cfs_throttled_periods_total", "Throttled CFS periods", |_, d| d.throttled_periods as f64),
+    ("container_cpu_cfs_throttled_seconds_total", "Total time throttled, in seconds", |_, d| seconds(d.throttled_us)),
+    ("container_memory_usage_bytes", "Memory usage including page cache, in bytes", |s, _| s.memory_bytes as f64),
+    ("container_memory_working_set_bytes", "Working set, in bytes", |s, _| s.working_set_bytes as f64),
+    ("container_memory_rss", "Anonymous memory, in bytes", |_, d| d.rss_bytes as f64),
     ("container_memory_cache", "Bytes of page cache", |_, d| d.cache_bytes as f64),
-    ("container_spec_memory_limit_bytes", "Its limit; 0 for none", |_, d| d.memory_limit_bytes as f64),
-    ("container_oom_events_total", "Processes killed for want of memory", |_, d| d.oom_kills as f64),
+    ("container_spec_memory_limit_bytes", "Memory limit in bytes; 0 if unlimited", |_, d| d.memory_limit_bytes as f64),
+    ("container_oom_events_total", "Processes killed by the OOM killer", |_, d| d.oom_kills as f64),
     ("container_threads", "Processes and threads", |s, _| s.pids as f64),
 ];
 
-/// With their columns in `/proc/PID/net/dev` (proc_net(5)).
-const OF_LINKS: [(&str, usize); 8] = [
+/// Network metrics with their columns in `/proc/PID/net/dev` (proc_net(5)).
+const NETWORK_METRICS: [(&str, usize); 8] = [
     ("container_network_receive_bytes_total", 0),
     ("container_network_receive_packets_total", 1),
     ("container_network_receive_errors_total", 2),
@@ -34,12 +35,12 @@ const OF_LINKS: [(&str, usize); 8] = [
     ("container_network_transmit_packets_dropped_total", 11),
 ];
 
-/// Reads files, some for each container.
-pub fn gather(pods: &Directory) -> String {
+/// Collects the metrics. Blocks on several file reads per container.
+pub fn gather(pods: &PodDirectory) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let (pods, mut containers, mut links) = (pods.all(), Vec::new(), Vec::new());
     for ((namespace, name), pod) in &pods {
-        let (Some(made), Some(spec)) = (&pod.made, &pod.object.spec) else { continue };
+        let (Some(made), Some(spec)) = (&pod.sandbox, &pod.object.spec) else { continue };
         for (container, seen) in &pod.containers {
             let Some(id) = &seen.running else { continue };
             let own =
@@ -58,14 +59,14 @@ pub fn gather(pods: &Directory) -> String {
         links.extend(helper.map(|pid| (namespace, name, read(&format!("/proc/{pid}/net/dev")))));
     }
     let mut out = String::new();
-    for (name, help, value) in OF_CONTAINERS {
+    for (name, help, value) in CONTAINER_METRICS {
         out += &family(
             name,
             help,
             containers.iter().map(|(labels, stats, details)| (labels.clone(), value(stats, details))),
         );
     }
-    for (name, column) in OF_LINKS {
+    for (name, column) in NETWORK_METRICS {
         let series = links.iter().flat_map(|(namespace, pod, table)| {
             let rows = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(link, _)| *link != "lo");
             rows.map(move |(link, counts)| {

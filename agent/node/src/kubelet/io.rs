@@ -1,14 +1,15 @@
-//! What pods have of the network and of disks. That takes walks through their files and calls to drivers, so it is no part of the figures that go with heartbeats.
+//! Pod network and disk usage for the kubelet Summary API and volume metrics. It requires directory walks and CSI
+//! calls, so it is not part of the samples sent with heartbeats.
 
 use serde_json::{Value, json};
 use skiff_daemon::metrics::{family, labels};
-use skiff_pods::{Directory, DiskUsage, VisiblePod, claim_of};
+use skiff_pods::{DiskUsage, PodDirectory, PodSnapshot, claim_of};
 use skiff_volumes::VolumeStats;
 
 /// A volume's field in the summary, its metric, and its value.
-type Figure = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
+type VolumeMetric = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
 
-const OF_VOLUMES: [Figure; 6] = [
+const VOLUME_METRICS: [VolumeMetric; 6] = [
     ("availableBytes", "kubelet_volume_stats_available_bytes", |it| Some(it.bytes?.available)),
     ("capacityBytes", "kubelet_volume_stats_capacity_bytes", |it| Some(it.bytes?.total)),
     ("usedBytes", "kubelet_volume_stats_used_bytes", |it| Some(it.bytes?.used)),
@@ -17,24 +18,24 @@ const OF_VOLUMES: [Figure; 6] = [
     ("inodesUsed", "kubelet_volume_stats_inodes_used", |it| Some(it.inodes?.used)),
 ];
 
-/// For `/metrics`.
+/// Formats volume metrics for `/metrics`.
 pub fn metrics(volumes: &[VolumeStats]) -> String {
     let of_claim = |one: &VolumeStats| labels(&[("namespace", &one.namespace), ("persistentvolumeclaim", &one.claim)]);
-    let families = OF_VOLUMES.map(|(_, name, of)| {
+    let families = VOLUME_METRICS.map(|(_, name, of)| {
         let series = volumes.iter().filter_map(|one| Some((of_claim(one), of(one)? as f64)));
         family(name, "Volume usage of a PVC, as its CSI driver reports it", series)
     });
     families.concat()
 }
 
-/// Adds them to each pod of a summary.
-pub fn complete(mut summary: Value, pods: &Directory, volumes: &[VolumeStats]) -> Value {
+/// Adds network and disk usage to each pod of a summary.
+pub fn complete(mut summary: Value, pods: &PodDirectory, volumes: &[VolumeStats]) -> Value {
     let node = summary["node"]["fs"].clone();
     for entry in summary["pods"].as_array_mut().into_iter().flatten() {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|field| entry["podRef"][field].as_str().unwrap_or_default());
         let Some(pod) = pods.get(namespace, name).filter(|pod| pod.uid == uid) else { continue };
-        let helper = pod.made.as_ref().filter(|_| pod.own_network).and_then(|made| made.helper_pid().ok());
+        let helper = pod.sandbox.as_ref().filter(|_| pod.own_network).and_then(|made| made.helper_pid().ok());
         if let Some(table) = helper.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()) {
             entry["network"] = network(&table);
             entry["network"]["time"] = node["time"].clone();
@@ -44,7 +45,7 @@ pub fn complete(mut summary: Value, pods: &Directory, volumes: &[VolumeStats]) -
     summary
 }
 
-/// From `/proc/PID/net/dev` (proc_net(5)): the pod's own link, and all but the loopback in a list.
+/// Parses `/proc/PID/net/dev` (proc_net(5)) into `eth0`'s counters and a list of all non-loopback interfaces.
 fn network(table: &str) -> Value {
     let links = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(name, _)| *name != "lo");
     let link = |(name, counts): (&str, &str)| {
@@ -57,8 +58,8 @@ fn network(table: &str) -> Value {
     own
 }
 
-/// `node`: the file system on which its own files lie.
-fn disks(entry: &mut Value, pod: &VisiblePod, node: &Value, volumes: &[VolumeStats]) {
+/// `node` holds the stats of the filesystem that stores the pod's files.
+fn disks(entry: &mut Value, pod: &PodSnapshot, node: &Value, volumes: &[VolumeStats]) {
     let Some(usage) = pod.disk_usage() else { return };
     let share = |used: DiskUsage| {
         let mut share = node.clone();
@@ -74,7 +75,7 @@ fn disks(entry: &mut Value, pod: &VisiblePod, node: &Value, volumes: &[VolumeSta
     }
     let claimed = |((namespace, claim), _): ((String, String), bool)| {
         let stats = volumes.iter().find(|one| one.namespace == namespace && one.claim == claim)?;
-        let mut shown: Value = OF_VOLUMES.iter().filter_map(|(field, _, of)| Some((*field, of(stats)?))).collect();
+        let mut shown: Value = VOLUME_METRICS.iter().filter_map(|(field, _, of)| Some((*field, of(stats)?))).collect();
         (shown["time"], shown["pvcRef"]) = (node["time"].clone(), json!({"name": claim, "namespace": namespace}));
         Some(shown)
     };

@@ -1,19 +1,19 @@
-//! What clients ask a kubelet, answered by the node itself: its pods and what they use. Requests come through a server (`nodes/NAME/proxy`), which has asked whether
-//! the client may; the agent has no port for them.
+//! The kubelet HTTP API: pods, logs and resource metrics. The agent opens no port for it; requests arrive through a
+//! server (`nodes/NAME/proxy`), which authorizes them.
 //!
 //! ```text
-//!   figures     control groups and /proc  ─► what the node, its pods and containers use now
-//!   summary     figures ─► /stats/summary          (JSON)
-//!   prometheus  figures ─► /metrics, /metrics/resource
-//!   cadvisor    control groups ─► /metrics/cadvisor
-//!   io          links, files, drivers ─► the rest of the summary, and volumes in /metrics
-//!   usage       figures ─► the servers, with heartbeats
+//!   sample      cgroups and /proc ─► current usage of the node, its pods and containers
+//!   summary     sample ─► /stats/summary          (JSON)
+//!   prometheus  sample ─► /metrics, /metrics/resource
+//!   cadvisor    cgroups ─► /metrics/cadvisor
+//!   io          interfaces, files, drivers ─► the rest of the summary, and volumes in /metrics
+//!   usage       sample ─► the servers, with heartbeats
 //! ```
 
 mod cadvisor;
-mod figures;
 mod io;
 mod prometheus;
+mod sample;
 mod summary;
 mod usage;
 
@@ -22,56 +22,56 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::{any, get, post};
-use figures::Figures;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use sample::UsageSample;
 use serde_json::{Value, json};
-use skiff_pods::{Directory, LogRange, LogRequest, PodsConfig, StreamError};
-use skiff_volumes::{Mounts, VolumeStats};
+use skiff_pods::{LogRange, LogRequest, PodDirectory, PodsConfig, StreamError};
+use skiff_volumes::{VolumeManager, VolumeStats};
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use summary::Rates;
+use summary::CpuRates;
 use tokio::io::DuplexStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-pub use usage::tell as tell_usage;
+pub use usage::report as tell_usage;
 
-/// What waits between the node and who asks it.
+/// Buffer size of the in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Why a question is not answered.
-type Refusal = (StatusCode, String);
+/// An error response.
+type ErrorResponse = (StatusCode, String);
 
-/// Keeps the node from its servers for a while.
-pub type FallSilent = Arc<dyn Fn(Duration) + Send + Sync>;
+/// Disconnects the node from its servers for a duration.
+pub type DisconnectFn = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// How many answers the node's Ingresses gave, by the first digit of their status.
-pub type Answered = Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, [u64; 6]> + Send + Sync>;
+/// Returns the node's Ingress response counts, by the first digit of the status code.
+pub type ResponseCountsFn = Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, [u64; 6]> + Send + Sync>;
 
-/// Answers for a node. Clones are the same one.
+/// The node's kubelet API handler. Clones share state.
 #[derive(Clone)]
 pub struct Kubelet(Arc<Inner>);
 
 struct Inner {
     node: String,
-    fall_silent: FallSilent,
-    answered: Answered,
-    /// What else the node answers.
-    further: Router,
+    disconnect: DisconnectFn,
+    response_counts: ResponseCountsFn,
+    /// Additional routes.
+    extra_routes: Router,
     data_dir: PathBuf,
-    pods: Directory,
-    mounts: Option<Arc<Mounts>>,
+    pods: PodDirectory,
+    mounts: Option<Arc<VolumeManager>>,
     settings: Value,
-    rates: Rates,
+    rates: CpuRates,
 }
 
-/// What the node's pods are held to, as a kubelet's configuration says it.
+/// Returns the node's pod settings as a KubeletConfiguration.
 pub fn settings(config: &PodsConfig) -> Value {
     let pressure = &config.pressure;
     json!({"kubeletconfig": {
@@ -98,26 +98,36 @@ impl Kubelet {
     pub fn new(
         node: &str,
         data_dir: &std::path::Path,
-        (pods, settings, mounts): (Directory, Value, Option<Arc<Mounts>>),
-        fall_silent: FallSilent,
-        answered: Answered,
-        further: Router,
+        (pods, settings, mounts): (PodDirectory, Value, Option<Arc<VolumeManager>>),
+        disconnect: DisconnectFn,
+        response_counts: ResponseCountsFn,
+        extra_routes: Router,
     ) -> Kubelet {
-        let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), Rates::default());
-        Kubelet(Arc::new(Inner { node, fall_silent, answered, further, data_dir, pods, mounts, settings, rates }))
+        let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), CpuRates::default());
+        Kubelet(Arc::new(Inner {
+            node,
+            disconnect,
+            response_counts,
+            extra_routes,
+            data_dir,
+            pods,
+            mounts,
+            settings,
+            rates,
+        }))
     }
 
-    pub fn pods(&self) -> &Directory {
+    pub fn pods(&self) -> &PodDirectory {
         &self.0.pods
     }
 
-    /// A connection on which the node answers HTTP/1.1. It ends when this end is dropped.
+    /// Opens an in-memory HTTP/1.1 connection to the API. It closes when the stream is dropped.
     pub fn connect(&self) -> DuplexStream {
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         let service = TowerToHyperService::new(self.routes());
         tokio::spawn(async move {
             if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(theirs), service).await {
-                tracing::debug!(%error, "a question to this node ended");
+                tracing::debug!(%error, "kubelet API connection failed");
             }
         });
         ours
@@ -140,7 +150,7 @@ impl Kubelet {
             .route("/logs/{*file}", any(machine_logs))
             .route("/drill", post(drill))
             .with_state(self.clone())
-            .merge(self.0.further.clone())
+            .merge(self.0.extra_routes.clone())
     }
 
     async fn volumes(&self) -> Vec<VolumeStats> {
@@ -148,23 +158,24 @@ impl Kubelet {
         mounts.stats().await
     }
 
-    /// The files of control groups are made by the kernel when they are read, which may take a moment.
-    async fn figures(&self) -> Result<Figures, Refusal> {
+    /// Samples usage on a blocking thread, because cgroup files can be slow to read.
+    async fn sample(&self) -> Result<UsageSample, ErrorResponse> {
         let kubelet = self.clone();
-        let gathered = tokio::task::spawn_blocking(move || Figures::gather(&kubelet.0.pods, &kubelet.0.data_dir)).await;
+        let gathered =
+            tokio::task::spawn_blocking(move || UsageSample::gather(&kubelet.0.pods, &kubelet.0.data_dir)).await;
         gathered.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))
     }
 }
 
-/// Falls silent for `seconds`, at most ten minutes: see `skiff drill`.
+/// Disconnects from the servers for `seconds`, at most ten minutes. See `skiff drill`.
 async fn drill(
     State(kubelet): State<Kubelet>,
     Query(query): Query<HashMap<String, String>>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let seconds = query.get("seconds").and_then(|text| text.parse::<u64>().ok()).filter(|n| (1..=600).contains(n));
-    let refusal = || (StatusCode::BAD_REQUEST, "seconds is a number from 1 to 600\n".to_owned());
-    let seconds = seconds.ok_or_else(refusal)?;
-    (kubelet.0.fall_silent)(Duration::from_secs(seconds));
+    let bad_request = || (StatusCode::BAD_REQUEST, "seconds must be a number from 1 to 600\n".to_owned());
+    let seconds = seconds.ok_or_else(bad_request)?;
+    (kubelet.0.disconnect)(Duration::from_secs(seconds));
     Ok(Json(json!({"silentSeconds": seconds})).into_response())
 }
 
@@ -174,17 +185,17 @@ async fn pods(State(kubelet): State<Kubelet>) -> Response {
 }
 
 async fn metrics(State(kubelet): State<Kubelet>) -> Response {
-    let answered = (kubelet.0.answered)().await;
-    let text = prometheus::own(&kubelet.0.node, &kubelet.0.pods.all(), answered);
+    let response_counts = (kubelet.0.response_counts)().await;
+    let text = prometheus::agent_metrics(&kubelet.0.node, &kubelet.0.pods.all(), response_counts);
     let volumes = io::metrics(&kubelet.volumes().await);
     ([(CONTENT_TYPE, TEXT)], text + &volumes).into_response()
 }
 
-async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
-    Ok(([(CONTENT_TYPE, TEXT)], prometheus::resources(&kubelet.figures().await?)).into_response())
+async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, ErrorResponse> {
+    Ok(([(CONTENT_TYPE, TEXT)], prometheus::resources(&kubelet.sample().await?)).into_response())
 }
 
-async fn container_metrics(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
+async fn container_metrics(State(kubelet): State<Kubelet>) -> Result<Response, ErrorResponse> {
     let text = tokio::task::spawn_blocking(move || cadvisor::gather(&kubelet.0.pods)).await;
     let text = text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;
     Ok(([(CONTENT_TYPE, TEXT)], text).into_response())
@@ -193,43 +204,44 @@ async fn container_metrics(State(kubelet): State<Kubelet>) -> Result<Response, R
 async fn stats(
     State(kubelet): State<Kubelet>,
     Query(query): Query<HashMap<String, String>>,
-) -> Result<Response, Refusal> {
-    let figures = kubelet.figures().await?;
-    let rates = kubelet.0.rates.of(&figures);
-    let summary = summary::of(&kubelet.0.node, &figures, &rates);
+) -> Result<Response, ErrorResponse> {
+    let sample = kubelet.sample().await?;
+    let rates = kubelet.0.rates.of(&sample);
+    let summary = summary::of(&kubelet.0.node, &sample, &rates);
     if query.get("only_cpu_and_memory").is_some_and(|only| only == "true") {
         return Ok(Json(summary).into_response());
     }
     let volumes = kubelet.volumes().await;
-    // One at a time: a walk through all files goes on when its client has left, on a thread that pods need to start.
+    // Allow one walk at a time. It continues after its client disconnects, on a blocking thread that pod startup also
+    // needs.
     static WALK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let turn = WALK.lock().await;
     let walk = move || {
         let _turn = turn;
         io::complete(summary, &kubelet.0.pods, &volumes)
     };
-    let whole = tokio::task::spawn_blocking(walk).await;
-    Ok(Json(whole.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?).into_response())
+    let completed = tokio::task::spawn_blocking(walk).await;
+    Ok(Json(completed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?).into_response())
 }
 
-/// A container's log, by the options that `kubectl logs` has, too.
+/// Serves a container's log, with the options of `kubectl logs`.
 async fn logs(
     State(kubelet): State<Kubelet>,
     Path((namespace, name, container)): Path<(String, String, String)>,
     Query(query): Query<HashMap<String, String>>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let flag = |key: &str| query.get(key).is_some_and(|value| !matches!(value.as_str(), "false" | "0"));
     let number = |key: &str| match query.get(key).filter(|text| !text.is_empty()) {
         None => Ok(None),
         Some(text) => text.parse::<u64>().map(Some).map_err(|_| {
-            let why = format!("{key}={text:?} is not a number of lines, bytes or seconds\n");
-            (StatusCode::BAD_REQUEST, why)
+            let message = format!("{key}={text:?} is not a number of lines, bytes or seconds\n");
+            (StatusCode::BAD_REQUEST, message)
         }),
     };
     let ago_ms = number("sinceSeconds")?.map(|seconds| seconds.saturating_mul(1000));
     let range = LogRange {
         tail_lines: number("tailLines")?.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
-        since_ms: ago_ms.map(|ago| figures::now_ms().saturating_sub(ago)),
+        since_ms: ago_ms.map(|ago| sample::now_ms().saturating_sub(ago)),
         limit_bytes: number("limitBytes")?,
         timestamps: flag("timestamps"),
         follow: flag("follow"),
@@ -247,8 +259,8 @@ async fn logs(
 }
 
 async fn machine_logs() -> (StatusCode, &'static str) {
-    let why = "the files in this machine's /var/log are not served: they are the machine's, not the cluster's. Containers' logs are at /containerLogs/NAMESPACE/POD/CONTAINER\n";
-    (StatusCode::FORBIDDEN, why)
+    let message = "the host's /var/log is not served, because it is not part of the cluster. Container logs are at /containerLogs/NAMESPACE/POD/CONTAINER\n";
+    (StatusCode::FORBIDDEN, message)
 }
 
 #[cfg(test)]
@@ -258,28 +270,28 @@ mod tests {
     use http_body_util::BodyExt as _;
     use hyper::client::conn::http1 as client;
 
-    async fn ask(kubelet: &Kubelet, path: &str) -> (u16, String) {
+    async fn get_path(kubelet: &Kubelet, path: &str) -> (u16, String) {
         let (mut sender, connection) = client::handshake(TokioIo::new(kubelet.connect())).await.expect("a connection");
         tokio::spawn(connection);
         let request = Request::get(path).header("host", "n1").body(Body::empty()).expect("a request");
-        let answer = sender.send_request(request).await.expect("an answer");
+        let answer = sender.send_request(request).await.expect("a response");
         let code = answer.status().as_u16();
         let body = answer.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&body).into_owned())
     }
 
     #[tokio::test]
-    async fn a_node_answers_as_a_kubelet_does() {
+    async fn serves_kubelet_endpoints() {
         let kubelet = Kubelet::new(
             "n1",
             std::path::Path::new("/"),
-            (Directory::default(), json!({"kubeletconfig": {}}), None),
+            (PodDirectory::default(), json!({"kubeletconfig": {}}), None),
             Arc::new(|_| ()),
             Arc::new(|| Box::pin(async { [0, 0, 7, 0, 0, 0] })),
             Router::new(),
         );
         let check = async |path: &str, code: u16, part: &str| {
-            let (found, text) = ask(&kubelet, path).await;
+            let (found, text) = get_path(&kubelet, path).await;
             assert!(found == code && text.contains(part), "{path}: {found} {text}");
         };
         check("/healthz", 200, "ok").await;

@@ -1,22 +1,23 @@
-//! `/metrics/resource` and `/metrics`: figures in the Prometheus text format, under the names by which they are collected from kubelets everywhere.
+//! `/metrics/resource` and `/metrics` in the Prometheus text format, with the kubelet's metric names.
 
-use super::figures::Figures;
+use super::sample::UsageSample;
 use skiff_daemon::metrics::{family, labels, single};
-use skiff_pods::VisiblePod;
+use skiff_pods::PodSnapshot;
 
 pub fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-/// Appends the time of measurement to every sample. metrics-server requires it, and `prometheus-client` cannot write it.
+/// Appends the time of measurement to every sample. metrics-server requires it, and `prometheus-client` cannot write
+/// it.
 fn timestamped(text: &str, at_ms: u64) -> String {
     let stamp = |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("{line} {at_ms}\n") };
     text.lines().map(stamp).collect()
 }
 
 /// CPU and memory of the node, its pods and their containers.
-pub fn resources(figures: &Figures) -> String {
-    let pods = figures.pods.iter().map(|pod| (labels(&[("namespace", &pod.namespace), ("pod", &pod.name)]), pod));
+pub fn resources(sample: &UsageSample) -> String {
+    let pods = sample.pods.iter().map(|pod| (labels(&[("namespace", &pod.namespace), ("pod", &pod.name)]), pod));
     let containers = pods.clone().flat_map(|(of_pod, pod)| {
         pod.containers.iter().map(move |one| ([labels(&[("container", &one.name)]), of_pod.clone()].concat(), one))
     });
@@ -32,20 +33,20 @@ pub fn resources(figures: &Figures) -> String {
             memory,
             containers.clone().map(|(l, c)| (l, c.stats.working_set_bytes as f64)),
         ),
-        single("node_cpu_usage_seconds_total", cpu, seconds(figures.node.cpu_usage_us)),
-        single("node_memory_working_set_bytes", memory, figures.node.working_set_bytes as f64),
+        single("node_cpu_usage_seconds_total", cpu, seconds(sample.node.cpu_usage_us)),
+        single("node_memory_working_set_bytes", memory, sample.node.working_set_bytes as f64),
         family("pod_cpu_usage_seconds_total", cpu, pods.clone().map(|(l, pod)| (l, seconds(pod.stats.cpu_usage_us)))),
         family("pod_memory_working_set_bytes", memory, pods.map(|(l, pod)| (l, pod.stats.working_set_bytes as f64))),
     ];
     let started = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
-    timestamped(&measured.concat(), figures.at_ms)
+    timestamped(&measured.concat(), sample.at_ms)
         + &family("container_start_time_seconds", "Start time, in seconds since the epoch", started)
         + &single("resource_scrape_error", "1 if a measurement failed", 0.0)
 }
 
 /// The agent's own metrics.
-pub fn own(node: &str, pods: &[((String, String), VisiblePod)], answered: [u64; 6]) -> String {
-    let sandboxes = pods.iter().filter(|(_, pod)| pod.made.is_some()).count() as f64;
+pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], answered: [u64; 6]) -> String {
+    let sandboxes = pods.iter().filter(|(_, pod)| pod.sandbox.is_some()).count() as f64;
     let containers = pods.iter().flat_map(|(_, pod)| &pod.containers);
     let running = containers.filter(|(_, container)| container.running.is_some()).count() as f64;
     let responses = (1..6).map(|class| (labels(&[("status", &format!("{class}xx"))]), answered[class] as f64));
@@ -64,17 +65,17 @@ pub fn own(node: &str, pods: &[((String, String), VisiblePod)], answered: [u64; 
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::{Container, Node, Pod};
+    use super::super::sample::{ContainerSample, NodeSample, PodSample};
     use super::*;
     use skiff_runtime::Stats;
 
     #[test]
-    fn the_lines_that_are_collected() {
+    fn formats_resource_metrics() {
         let stats = Stats { cpu_usage_us: 1_500_000, memory_bytes: 20, working_set_bytes: 10, pids: 1 };
-        let containers = vec![Container { name: "main".into(), started_ms: 2500, stats }];
+        let containers = vec![ContainerSample { name: "main".into(), started_ms: 2500, stats }];
         let (namespace, name, uid) = ("default".into(), "web".into(), "u".into());
-        let pods = vec![Pod { namespace, name, uid, start_ms: 0, stats, containers }];
-        let text = resources(&Figures { at_ms: 9000, node: Node::default(), pods });
+        let pods = vec![PodSample { namespace, name, uid, start_ms: 0, stats, containers }];
+        let text = resources(&UsageSample { at_ms: 9000, node: NodeSample::default(), pods });
         for line in [
             "# TYPE container_cpu_usage_seconds_total counter",
             "container_cpu_usage_seconds_total{container=\"main\",namespace=\"default\",pod=\"web\"} 1.5 9000",

@@ -1,48 +1,48 @@
-//! `/stats/summary`: the figures as JSON, in the fields that readers of a kubelet know. Source: `stats.k8s.io/v1alpha1`, the types of the Summary API.
+//! `/stats/summary`: the kubelet Summary API. Source: the `stats.k8s.io/v1alpha1` types.
 
-use super::figures::{Figures, Pod};
+use super::sample::{PodSample, UsageSample};
 use serde_json::{Value, json};
 use skiff_runtime::Stats;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Over less, a rate says little; after more, it says nothing of now.
+/// Valid sample intervals for a rate. A shorter one is noisy, and a longer one is stale.
 const SPAN_MS: std::ops::RangeInclusive<u64> = 1_000..=300_000;
-/// How old the counts may be that new ones are compared with, before they are replaced.
-const KEEP_MS: u64 = 10_000;
+/// The age at which the baseline counters are replaced.
+const BASELINE_MAX_AGE_MS: u64 = 10_000;
 
-/// CPU time by what used it: the node by an empty name, a pod by its UID, a container by `UID/NAME`.
-pub type Counts = HashMap<String, u64>;
+/// CPU time by consumer: the empty string for the node, the UID for a pod, `UID/NAME/START` for a container.
+pub type CpuCounters = HashMap<String, u64>;
 
-/// What was used when somebody last asked: a rate is the difference of two counts.
+/// The baseline counters from an earlier request, from which CPU rates are computed.
 #[derive(Default)]
-pub struct Rates(Mutex<Option<(u64, Counts)>>);
+pub struct CpuRates(Mutex<Option<(u64, CpuCounters)>>);
 
-fn counts(figures: &Figures) -> Counts {
-    let mut counts = Counts::from([(String::new(), figures.node.cpu_usage_us)]);
-    for pod in &figures.pods {
+fn counts(sample: &UsageSample) -> CpuCounters {
+    let mut counts = CpuCounters::from([(String::new(), sample.node.cpu_usage_us)]);
+    for pod in &sample.pods {
         counts.insert(pod.uid.clone(), pod.stats.cpu_usage_us);
         let containers = pod.containers.iter();
-        // An instance that was started since counts from its own beginning.
+        // The start time is part of the key, so a restarted container counts from zero.
         counts.extend(containers.map(|c| (format!("{}/{}/{}", pod.uid, c.name, c.started_ms), c.stats.cpu_usage_us)));
     }
     counts
 }
 
-impl Rates {
-    /// Billionths of a core that each uses, since somebody asked before; nothing where nobody did.
-    pub fn of(&self, figures: &Figures) -> Counts {
-        let now = counts(figures);
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (then_ms, then) = kept.get_or_insert_with(|| (figures.at_ms, now.clone()));
-        let span_ms = figures.at_ms.saturating_sub(*then_ms);
+impl CpuRates {
+    /// Returns CPU usage in nanocores since the baseline, or nothing without a usable baseline.
+    pub fn of(&self, sample: &UsageSample) -> CpuCounters {
+        let now = counts(sample);
+        let mut baseline = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (then_ms, then) = baseline.get_or_insert_with(|| (sample.at_ms, now.clone()));
+        let span_ms = sample.at_ms.saturating_sub(*then_ms);
         let rate = |(name, count): (&String, &u64)| {
             let used_us = count.checked_sub(*then.get(name)?)?;
             Some((name.clone(), used_us.saturating_mul(1_000_000) / span_ms))
         };
-        let rates = if SPAN_MS.contains(&span_ms) { now.iter().filter_map(rate).collect() } else { Counts::new() };
-        if span_ms >= KEEP_MS {
-            *kept = Some((figures.at_ms, now));
+        let rates = if SPAN_MS.contains(&span_ms) { now.iter().filter_map(rate).collect() } else { CpuCounters::new() };
+        if span_ms >= BASELINE_MAX_AGE_MS {
+            *baseline = Some((sample.at_ms, now));
         }
         rates
     }
@@ -65,9 +65,9 @@ fn memory(at_ms: u64, stats: &Stats) -> Value {
     json!({"time": time(at_ms), "usageBytes": stats.memory_bytes, "workingSetBytes": stats.working_set_bytes})
 }
 
-/// The whole answer.
-pub fn of(node: &str, figures: &Figures, rates: &Counts) -> Value {
-    let (at, own) = (figures.at_ms, &figures.node);
+/// Builds the summary.
+pub fn of(node: &str, sample: &UsageSample, rates: &CpuCounters) -> Value {
+    let (at, own) = (sample.at_ms, &sample.node);
     let [capacity, free, files, files_free] = own.disk;
     json!({
         "node": {
@@ -86,11 +86,11 @@ pub fn of(node: &str, figures: &Figures, rates: &Counts) -> Value {
                 "inodesFree": files_free, "inodes": files, "inodesUsed": files.saturating_sub(files_free),
             },
         },
-        "pods": figures.pods.iter().map(|of| pod(at, of, rates)).collect::<Vec<_>>(),
+        "pods": sample.pods.iter().map(|of| pod(at, of, rates)).collect::<Vec<_>>(),
     })
 }
 
-fn pod(at: u64, pod: &Pod, rates: &Counts) -> Value {
+fn pod(at: u64, pod: &PodSample, rates: &CpuCounters) -> Value {
     let containers = pod.containers.iter().map(|container| {
         let rate = rates.get(&format!("{}/{}/{}", pod.uid, container.name, container.started_ms));
         json!({
@@ -112,21 +112,21 @@ fn pod(at: u64, pod: &Pod, rates: &Counts) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::{Container, Node};
+    use super::super::sample::{ContainerSample, NodeSample};
     use super::*;
 
-    fn figures(at_ms: u64, cpu_usage_us: u64, started_ms: u64) -> Figures {
+    fn sample(at_ms: u64, cpu_usage_us: u64, started_ms: u64) -> UsageSample {
         let stats = Stats { cpu_usage_us, memory_bytes: 20, working_set_bytes: 10, pids: 3 };
-        let containers = vec![Container { name: "main".into(), started_ms, stats }];
+        let containers = vec![ContainerSample { name: "main".into(), started_ms, stats }];
         let (namespace, name, uid) = ("default".into(), "web".into(), "u1".into());
-        let pods = vec![Pod { namespace, name, uid, start_ms: 1000, stats, containers }];
-        Figures { at_ms, node: Node { cpu_usage_us: cpu_usage_us * 2, ..Node::default() }, pods }
+        let pods = vec![PodSample { namespace, name, uid, start_ms: 1000, stats, containers }];
+        UsageSample { at_ms, node: NodeSample { cpu_usage_us: cpu_usage_us * 2, ..NodeSample::default() }, pods }
     }
 
     #[test]
-    fn a_rate_needs_two_looks() {
-        let rates = Rates::default();
-        let rate = |figures: &Figures| {
+    fn rate_needs_two_samples() {
+        let rates = CpuRates::default();
+        let rate = |figures: &UsageSample| {
             let summary = of("n1", figures, &rates.of(figures));
             let of = |pointer: &str| summary.pointer(pointer).and_then(Value::as_u64);
             [
@@ -135,17 +135,17 @@ mod tests {
                 of("/pods/0/containers/0/cpu/usageNanoCores"),
             ]
         };
-        assert_eq!(rate(&figures(10_000, 0, 1)), [None; 3]);
+        assert_eq!(rate(&sample(10_000, 0, 1)), [None; 3]);
         // Half a core for two seconds.
-        assert_eq!(rate(&figures(12_000, 1_000_000, 1)), [Some(1_000_000_000), Some(500_000_000), Some(500_000_000)]);
-        // Started again: its own count began anew.
-        assert_eq!(rate(&figures(20_000, 1_000_000, 15_000)), [Some(200_000_000), Some(100_000_000), None]);
-        assert_eq!(rate(&figures(900_000, 2_000_000, 1)), [None; 3], "long ago");
+        assert_eq!(rate(&sample(12_000, 1_000_000, 1)), [Some(1_000_000_000), Some(500_000_000), Some(500_000_000)]);
+        // After a restart, the container's counter starts over.
+        assert_eq!(rate(&sample(20_000, 1_000_000, 15_000)), [Some(200_000_000), Some(100_000_000), None]);
+        assert_eq!(rate(&sample(900_000, 2_000_000, 1)), [None; 3], "long ago");
     }
 
     #[test]
-    fn what_readers_look_for() {
-        let summary = of("n1", &figures(12_000, 1_500_000, 2000), &Counts::new());
+    fn summary_has_expected_fields() {
+        let summary = of("n1", &sample(12_000, 1_500_000, 2000), &CpuCounters::new());
         let container = &summary["pods"][0]["containers"][0];
         assert_eq!(container["cpu"]["usageCoreNanoSeconds"], 1_500_000_000_u64);
         assert_eq!(

@@ -1,34 +1,34 @@
-//! What the node shows and whom it trusts, kept valid while it runs: its certificate is renewed, the authority exchanged, and a node that was removed joins again.
+//! Maintains the node's credentials: certificate renewal, CA rotation, and rejoining after removal.
 
 use super::{Link, lock};
 use crate::enrol;
-use crate::removed::Step;
+use crate::removed::RemovalAction;
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
-/// A renewal that failed is tried again after this; and it is looked at least so often whether one is due, whatever happens to the clock.
-const RENEW_AGAIN: Duration = Duration::from_secs(1);
-const RENEW_LOOK: Duration = Duration::from_secs(3600);
+/// Retry delay for a failed renewal, and the maximum interval between checks in case the clock jumps.
+const RENEW_RETRY_DELAY: Duration = Duration::from_secs(1);
+const RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Link {
-    /// Whether this node's certificate is of another authority than the one that issues now.
-    fn is_of_another_authority(&self) -> bool {
+    /// Whether this node's certificate was issued by a CA other than the current issuer.
+    fn has_outdated_issuer(&self) -> bool {
         let wanted = self.inner.issuer.borrow();
         !wanted.is_empty() && skiff_identity::issuer_hash(&self.inner.own.pair().certificate).as_ref() != Some(&*wanted)
     }
 
-    /// Has this node's certificate made anew at half of its life, and when another authority issues, by whichever server answers. One that has ended already does not
-    /// matter: the key counts.
+    /// Renews the certificate through any server at half its lifetime, or when the issuing CA changes. An expired
+    /// certificate can be renewed too, because the key is the identity.
     pub(super) async fn renew(self) {
         let mut issuer = self.inner.issuer.subscribe();
         loop {
-            let another = self.is_of_another_authority();
-            let due_in = if another { RENEW_AGAIN } else { self.inner.own.pair().renewal_in() };
+            let another = self.has_outdated_issuer();
+            let due_in = if another { RENEW_RETRY_DELAY } else { self.inner.own.pair().renewal_in() };
             tokio::select! {
-                () = tokio::time::sleep(due_in.clamp(RENEW_AGAIN, RENEW_LOOK)) => {}
+                () = tokio::time::sleep(due_in.clamp(RENEW_RETRY_DELAY, RENEW_CHECK_INTERVAL)) => {}
                 _ = issuer.changed() => {}
             }
-            let another = self.is_of_another_authority();
+            let another = self.has_outdated_issuer();
             if !another && !self.inner.own.pair().renewal_due() {
                 continue;
             }
@@ -43,38 +43,36 @@ impl Link {
                         }
                         break;
                     }
-                    Err(e) => tracing::warn!("this node's certificate could not be renewed, trying again: {e:#}"),
+                    Err(e) => tracing::warn!("could not renew this node's certificate, retrying: {e:#}"),
                 }
             }
         }
     }
 
-    /// A server does not know this node.
-    pub(super) async fn was_refused(&self, addr: &str, why: &anyhow::Error) {
-        let step = lock(&self.inner.refusals).refused(Instant::now());
+    /// Handles a server's rejection of this node as unknown.
+    pub(super) async fn handle_rejection(&self, addr: &str, error: &anyhow::Error) {
+        let step = lock(&self.inner.rejections).rejected(Instant::now());
         match step {
-            Step::Nothing => {}
-            Step::Tell => tracing::error!("{why:#}"),
-            Step::Join(token) => {
-                match enrol::join_again(&self.inner.dir, self.inner.machine.name(), addr, &token).await {
+            RemovalAction::Nothing => {}
+            RemovalAction::Report => tracing::error!("{error:#}"),
+            RemovalAction::Join(token) => {
+                match enrol::rejoin(&self.inner.dir, self.inner.machine.name(), addr, &token).await {
                     Ok(()) => {
                         tracing::info!("this node was removed from the cluster, and has joined again with its token")
                     }
-                    Err(e) => tracing::error!("{why:#}; joining again with the token: {e:#}"),
+                    Err(e) => tracing::error!("{error:#}; joining again with the token: {e:#}"),
                 }
             }
         }
     }
 
-    /// Whom this node is to trust, and who issues.
-    pub(super) fn hear_authority(&self, welcome: &pb::Welcome) {
+    /// Updates the trusted CAs and the current issuer.
+    pub(super) fn update_trust(&self, welcome: &pb::Welcome) {
         let inner = &self.inner;
         if !welcome.ca.is_empty() && welcome.ca != inner.trust.pem() {
             match enrol::trust(&inner.dir, &inner.trust, &welcome.ca) {
-                Ok(()) => tracing::info!(
-                    "the cluster's authority is being exchanged: this node trusts what the servers trust"
-                ),
-                Err(e) => tracing::error!("this node cannot take up whom the servers trust: {e:#}"),
+                Ok(()) => tracing::info!("CA rotation in progress: updated this node's trusted CAs"),
+                Err(e) => tracing::error!("could not update this node's trusted CAs: {e:#}"),
             }
         }
         inner.issuer.send_if_modified(|issuer| {

@@ -1,7 +1,8 @@
-//! Reaches a server through the `--server` address when its advertised address is unreachable: behind NAT or a load balancer.
+//! Connects the agent to a specific server through the `--server` address, when NAT or a load balancer hides the
+//! server's advertised address.
 //!
-//! Heartbeats and calls need a connection to each server, and a load balancer picks any. A server's certificate names its advertised address,
-//! so the agent reconnects until it gets the server that it wants.
+//! Heartbeats and calls need a connection to each server, and a load balancer picks any. A server's certificate names
+//! its advertised address, so the agent reconnects until it gets the server that it wants.
 
 use rustls::ClientConfig;
 use rustls::server::ParsedCertificate;
@@ -13,18 +14,20 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long the advertised address is tried alone.
+/// How long the advertised address is tried before the gateway is tried too.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// After this many connections that led to other servers, the wanted one is probably down, and is tried only once per [`RETRY_EVERY`].
+/// After this many connections to other servers, the target is probably down and is tried only once per
+/// [`RETRY_EVERY`].
 const MISSES_MAX: u32 = 16;
 const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// About ten seconds later, longer than a server's restart, it is logged.
+/// The failure is logged about ten seconds later, which is longer than a server restart.
 const MISSES_LOGGED: u32 = MISSES_MAX + 10;
 
 pub struct Gateway {
     /// `host:port` from `--server`.
     pub address: String,
-    /// By advertised address: consecutive connections that led elsewhere, and when the last one did.
+    /// By advertised address: the number of consecutive connections that reached another server, and the time of the
+    /// last.
     misses: Mutex<HashMap<SocketAddr, (u32, Instant)>>,
 }
 
@@ -33,7 +36,8 @@ impl Gateway {
         Gateway { address, misses: Mutex::default() }
     }
 
-    /// The address of `server`, if it may be behind the gateway and its certificate tells it apart from the other `advertised` ones.
+    /// Returns the address of `server` if it may be behind the gateway and its certificate distinguishes it from the
+    /// other `advertised` servers.
     pub fn target(&self, server: &str, advertised: &[String]) -> Option<SocketAddr> {
         let target: SocketAddr = server.parse().ok()?;
         let on_same_host =
@@ -100,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gateway_is_used_only_where_it_can_lead_to_the_server() {
+    fn uses_gateway_only_for_identifiable_servers() {
         let check = |given: &str, server: &str, advertised: &[&str], expect: bool| {
             let advertised: Vec<_> = advertised.iter().map(ToString::to_string).collect();
             assert_eq!(Gateway::new(given.into()).target(server, &advertised).is_some(), expect, "{given} {server}");

@@ -1,4 +1,4 @@
-//! Heartbeats to one server; and what its answers give: their pace, and leave to go on with pods that must never run twice.
+//! Heartbeat stream to one server. Responses set the heartbeat interval and renew the fencing lease.
 
 use super::{Link, RETRY};
 use skiff_client::grpc;
@@ -13,18 +13,18 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// How often a server hears from this node, until it asks for another pace; and what it may ask for.
+/// The default heartbeat interval, and the range that a server may request.
 const BEAT_EVERY: Duration = Duration::from_millis(250);
 const BEAT_MIN_MS: u64 = 50;
 const BEAT_MAX_MS: u64 = 1000;
-/// Beats whose answers may still come.
+/// Maximum number of heartbeats awaiting a response.
 const SENT_MAX: usize = 64;
 
-/// When the last beats were sent, by their numbers: milliseconds since boot.
+/// Send times of recent heartbeats by sequence number, in milliseconds since boot.
 #[derive(Default)]
-struct Sent(Mutex<VecDeque<(u64, u64)>>);
+struct SendTimes(Mutex<VecDeque<(u64, u64)>>);
 
-impl Sent {
+impl SendTimes {
     fn note(&self, sequence: u64) {
         let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if sent.len() == SENT_MAX {
@@ -40,18 +40,19 @@ impl Sent {
 }
 
 impl Link {
-    /// Beats for as long as the server is one, on a connection that is made anew when it breaks.
+    /// Sends heartbeats to one server, reconnecting on failure, until the server leaves the list and the task is
+    /// aborted.
     pub(super) async fn beat(self, addr: String) {
         let mut redial = self.inner.redial.subscribe();
         loop {
             redial.borrow_and_update();
-            let shown = self.inner.own.pair().certificate;
+            let certificate = self.inner.own.pair().certificate;
             if let Ok(channel) = self.channel(&addr) {
                 let (send, beats) = mpsc::channel(4);
-                let (every_ms, sent) = (AtomicU64::new(BEAT_EVERY.as_millis() as u64), Sent::default());
+                let (every_ms, sent) = (AtomicU64::new(BEAT_EVERY.as_millis() as u64), SendTimes::default());
                 tokio::select! {
-                    _ = self.hear_answers(channel, beats, &every_ms, &sent) => {}
-                    () = self.send_beats(send, &shown, &every_ms, &sent) => {}
+                    _ = self.receive_responses(channel, beats, &every_ms, &sent) => {}
+                    () = self.send_beats(send, &certificate, &every_ms, &sent) => {}
                     _ = redial.changed() => {}
                 }
             }
@@ -59,22 +60,22 @@ impl Link {
         }
     }
 
-    async fn hear_answers(
+    async fn receive_responses(
         &self,
         channel: Channel,
         beats: mpsc::Receiver<pb::Beat>,
         every_ms: &AtomicU64,
-        sent: &Sent,
+        sent: &SendTimes,
     ) -> Result<(), tonic::Status> {
-        let mut answers = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
+        let mut responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
+        while let Some(response) = responses.message().await? {
             // The oldest servers respond to every heartbeat and request no interval.
-            if answer.every_ms > 0 {
-                every_ms.store(u64::from(answer.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
+            if response.every_ms > 0 {
+                every_ms.store(u64::from(response.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
             }
-            if let Some(sent_ms) = sent.at(answer.renewed) {
+            if let Some(sent_ms) = sent.at(response.renewed) {
                 let renew = |lease: &mut skiff_pods::Lease| {
-                    lease.renew(sent_ms + LEASE_MS, answer.revision, boottime_ms());
+                    lease.renew(sent_ms + LEASE_MS, response.revision, boottime_ms());
                 };
                 self.inner.lease.send_modify(renew);
             }
@@ -82,25 +83,31 @@ impl Link {
         Ok(())
     }
 
-    async fn send_beats(&self, send: mpsc::Sender<pb::Beat>, shown: &str, every_ms: &AtomicU64, sent: &Sent) {
+    async fn send_beats(
+        &self,
+        send: mpsc::Sender<pb::Beat>,
+        certificate: &str,
+        every_ms: &AtomicU64,
+        sent: &SendTimes,
+    ) {
         let mut now = self.inner.beat_now.subscribe();
         let mut usage = self.inner.usage.subscribe();
         usage.mark_changed();
         let mut sequence = 0;
         loop {
             sequence += 1;
-            let is_news = usage.has_changed().unwrap_or(false);
+            let has_new_usage = usage.has_changed().unwrap_or(false);
             let beat = pb::Beat {
                 node: String::new(),
                 sequence,
                 shutting_down: self.inner.stopping.load(Ordering::Acquire),
                 applied: self.inner.applied.load(Ordering::Acquire),
-                stance: skiff_identity::stance(&self.inner.trust.pem(), shown),
-                usage: is_news.then(|| usage.borrow_and_update().clone()).flatten(),
-                // The pods' context has one receiver; each further one is a fenced pod's.
+                stance: skiff_identity::trust_fingerprint(&self.inner.trust.pem(), certificate),
+                usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
+                // The pod manager holds one receiver; each additional one belongs to a fenced pod.
                 holds: self.inner.lease.receiver_count() > 1,
             };
-            // Before it leaves: the servers count from when it comes.
+            // Record the time before sending, because the servers count from arrival.
             sent.note(sequence);
             if send.send(beat).await.is_err() {
                 return;

@@ -1,7 +1,8 @@
-//! The agent's end of the fleet protocol: it dials, and what is lost is dialled again.
+//! The agent's client for the control plane's gRPC service (fleet), with automatic reconnection.
 //!
-//! The state stream is with one server at a time, the next one when that ends. Heartbeats go to every server on a connection of their own, and every
-//! server may ask for streams. Reports are levels: the newest status of each pod is kept, and told again to a new server.
+//! The state stream uses one server at a time and fails over to the next. Heartbeats go to every server on separate
+//! connections, and any server may request streams. Reports are level-triggered: the latest status of each pod is
+//! stored and resent to a new server.
 
 mod credentials;
 mod gateway;
@@ -11,9 +12,9 @@ mod outbox;
 mod status;
 
 use super::enrol::{Enrolled, remember_servers};
-use super::machine::{Machine, State};
-use super::reached;
-use super::removed::{Refusals, Removed};
+use super::machine::{Machine, NodeState};
+use super::policy_revision;
+use super::removed::{NodeRemoved, RejectionTracker};
 use super::tables::Tables;
 use anyhow::Context as _;
 use gateway::Gateway;
@@ -21,12 +22,12 @@ use outage::Outage;
 use outbox::Outbox;
 use skiff_client::grpc;
 use skiff_daemon::supervise;
-use skiff_identity::{Own, Token, Trust};
+use skiff_identity::{ReloadableCert, Token, Trust};
 use skiff_pods::{Lease, Report};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
-use skiff_proto::news::{Hearing, News};
-use status::{Corrections, is_mistaken};
+use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
+use status::{StatusCorrections, is_status_stale};
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,37 +38,37 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 const RETRY: Duration = Duration::from_millis(100);
-/// The node's own conditions are told anew this often.
+/// Interval at which the node's conditions are resent.
 const STATUS_EVERY: Duration = Duration::from_secs(60);
-/// A stream on which nothing can be sent for this long is given up.
+/// A stream that is blocked for this long is abandoned.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Inner {
     dir: PathBuf,
     trust: Trust,
-    own: Own,
-    /// The hash of the authority that issues now; empty until a server has said it.
+    own: ReloadableCert,
+    /// The hash of the current issuing CA; empty until a server reports it.
     issuer: watch::Sender<String>,
-    /// Goes up when connections are to be made anew: what they were made with is of an authority that goes.
+    /// Incremented to force reconnection, as when the connections' certificates are from a retiring CA.
     redial: watch::Sender<u64>,
-    /// As the servers advertise them.
+    /// The addresses that the servers advertise.
     servers: watch::Sender<Vec<String>>,
     gateway: Arc<Gateway>,
     /// The address of the last session that worked.
     current: Mutex<String>,
     machine: Machine,
-    state: Mutex<State>,
-    corrections: Mutex<Corrections>,
+    state: Mutex<NodeState>,
+    corrections: Mutex<StatusCorrections>,
     welcome: watch::Sender<Option<pb::Welcome>>,
     tables: watch::Sender<Arc<Tables>>,
     outbox: Mutex<Outbox>,
     wake: Notify,
     applied: AtomicU64,
     beat_now: watch::Sender<u64>,
-    /// What this node and its pods use: told with the next heartbeat.
+    /// Resource usage to send with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
     lease: watch::Sender<Lease>,
-    /// A drill keeps this node from its servers until then.
+    /// A drill disconnects this node from its servers until this time.
     silent_until: Mutex<Option<Instant>>,
     tokens: Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>,
     next_token: AtomicU64,
@@ -75,20 +76,20 @@ struct Inner {
     calls_out: Mutex<Option<mpsc::Receiver<(Channel, pb::Call)>>>,
     stopping: AtomicBool,
     outage: Mutex<Outage>,
-    refusals: Mutex<Refusals>,
+    rejections: Mutex<RejectionTracker>,
 }
 
 /// Marks the error of a server whose state is older than this node's.
 #[derive(Debug)]
-struct Behind;
+struct ServerBehind;
 
-impl std::fmt::Display for Behind {
+impl std::fmt::Display for ServerBehind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("the server has an older state than this node")
     }
 }
 
-/// The link. Cheap to clone.
+/// The agent's connection to the servers. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     inner: Arc<Inner>,
@@ -99,7 +100,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Link {
-    /// `token`: with which this node joins again if the cluster does not know it.
+    /// `token` is used to rejoin if the cluster does not recognize this node.
     pub fn start(
         dir: PathBuf,
         enrolled: Enrolled,
@@ -107,11 +108,11 @@ impl Link {
         token: Option<Token>,
     ) -> Result<Link, skiff_identity::Error> {
         let (calls, calls_out) = mpsc::channel(64);
-        let tables = Tables::to_follow(reached::read(&dir));
+        let tables = Tables::with_min_revision(policy_revision::read(&dir));
         let inner = Inner {
             dir,
             trust: Trust::new(&enrolled.ca)?,
-            own: Own::new(enrolled.own)?,
+            own: ReloadableCert::new(enrolled.own)?,
             issuer: watch::Sender::new(String::new()),
             redial: watch::Sender::new(0),
             servers: watch::Sender::new(enrolled.servers),
@@ -135,82 +136,82 @@ impl Link {
             calls_out: Mutex::new(Some(calls_out)),
             stopping: AtomicBool::new(false),
             outage: Mutex::default(),
-            refusals: Mutex::new(Refusals::new(token)),
+            rejections: Mutex::new(RejectionTracker::new(token)),
         };
         let link = Link { inner: Arc::new(inner) };
         let (session, servers) = (link.clone(), link.clone());
-        tokio::spawn(supervise::forever("session", move || session.clone().hold_session()));
-        tokio::spawn(supervise::forever("servers", move || servers.clone().hold_every_server()));
+        tokio::spawn(supervise::forever("session", move || session.clone().session_loop()));
+        tokio::spawn(supervise::forever("servers", move || servers.clone().connect_to_all_servers()));
         let renewing = link.clone();
         tokio::spawn(supervise::forever("certificate", move || renewing.clone().renew()));
         Ok(link)
     }
 
-    /// What the cluster is like: from the first server that answers, or, after a restart, from what was kept.
+    /// Returns the cluster settings: the stored ones after a restart, or else those from the first server to respond.
     pub async fn welcome(&self, dir: &Path) -> anyhow::Result<pb::Welcome> {
         let path = dir.join("welcome.pb");
-        if let Ok(kept) = std::fs::read(&path)
-            && let Ok(welcome) = <pb::Welcome as prost::Message>::decode(&kept[..])
-// A power cut may have left it empty.
+        if let Ok(stored) = std::fs::read(&path)
+            && let Ok(welcome) = <pb::Welcome as prost::Message>::decode(&stored[..])
+// A power failure may have left the file empty.
 && !welcome.cluster_cidr.is_empty()
         {
             return Ok(welcome);
         }
-        let mut answer = self.inner.welcome.subscribe();
-        let welcome = answer.wait_for(Option::is_some).await?.clone().unwrap_or_default();
-        self.keep_welcome(&welcome)?;
+        let mut response = self.inner.welcome.subscribe();
+        let welcome = response.wait_for(Option::is_some).await?.clone().unwrap_or_default();
+        self.save_welcome(&welcome)?;
         Ok(welcome)
     }
 
-    /// The ranges of pods as the last server has told them, where `welcome` has others.
-    pub fn other_ranges(&self, welcome: &pb::Welcome) -> Option<String> {
+    /// Returns the pod CIDRs from the latest server if they differ from those in `welcome`.
+    pub fn changed_ranges(&self, welcome: &pb::Welcome) -> Option<String> {
         self.inner
             .welcome
             .borrow()
             .as_ref()
-            .map(|told| &told.cluster_cidr)
-            .filter(|told| **told != welcome.cluster_cidr)
+            .map(|received| &received.cluster_cidr)
+            .filter(|received| **received != welcome.cluster_cidr)
             .cloned()
     }
 
-    /// What [`Link::welcome`] gives after a restart.
-    pub fn keep_welcome(&self, welcome: &pb::Welcome) -> std::io::Result<()> {
+    /// Stores the settings that [`Link::welcome`] returns after a restart.
+    pub fn save_welcome(&self, welcome: &pb::Welcome) -> std::io::Result<()> {
         let path = self.inner.dir.join("welcome.pb");
         skiff_runtime::private::write(&path, &prost::Message::encode_to_vec(welcome))?;
         std::fs::File::open(&path)?.sync_all()
     }
 
-    /// What the servers told.
+    /// Subscribes to the state received from the servers.
     pub fn tables(&self) -> watch::Receiver<Arc<Tables>> {
         self.inner.tables.subscribe()
     }
 
-    /// The node's leave to run what must never run twice.
+    /// Subscribes to the node's fencing lease, which at-most-once pods need to run.
     pub fn lease(&self) -> watch::Receiver<Lease> {
         self.inner.lease.subscribe()
     }
 
-    /// Where the agent keeps what is its own.
+    /// Returns the agent's state directory.
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
-    /// The node's rules and names reflect everything up to `revision`; the servers hear it at once.
+    /// Reports immediately that the node's rules and DNS reflect everything up to `revision`.
     pub fn set_applied(&self, revision: u64) {
         if self.inner.applied.swap(revision, Ordering::AcqRel) != revision {
             self.inner.beat_now.send_modify(|n| *n += 1);
         }
     }
 
-    /// Says that the silence which follows is on purpose.
-    pub async fn goodbye(&self) {
+    /// Notifies the servers that the heartbeats are about to stop deliberately.
+    pub async fn announce_stop(&self) {
         self.inner.stopping.store(true, Ordering::Release);
         self.inner.beat_now.send_modify(|n| *n += 1);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    /// Whom this node trusts, and what it shows.
-    pub fn identity(&self) -> (&Trust, &Own) {
+    /// Returns the node's trusted CAs and its certificate.
+    pub fn identity(&self) -> (&Trust, &ReloadableCert) {
         (&self.inner.trust, &self.inner.own)
     }
 
@@ -233,44 +234,44 @@ impl Link {
         all
     }
 
-    /// No server hears of this node for so long, as if its link were cut. Its pods go on.
-    pub fn fall_silent(&self, how_long: Duration) {
-        tracing::warn!("a drill: this node is silent for {:.1} s", how_long.as_secs_f64());
+    /// Simulates a partition from all servers for a duration. Pods keep running.
+    pub fn disconnect_for(&self, how_long: Duration) {
+        tracing::warn!("drill: disconnecting this node from the servers for {:.1} s", how_long.as_secs_f64());
         *lock(&self.inner.silent_until) = Some(Instant::now() + how_long);
         self.inner.redial.send_modify(|n| *n += 1);
     }
 
     pub fn channel(&self, addr: &str) -> anyhow::Result<Channel> {
         let silent = lock(&self.inner.silent_until).is_some_and(|until| Instant::now() < until);
-        anyhow::ensure!(!silent, "a drill keeps this node silent");
+        anyhow::ensure!(!silent, "this node is disconnected by a drill");
         let Inner { trust, own, gateway, servers, .. } = &*self.inner;
         let Some(server) = gateway.target(addr, &servers.borrow()) else {
-            return grpc::trusting(addr, trust, Some(own));
+            return grpc::with_trust(addr, trust, Some(own));
         };
         let gateway = gateway.clone();
-        Ok(grpc::dialled_by(skiff_identity::client_with(trust, Some(own))?, grpc::WATCHFUL, move |tls| {
+        Ok(grpc::with_dialer(skiff_identity::client_with(trust, Some(own))?, grpc::FAST_KEEPALIVE, move |tls| {
             let gateway = gateway.clone();
             async move { gateway.dial(server, tls).await }
         }))
     }
 
-    /// The calls that servers make, with the connection that the answer belongs on. To be taken once.
+    /// Takes the receiver of server calls, each with the channel for its response. Succeeds only once.
     pub fn take_calls(&self) -> Option<mpsc::Receiver<(Channel, pb::Call)>> {
         lock(&self.inner.calls_out).take()
     }
 
-    fn tell(&self, message: Up) {
-        lock(&self.inner.outbox).add_news(message);
+    fn enqueue(&self, message: Up) {
+        lock(&self.inner.outbox).push(message);
         self.inner.wake.notify_one();
     }
 
-    /// Tells an event about the node.
+    /// Emits a warning event for the node.
     pub fn warn(&self, reason: &str, message: String) {
         let (uid, reason) = (self.inner.machine.name().into(), reason.into());
-        self.tell(Up::Event(pb::Event { uid, r#type: "Warning".into(), reason, message, ..Default::default() }));
+        self.enqueue(Up::Event(pb::Event { uid, r#type: "Warning".into(), reason, message, ..Default::default() }));
     }
 
-    /// Takes a report of the pods.
+    /// Queues a report from the pod manager.
     pub fn report(&self, report: Report) {
         match report {
             Report::Pressure(pressure) => self.change_state(|state| state.pressure = pressure),
@@ -284,7 +285,7 @@ impl Link {
             Report::VolumeGone { name, uid } => {
                 lock(&self.inner.outbox).volume_is_gone(pb::VolumeGone { name, uid });
             }
-            Report::Event(e) => self.tell(Up::Event(pb::Event {
+            Report::Event(e) => self.enqueue(Up::Event(pb::Event {
                 namespace: e.namespace,
                 pod: e.name,
                 uid: e.uid,
@@ -301,31 +302,31 @@ impl Link {
         self.inner.wake.notify_one();
     }
 
-    /// A token for a pod, from whichever server the session is with.
+    /// Requests a service account token for a pod over the current session.
     pub async fn token(&self, mut request: pb::TokenRequest) -> Result<String, String> {
         let id = self.inner.next_token.fetch_add(1, Ordering::Relaxed);
         request.id = id;
-        let (answer, token) = oneshot::channel();
-        lock(&self.inner.tokens).insert(id, answer);
-        self.tell(Up::Token(request));
+        let (response, token) = oneshot::channel();
+        lock(&self.inner.tokens).insert(id, response);
+        self.enqueue(Up::Token(request));
         let result = tokio::time::timeout(Duration::from_secs(10), token).await;
         lock(&self.inner.tokens).remove(&id);
         match result {
             Ok(Ok(result)) => result,
-            _ => Err("no server gave a token within 10 s".into()),
+            _ => Err("no server issued a token within 10 s".into()),
         }
     }
 
-    /// One session after the other, with the next server each time.
-    async fn hold_session(self) {
+    /// Runs sessions in a loop, rotating through the servers.
+    async fn session_loop(self) {
         let mut turn = 0;
         loop {
             let servers = self.addresses();
             let addr = &servers[turn % servers.len()];
             let mut stays = false;
             match self.session(addr).await {
-                Ok(()) => tracing::debug!(addr, "the session ended"),
-                Err(e) if e.is::<Removed>() => self.was_refused(addr, &e).await,
+                Ok(()) => tracing::debug!(addr, "session closed"),
+                Err(e) if e.is::<NodeRemoved>() => self.handle_rejection(addr, &e).await,
                 Err(e) => stays = self.note_failure(addr, &e),
             }
             turn += usize::from(!stays);
@@ -335,12 +336,12 @@ impl Link {
 
     /// Returns whether to try the same server again.
     fn note_failure(&self, addr: &str, error: &anyhow::Error) -> bool {
-        tracing::debug!(addr, "no session: {error:#}");
+        tracing::debug!(addr, "session failed: {error:#}");
         let (all, mut outage) = (self.addresses(), lock(&self.inner.outage));
         if let Some(causes) = outage.fail(addr, error.root_cause().to_string(), &all) {
             tracing::warn!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
         }
-        error.is::<Behind>() && outage.note_behind(&all)
+        error.is::<ServerBehind>() && outage.note_behind(&all)
     }
 
     fn note_connected(&self, addr: &str) {
@@ -363,24 +364,24 @@ impl Link {
         send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
         let mut client = grpc::client(self.channel(addr)?);
         let ended = |status: &tonic::Status| match status.code() {
-            tonic::Code::Unauthenticated => Removed(status.message().to_owned()).into(),
-            tonic::Code::OutOfRange => grpc::explain(addr, status).context(Behind),
-            _ => grpc::explain(addr, status),
+            tonic::Code::Unauthenticated => NodeRemoved(status.message().to_owned()).into(),
+            tonic::Code::OutOfRange => grpc::status_to_error(addr, status).context(ServerBehind),
+            _ => grpc::status_to_error(addr, status),
         };
-        let answer = client.session(ReceiverStream::new(outgoing)).await.map_err(|s| ended(&s))?;
-        let mut incoming = answer.into_inner();
-        lock(&inner.outbox).begin_anew();
+        let response = client.session(ReceiverStream::new(outgoing)).await.map_err(|s| ended(&s))?;
+        let mut incoming = response.into_inner();
+        lock(&inner.outbox).start_session();
         inner.wake.notify_one();
-        let tell = self.clone().tell_all(send);
-        let hear = async {
-            let (mut hearing, mut is_first) = (Hearing::default(), true);
+        let enqueue = self.clone().send_loop(send);
+        let handle_message = async {
+            let (mut decoder, mut is_first) = (Reassembler::default(), true);
             loop {
                 match incoming.message().await {
                     Ok(Some(message)) => {
                         if std::mem::take(&mut is_first) {
                             self.note_connected(addr);
                         }
-                        self.hear(&mut hearing, message).context("reading what the server tells")?;
+                        self.handle_message(&mut decoder, message).context("decoding a server message")?;
                     }
                     Ok(None) => return Ok(()),
                     Err(status) => return Err(ended(&status)),
@@ -388,30 +389,32 @@ impl Link {
             }
         };
         tokio::select! {
-            result = hear => result,
-            result = tell => result,
+            result = handle_message => result,
+            result = enqueue => result,
             _ = redial.changed() => Ok(()),
         }
     }
 
-    fn hear(&self, hearing: &mut Hearing, message: pb::ToAgent) -> Result<(), prost::DecodeError> {
+    fn handle_message(&self, decoder: &mut Reassembler, message: pb::ToAgent) -> Result<(), prost::DecodeError> {
         use pb::to_agent::Message;
         match message.message {
             Some(Message::Welcome(welcome)) => {
                 if !welcome.servers.is_empty() && *self.inner.servers.borrow() != welcome.servers {
                     if let Err(e) = remember_servers(&self.inner.dir, &welcome.servers) {
-                        tracing::warn!("the servers' addresses could not be kept: {e:#}");
+                        tracing::warn!("could not store the server addresses: {e:#}");
                     }
                     self.inner.servers.send_replace(welcome.servers.clone());
                 }
-                self.hear_authority(&welcome);
-                lock(&self.inner.refusals).taken_in();
+                self.update_trust(&welcome);
+                lock(&self.inner.rejections).accepted();
                 self.inner.welcome.send_replace(Some(welcome));
             }
-            Some(Message::Objects(part)) => hearing.take(part)?.into_iter().for_each(|news| self.hear_news(&news)),
-            Some(Message::Token(answer)) => {
-                if let Some(waiter) = lock(&self.inner.tokens).remove(&answer.id) {
-                    let result = if answer.error.is_empty() { Ok(answer.token) } else { Err(answer.error) };
+            Some(Message::Objects(part)) => {
+                decoder.push(part)?.into_iter().for_each(|update| self.apply_update(&update))
+            }
+            Some(Message::Token(response)) => {
+                if let Some(waiter) = lock(&self.inner.tokens).remove(&response.id) {
+                    let result = if response.error.is_empty() { Ok(response.token) } else { Err(response.error) };
                     let _ = waiter.send(result);
                 }
             }
@@ -420,32 +423,32 @@ impl Link {
         Ok(())
     }
 
-    /// Every server hears it.
-    pub fn tell_usage(&self, mut usage: pb::Usage) {
+    /// Sends resource usage to every server.
+    pub fn report_usage(&self, mut usage: pb::Usage) {
         let tables = self.inner.tables.borrow().clone();
         for pod in &mut usage.pods {
-            if let Some(uid) = super::mirror::uid_there(&tables.desired, &pod.namespace, &pod.name, &pod.uid) {
+            if let Some(uid) = super::mirror::api_uid(&tables.desired, &pod.namespace, &pod.name, &pod.uid) {
                 pod.uid = uid;
             }
         }
         self.inner.usage.send_replace(Some(usage));
     }
 
-    fn hear_news(&self, news: &News) {
+    fn apply_update(&self, update: &ObjectUpdate) {
         let mut tables = Tables::clone(&self.inner.tables.borrow());
-        tables.apply(&news.objects, news.revision, news.whole);
-        lock(&self.inner.outbox).heard(&tables.desired, &news.objects);
+        tables.apply(&update.objects, update.revision, update.complete);
+        lock(&self.inner.outbox).observe(&tables.desired, &update.objects);
         let ready = lock(&self.inner.state).is_ready();
-        let is_mistaken = is_mistaken(&tables, self.inner.machine.name(), ready, &news.objects);
+        let is_mistaken = is_status_stale(&tables, self.inner.machine.name(), ready, &update.objects);
         self.inner.tables.send_replace(Arc::new(tables));
-        if is_mistaken || lock(&self.inner.outbox).is_spoken_for() {
-            lock(&self.inner.corrections).ask(Instant::now());
+        if is_mistaken || lock(&self.inner.outbox).has_overwritten() {
+            lock(&self.inner.corrections).schedule(Instant::now());
         }
         self.inner.wake.notify_one();
     }
 
-    /// Tells a server everything that is to be told, as long as the session lasts.
-    async fn tell_all(self, send: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
+    /// Sends queued messages for the duration of the session.
+    async fn send_loop(self, send: mpsc::Sender<pb::FromAgent>) -> anyhow::Result<()> {
         loop {
             let messages = lock(&self.inner.outbox).take();
             for message in messages {
@@ -457,16 +460,16 @@ impl Link {
             tokio::select! {
                 () = self.inner.wake.notified() => {}
                 () = tokio::time::sleep(wait) => {
-                    lock(&self.inner.corrections).made(Instant::now());
-                    lock(&self.inner.outbox).speak_again();
-                    self.tell_status(&lock(&self.inner.state));
+                    lock(&self.inner.corrections).mark_sent(Instant::now());
+                    lock(&self.inner.outbox).resend_overwritten();
+                    self.send_status(&lock(&self.inner.state));
                 }
             }
         }
     }
 
-    /// A task for every server: heartbeats, and calls.
-    async fn hold_every_server(self) {
+    /// Maintains a heartbeat task and a call listener for every server.
+    async fn connect_to_all_servers(self) {
         let mut servers = self.inner.servers.subscribe();
         let mut held: BTreeMap<String, tokio::task::JoinSet<()>> = BTreeMap::new();
         loop {
@@ -495,7 +498,7 @@ impl Link {
                 && let Ok(calls) = grpc::client(channel.clone()).calls(pb::Hello::default()).await
             {
                 let mut calls = calls.into_inner();
-                // What was opened on the connection stays open when it is made anew.
+                // Streams on the old connection stay open after a reconnect.
                 while let Ok(Some(call)) =
                     tokio::select! { call = calls.message() => call, _ = redial.changed() => Ok(None) }
                 {

@@ -1,8 +1,9 @@
-//! Tracks failed sessions since the last one that worked: when to log that no server is reachable, and when to accept an older state. Pure.
+//! Tracks control plane outages on the agent, without I/O: decides when to log that no server is reachable and when to
+//! accept older state.
 
 use std::collections::BTreeMap;
 
-/// How often servers must report an older state than the node's before it is taken for a restored backup.
+/// How often servers must report older state than the node's before a backup restore is assumed.
 const BEHIND_MIN: usize = 2;
 
 #[derive(Default)]
@@ -15,7 +16,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Records a failure at `server`, one of `all`. Returns the addresses and their errors once, when every server has failed.
+    /// Records a failure at `server`, one of `all`. Returns the addresses and their errors once, when every server has
+    /// failed.
     pub fn fail(&mut self, server: &str, cause: String, all: &[String]) -> Option<String> {
         self.causes.insert(server.into(), cause);
         self.failures += 1;
@@ -28,18 +30,19 @@ impl Outage {
         Some(causes.join("; "))
     }
 
-    /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again next.
+    /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again
+    /// next.
     pub fn note_behind(&mut self, all: &[String]) -> bool {
         self.behind += 1;
         self.behind <= BEHIND_MIN && self.covers(all)
     }
 
-    /// Whether the cluster went back in time: servers stay behind, and none has anything newer.
+    /// Whether the cluster was restored from a backup: servers remain behind, and none has newer state.
     pub fn is_restored(&self, all: &[String]) -> bool {
         self.behind >= BEHIND_MIN && self.covers(all)
     }
 
-    /// A session works. Returns whether the outage had been logged.
+    /// Records a working session. Returns whether the outage had been logged.
     pub fn end(&mut self) -> bool {
         std::mem::take(self).is_logged
     }
@@ -66,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_state_is_accepted_only_when_no_server_has_a_newer_one() {
+    fn accepts_older_state_only_without_newer_server() {
         let (mut outage, all) = (Outage::default(), ["restored".to_owned(), "dead".to_owned()]);
         for _ in 0..BEHIND_MIN {
             outage.fail("restored", "behind".into(), &all);

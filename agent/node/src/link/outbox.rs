@@ -1,41 +1,42 @@
-//! What this node has to tell: the newest status of each pod, what is gone, and news in their order.
+//! The agent's outgoing queue: the latest status of each pod, removals of pods and volumes, and one-off messages in
+//! order.
 //!
-//! A status and an end are levels. They stay until the control plane's own news show that the pod is no more, and are told again to each new server; of news nobody
-//! keeps more than some.
+//! Statuses and removals are level-triggered. They are retained until the control plane shows that the object is gone,
+//! and are resent in each new session. One-off messages are held in a bounded queue.
 
-use skiff_pods::Desired;
+use skiff_pods::DesiredState;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Of news that no server takes, the oldest go.
-const NEWS_MAX: usize = 1000;
+/// Maximum number of queued one-off messages; the oldest are dropped.
+const QUEUE_MAX: usize = 1000;
 
 #[derive(Default)]
 pub struct Outbox {
-    /// By the pods' uids.
+    /// By pod UID.
     statuses: BTreeMap<String, pb::PodStatus>,
-    /// Whose status the server of this session has not been told.
-    untold: BTreeSet<String>,
-    /// Of whom the control plane says another thing, for a node that it did not hear.
-    spoken_for: BTreeSet<String>,
+    /// Pods whose status has not been sent in this session.
+    unsent: BTreeSet<String>,
+    /// Pods whose status the control plane overwrote while the node was unreachable.
+    overwritten: BTreeSet<String>,
     gone: BTreeMap<String, pb::PodGone>,
     volumes_gone: BTreeMap<String, pb::VolumeGone>,
-    /// Whose end the server of this session has been told.
-    told_gone: BTreeSet<String>,
-    news: VecDeque<Message>,
+    /// Removals that were sent in this session.
+    sent_gone: BTreeSet<String>,
+    queued: VecDeque<Message>,
 }
 
 impl Outbox {
-    pub fn add_news(&mut self, news: Message) {
-        if self.news.len() >= NEWS_MAX {
-            self.news.pop_front();
+    pub fn push(&mut self, queued: Message) {
+        if self.queued.len() >= QUEUE_MAX {
+            self.queued.pop_front();
         }
-        self.news.push_back(news);
+        self.queued.push_back(queued);
     }
 
     pub fn set_status(&mut self, status: pb::PodStatus) {
-        self.untold.insert(status.uid.clone());
+        self.unsent.insert(status.uid.clone());
         self.statuses.insert(status.uid.clone(), status);
     }
 
@@ -47,49 +48,49 @@ impl Outbox {
         self.volumes_gone.insert(volume.uid.clone(), volume);
     }
 
-    /// A new session: its server knows nothing of what the last one was told.
-    pub fn begin_anew(&mut self) {
-        self.untold = self.statuses.keys().cloned().collect();
-        self.told_gone.clear();
+    /// Starts a new session, in which all statuses and removals must be resent.
+    pub fn start_session(&mut self) {
+        self.unsent = self.statuses.keys().cloned().collect();
+        self.sent_gone.clear();
     }
 
-    /// Takes in what the control plane says now. What it knows no more needs no word; and where it spoke for a node that was silent, the node's own word is to take
-    /// that place: [`Outbox::speak_again`].
-    pub fn heard(&mut self, desired: &Desired, news: &[pb::Object]) {
+    /// Applies a control plane update. Drops entries for deleted objects, and marks overwritten pod statuses for
+    /// [`Outbox::resend_overwritten`].
+    pub fn observe(&mut self, desired: &DesiredState, queued: &[pb::Object]) {
         let pods: BTreeSet<_> = desired.pods.values().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         self.statuses.retain(|uid, _| pods.contains(uid.as_str()));
         self.gone.retain(|uid, _| pods.contains(uid.as_str()));
         let removals: BTreeSet<_> = desired.removals.values().filter_map(|one| one.metadata.uid.as_deref()).collect();
         self.volumes_gone.retain(|uid, _| removals.contains(uid.as_str()));
-        self.told_gone.retain(|uid| self.gone.contains_key(uid) || self.volumes_gone.contains_key(uid));
-        for object in news.iter().filter(|object| object.resource == "pods") {
+        self.sent_gone.retain(|uid| self.gone.contains_key(uid) || self.volumes_gone.contains_key(uid));
+        for object in queued.iter().filter(|object| object.resource == "pods") {
             let pod = desired.pods.get(&(object.namespace.clone(), object.name.clone()));
             let mut conditions = pod.iter().filter_map(|pod| pod.status.as_ref()?.conditions.as_ref()).flatten();
             if conditions.any(|condition| condition.reason.as_deref() == Some("NodeLost")) {
-                self.spoken_for.insert(object.uid.clone());
+                self.overwritten.insert(object.uid.clone());
             }
         }
     }
 
-    /// Whether the control plane spoke for this node of a pod.
-    pub fn is_spoken_for(&self) -> bool {
-        !self.spoken_for.is_empty()
+    /// Whether the control plane overwrote the status of any pod.
+    pub fn has_overwritten(&self) -> bool {
+        !self.overwritten.is_empty()
     }
 
-    /// Tells again what the control plane said in the place of this node.
-    pub fn speak_again(&mut self) {
-        self.untold.append(&mut self.spoken_for);
+    /// Queues the overwritten statuses for resending.
+    pub fn resend_overwritten(&mut self) {
+        self.unsent.append(&mut self.overwritten);
     }
 
-    /// All that this session's server has not been told.
+    /// Takes all messages that have not been sent in this session.
     pub fn take(&mut self) -> Vec<Message> {
-        let mut messages: Vec<Message> = std::mem::take(&mut self.news).into();
-        let untold = std::mem::take(&mut self.untold);
-        messages.extend(untold.iter().filter_map(|uid| self.statuses.get(uid).cloned()).map(Message::PodStatus));
+        let mut messages: Vec<Message> = std::mem::take(&mut self.queued).into();
+        let unsent = std::mem::take(&mut self.unsent);
+        messages.extend(unsent.iter().filter_map(|uid| self.statuses.get(uid).cloned()).map(Message::PodStatus));
         let pods = self.gone.iter().map(|(uid, pod)| (uid, Message::PodGone(pod.clone())));
         let volumes = self.volumes_gone.iter().map(|(uid, volume)| (uid, Message::VolumeGone(volume.clone())));
-        let told = &mut self.told_gone;
-        messages.extend(pods.chain(volumes).filter(|(uid, _)| told.insert((*uid).clone())).map(|(_, message)| message));
+        let sent = &mut self.sent_gone;
+        messages.extend(pods.chain(volumes).filter(|(uid, _)| sent.insert((*uid).clone())).map(|(_, message)| message));
         messages
     }
 }
@@ -100,7 +101,7 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    fn told(outbox: &mut Outbox) -> String {
+    fn sent(outbox: &mut Outbox) -> String {
         let word = |message: Message| match message {
             Message::PodStatus(pod) => format!("{} {}", pod.uid, String::from_utf8_lossy(&pod.status_json)),
             Message::PodGone(pod) => format!("{} gone", pod.uid),
@@ -115,13 +116,13 @@ mod tests {
         pb::PodStatus { uid: uid.into(), status_json: status.into(), ..Default::default() }
     }
 
-    fn news(reason: String) -> Message {
+    fn queued(reason: String) -> Message {
         Message::Event(pb::Event { reason, ..Default::default() })
     }
 
-    /// What the control plane wants here: pods by their uids, each with the reason of a condition.
-    fn wanted(pods: &[(&str, &str)]) -> Desired {
-        let mut desired = Desired::default();
+    /// Builds a desired state from pod UIDs, each with a condition reason.
+    fn desired_with(pods: &[(&str, &str)]) -> DesiredState {
+        let mut desired = DesiredState::default();
         for (uid, reason) in pods {
             let conditions = json!([{"type": "Ready", "status": "False", "reason": reason}]);
             let pod = json!({"metadata": {"uid": uid}, "status": {"conditions": conditions}});
@@ -132,50 +133,50 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_told_once_a_session() {
+    fn sends_statuses_once_per_session() {
         let mut outbox = Outbox::default();
         outbox.set_status(status("p", "1"));
         outbox.set_status(status("p", "2"));
         outbox.pod_is_gone(pb::PodGone { uid: "q".into(), ..Default::default() });
         outbox.volume_is_gone(pb::VolumeGone { uid: "v".into(), ..Default::default() });
-        outbox.add_news(news("Pulled".into()));
-        assert_eq!(told(&mut outbox), "Pulled, p 2, q gone, v gone");
-        assert_eq!(told(&mut outbox), "");
-        outbox.begin_anew();
-        assert_eq!(told(&mut outbox), "p 2, q gone, v gone", "news are told once");
+        outbox.push(queued("Pulled".into()));
+        assert_eq!(sent(&mut outbox), "Pulled, p 2, q gone, v gone");
+        assert_eq!(sent(&mut outbox), "");
+        outbox.start_session();
+        assert_eq!(sent(&mut outbox), "p 2, q gone, v gone", "each update is sent once");
     }
 
     #[test]
-    fn what_the_control_plane_knows_decides_what_is_kept() {
+    fn retains_entries_for_known_pods_only() {
         let check = |pods: &[(&str, &str)], named: &[&str], expect: &str| {
             let mut outbox = Outbox::default();
             outbox.set_status(status("p", "1"));
             outbox.pod_is_gone(pb::PodGone { uid: "q".into(), ..Default::default() });
-            told(&mut outbox);
+            sent(&mut outbox);
             let object = |uid: &&str| {
                 let (resource, namespace, name) = ("pods".into(), "a".into(), (*uid).into());
                 pb::Object { resource, namespace, name, uid: (*uid).into(), ..Default::default() }
             };
-            outbox.heard(&wanted(pods), &named.iter().map(object).collect::<Vec<_>>());
-            assert_eq!(told(&mut outbox), "", "not before it is its turn: {pods:?} {named:?}");
-            outbox.speak_again();
-            let now = told(&mut outbox);
-            outbox.begin_anew();
-            assert_eq!(format!("{now}; {}", told(&mut outbox)), expect, "{pods:?} {named:?}");
+            outbox.observe(&desired_with(pods), &named.iter().map(object).collect::<Vec<_>>());
+            assert_eq!(sent(&mut outbox), "", "not before it is its turn: {pods:?} {named:?}");
+            outbox.resend_overwritten();
+            let now = sent(&mut outbox);
+            outbox.start_session();
+            assert_eq!(format!("{now}; {}", sent(&mut outbox)), expect, "{pods:?} {named:?}");
         };
         check(&[("p", ""), ("q", "")], &["p"], "; p 1, q gone");
         check(&[("p", "")], &["q"], "; p 1");
         check(&[], &[], "; ");
-        // It spoke for this node: the node's word takes that place, though it is as it was.
+        // An overwritten status is resent even though it has not changed.
         check(&[("p", "NodeLost"), ("q", "")], &["p"], "p 1; p 1, q gone");
         check(&[("p", "NodeLost"), ("q", "")], &[], "; p 1, q gone");
     }
 
     #[test]
-    fn the_oldest_news_go_first() {
+    fn drops_oldest_messages_first() {
         let mut outbox = Outbox::default();
-        (0..NEWS_MAX + 2).for_each(|n| outbox.add_news(news(n.to_string())));
-        let told = told(&mut outbox);
-        assert!(told.starts_with("2, 3, ") && told.ends_with(&format!(", {}", NEWS_MAX + 1)), "{told}");
+        (0..QUEUE_MAX + 2).for_each(|n| outbox.push(queued(n.to_string())));
+        let told = sent(&mut outbox);
+        assert!(told.starts_with("2, 3, ") && told.ends_with(&format!(", {}", QUEUE_MAX + 1)), "{told}");
     }
 }

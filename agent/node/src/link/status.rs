@@ -1,55 +1,57 @@
-//! The node's own status: told when it changes, and again when the control plane says another thing.
+//! Node status reporting. The status is sent when it changes, and resent when the control plane's copy differs.
 
 use super::{Link, Up, lock};
-use crate::machine::State;
+use crate::machine::NodeState;
 use crate::tables::Tables;
 use skiff_proto::fleet as pb;
 use std::time::{Duration, Instant};
 
-/// Where the control plane says another thing of this node than the node itself, it is told again, but not more often than this: a server that does not hear the node
-/// would say its own again, and so on.
+/// Minimum interval between corrections. A server that receives no heartbeats would overwrite the status again, causing
+/// a loop.
 const CORRECT_EVERY: Duration = Duration::from_millis(500);
 
 impl Link {
-    /// Changes what the node says of itself; the servers hear it if it is news.
-    pub fn change_state(&self, change: impl FnOnce(&mut State)) {
+    /// Updates the node state and reports it if it changed.
+    pub fn change_state(&self, change: impl FnOnce(&mut NodeState)) {
         let mut state = lock(&self.inner.state);
         let before = state.clone();
         change(&mut state);
         if *state != before {
-            self.tell_status(&state);
+            self.send_status(&state);
         }
     }
 
-    /// `state` is locked until its status is queued, so an older one never comes last.
-    pub(super) fn tell_status(&self, state: &State) {
-        self.tell(Up::NodeStatus(pb::NodeStatus { status_json: self.inner.machine.status(state).to_string().into() }));
+    /// `state` stays locked until its status is queued, so an older status never follows a newer one.
+    pub(super) fn send_status(&self, state: &NodeState) {
+        self.enqueue(Up::NodeStatus(pb::NodeStatus {
+            status_json: self.inner.machine.status(state).to_string().into(),
+        }));
     }
 }
 
-/// When this node tells again what it has told already.
+/// Rate limiter for resending the status.
 #[derive(Default)]
-pub struct Corrections {
+pub struct StatusCorrections {
     last: Option<Instant>,
     pub next: Option<Instant>,
 }
 
-impl Corrections {
-    /// Something is to be said again: at once, or a while after the last time.
-    pub fn ask(&mut self, now: Instant) {
+impl StatusCorrections {
+    /// Schedules a correction: now, or one interval after the last.
+    pub fn schedule(&mut self, now: Instant) {
         self.next.get_or_insert(self.last.map_or(now, |last| now.max(last + CORRECT_EVERY)));
     }
 
-    pub fn made(&mut self, now: Instant) {
-        *self = Corrections { last: Some(now), next: None };
+    pub fn mark_sent(&mut self, now: Instant) {
+        *self = StatusCorrections { last: Some(now), next: None };
     }
 }
 
-/// Whether the news say of this node another thing than it says itself, which then says it again: the control plane spoke for it while it was silent, or an older
-/// word of its own, on its way through a server that was slow, came after a newer one.
-pub fn is_mistaken(tables: &Tables, own: &str, ready: bool, news: &[pb::Object]) -> bool {
-    let is_news = news.iter().any(|object| object.resource == "nodes" && object.name == own);
-    let node = tables.nodes.get(&(String::new(), own.to_owned())).filter(|_| is_news);
+/// Whether an update shows a Ready condition that differs from the node's. The control plane may have overwritten it
+/// while the node was unreachable, or a slow server may have applied an older report after a newer one.
+pub fn is_status_stale(tables: &Tables, own: &str, ready: bool, objects: &[pb::Object]) -> bool {
+    let is_updated = objects.iter().any(|object| object.resource == "nodes" && object.name == own);
+    let node = tables.nodes.get(&(String::new(), own.to_owned())).filter(|_| is_updated);
     let conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref()).into_iter().flatten();
     let is = if ready { "True" } else { "False" };
     conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status != is)
@@ -61,36 +63,36 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nothing_is_said_again_and_again() {
-        let (mut corrections, begun) = (Corrections::default(), Instant::now());
+    fn corrections_are_rate_limited() {
+        let (mut corrections, begun) = (StatusCorrections::default(), Instant::now());
         let at = |ms: u64| begun + Duration::from_millis(ms);
-        corrections.ask(at(0));
+        corrections.schedule(at(0));
         assert_eq!(corrections.next, Some(at(0)), "the first at once");
-        corrections.made(at(5));
+        corrections.mark_sent(at(5));
         assert_eq!(corrections.next, None);
-        corrections.ask(at(10));
-        corrections.ask(at(400));
+        corrections.schedule(at(10));
+        corrections.schedule(at(400));
         assert_eq!(corrections.next, Some(at(505)));
-        corrections.made(at(505));
-        corrections.ask(at(9000));
+        corrections.mark_sent(at(505));
+        corrections.schedule(at(9000));
         assert_eq!(corrections.next, Some(at(9000)));
     }
 
     #[test]
-    fn a_node_speaks_again_where_another_thing_is_said_of_it() {
-        let check = |ready: bool, told: &str, name: &str, expect: bool| {
+    fn detects_stale_ready_condition() {
+        let check = |ready: bool, reported: &str, name: &str, expect: bool| {
             let node =
-                json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": told}]}});
-            let news = [pb::Object {
+                json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": reported}]}});
+            let objects = [pb::Object {
                 resource: "nodes".into(),
                 name: name.into(),
                 json: node.to_string().into(),
                 ..Default::default()
             }];
             let mut tables = Tables::default();
-            tables.apply(&news, 1, true);
-            assert_eq!(is_mistaken(&tables, "n", ready, &news), expect, "{ready} and {told} of {name}");
-            assert!(!is_mistaken(&tables, "n", ready, &[]), "no news");
+            tables.apply(&objects, 1, true);
+            assert_eq!(is_status_stale(&tables, "n", ready, &objects), expect, "{ready} and {reported} of {name}");
+            assert!(!is_status_stale(&tables, "n", ready, &[]), "nothing changed");
         };
         check(true, "True", "n", false);
         check(true, "Unknown", "n", true);

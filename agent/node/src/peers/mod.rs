@@ -1,38 +1,38 @@
-//! Nodes give each other layers of images (docs/decisions/0034). A connection is TLS with the asking node's certificate, and is about one layer:
+//! Peer-to-peer image layer sharing between nodes (docs/decisions/0030). Each connection uses TLS with the requesting
+//! node's certificate and transfers one layer:
 //!
 //! ```text
-//!   ask   ─ ticket ─►  give      which layer, to who has it; to others it says nothing
-//!         ◄─ YES ───             or the connection ends
-//!         ── YES ──►             to the first who answered, only
-//!         ◄─ tar ───
+//!   client ─ ticket ─►  server    identifies the layer only to a node that has it
+//!          ◄─ YES ───             or the connection is closed
+//!          ── YES ──►             only to the first node that responded
+//!          ◄─ tar ───
 //! ```
 
-mod ask;
-mod give;
+mod client;
 mod protocol;
+mod server;
 
 use super::link::Link;
-use protocol::{AGREED_WITHIN, YES, ticket};
-use sha2::Digest as _;
+use protocol::{HANDSHAKE_TIMEOUT, YES, ticket};
 use skiff_runtime::ImageStore;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Lets the store ask other nodes at this port, and answers them there. With the port 0 it does neither.
+/// Enables fetching layers from peers and serving layers to them on this port. Port 0 disables both.
 pub async fn start(store: &ImageStore, link: &Link, node: &str, at: (IpAddr, u16)) -> anyhow::Result<()> {
     let ((trust, own), (address, port)) = (link.identity(), at);
     if port == 0 {
         return Ok(());
     }
-    store.share_with(Arc::new(ask::Neighbours::new(link, node, port)?));
+    store.share_with(Arc::new(client::LayerClient::new(link, node, port)?));
     match TcpListener::bind(at).await {
         Ok(listener) => {
             let tls = skiff_identity::server_with(trust, own)?.into();
-            tokio::spawn(give::serve(listener, tls, store.clone(), link.clone()));
+            tokio::spawn(server::serve(listener, tls, store.clone(), link.clone()));
         }
         Err(error) => tracing::warn!(
-            "other nodes get no layers from this one: listening at {address}:{port}: {error}; give all nodes another --layer-port"
+            "cannot serve layers to other nodes: listening at {address}:{port}: {error}; set another --layer-port on all nodes"
         ),
     }
     Ok(())

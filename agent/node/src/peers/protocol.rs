@@ -1,14 +1,15 @@
-//! Handshake of the layer transfer protocol between nodes.
+//! Handshake of the protocol that transfers image layers between nodes.
 
 use sha2::{Digest as _, Sha256};
 use std::time::Duration;
 
 pub(super) const YES: u8 = 1;
 
-/// For all that comes before the tar.
-pub(super) const AGREED_WITHIN: Duration = Duration::from_secs(3);
+/// Timeout for everything before the tar.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Shows that the holder of a key knows a layer's name. Who hears it learns no name, and cannot use it with a key of their own.
+/// Proves that a key's holder knows a layer's digest. The ticket does not reveal the digest and is useless with another
+/// key.
 pub(super) fn ticket(layer: &str, key_hash: &str) -> [u8; 32] {
     Sha256::digest(format!("{layer} for {key_hash}")).into()
 }

@@ -1,4 +1,4 @@
-//! From a directory to static pods. A file that cannot be read changes nothing: the pod that it meant before goes on.
+//! Reads static pod manifests from a directory. If a file becomes invalid, its previous pod keeps running.
 //!
 //! Source: Kubernetes documentation, "Create static Pods".
 
@@ -7,53 +7,53 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use skiff_api::{defaults, kinds, meta, reads, validate};
-use skiff_pods::{Key, Objects};
+use skiff_pods::{Key, ObjectMap};
 use skiff_types::read::Decode as _;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// More than the API would take.
+/// Larger than the API would accept.
 const BYTES_MAX: u64 = 3 << 20;
 
 #[derive(Default)]
-struct File {
+struct ManifestFile {
     text: Option<Vec<u8>>,
-    /// What it meant when it last meant something.
+    /// The pod from the file's last valid content.
     pod: Option<(Key, Arc<Pod>)>,
-    complaint: Option<String>,
+    error: Option<String>,
 }
 
 #[derive(Default)]
-pub struct Files(BTreeMap<PathBuf, File>);
+pub struct ManifestFiles(BTreeMap<PathBuf, ManifestFile>);
 
-impl Files {
-    /// The pods that there are now, and what is wrong.
-    pub fn look(&mut self, dir: &Path, node: &str) -> (Objects<Pod>, Vec<String>) {
-        let (mut pods, mut complaints) = (Objects::default(), Vec::new());
+impl ManifestFiles {
+    /// Rescans the directory and returns the current pods and any problems.
+    pub fn scan(&mut self, dir: &Path, node: &str) -> (ObjectMap<Pod>, Vec<String>) {
+        let (mut pods, mut problems) = (ObjectMap::default(), Vec::new());
         match list(dir) {
             Ok(paths) => {
                 self.0.retain(|path, _| paths.contains(path));
                 paths.into_iter().for_each(|path| self.0.entry(path.clone()).or_default().read(&path, node));
             }
-            Err(error) => complaints.push(format!("listing the static pods in {}: {error}", dir.display())),
+            Err(error) => problems.push(format!("listing the static pods in {}: {error}", dir.display())),
         }
         for (path, file) in &self.0 {
             let mut complain =
-                |why: &str| complaints.push(format!("{} is not taken as a static pod: {why}", path.display()));
-            file.complaint.iter().for_each(|why| complain(why));
+                |reason: &str| problems.push(format!("{} is not a valid static pod: {reason}", path.display()));
+            file.error.iter().for_each(|reason| complain(reason));
             match &file.pod {
-                Some((key, _)) if pods.get(key).is_some() => complain("a file before it has a pod of that name"),
+                Some((key, _)) if pods.get(key).is_some() => complain("an earlier file defines a pod of that name"),
                 Some((key, pod)) => pods.insert(key.clone(), pod.clone()),
                 None => {}
             }
         }
-        (pods, complaints)
+        (pods, problems)
     }
 }
 
-/// Files whose names begin with a dot are an editor's.
+/// Lists manifests, skipping dotfiles such as editor swap files.
 fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -63,32 +63,32 @@ fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(shown.map(|entry| entry.path()).filter(|path| path.is_file()).collect())
 }
 
-impl File {
+impl ManifestFile {
     fn read(&mut self, path: &Path, node: &str) {
         let mut text = Vec::new();
         if let Err(error) = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut text)) {
-            (self.text, self.complaint) = (None, Some(error.to_string()));
+            (self.text, self.error) = (None, Some(error.to_string()));
         } else if self.text.as_ref() != Some(&text) {
             match pod(&text, node) {
-                Ok(pod) => (self.pod, self.complaint) = (Some(pod), None),
-                Err(error) => self.complaint = Some(format!("{error:#}")),
+                Ok(pod) => (self.pod, self.error) = (Some(pod), None),
+                Err(error) => self.error = Some(format!("{error:#}")),
             }
             self.text = Some(text);
         }
     }
 }
 
-/// Defaulted and checked as the API would.
+/// Parses a manifest, with the API's defaulting and validation.
 fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     ensure!((text.len() as u64) < BYTES_MAX, "it is too large");
-    // The parser's further lines quote the file, which is not for everybody who reads events.
+    // The parser's later lines quote the file, which must not leak into events.
     let written: Value = serde_yaml::from_str(str::from_utf8(text)?)
         .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
     ensure!(
         meta::api_version(&written) == "v1" && meta::kind(&written) == "Pod" && written["spec"].is_object(),
-        "it must hold one Pod of v1, with a spec"
+        "it must contain one v1 Pod with a spec"
     );
-    let kind = kinds::by_resource("", "v1", "pods").context("pods are not known")?;
+    let kind = kinds::by_resource("", "v1", "pods").context("the Pod kind is not registered")?;
     let schema = kind.schema().context("pods have no schema")?;
     if let Some(error) = schema.type_error(&written) {
         bail!("{error}");
@@ -106,14 +106,14 @@ fn pod(text: &[u8], node: &str) -> anyhow::Result<(Key, Arc<Pod>)> {
     meta::set_annotation(&mut pod, "kubernetes.io/config.source", "file");
     meta::set_annotation(&mut pod, "kubernetes.io/config.hash", &uid);
     pod["spec"]["nodeName"] = node.into();
-    // To evict its mirror would end nothing.
+    // Evicting the mirror would not stop the pod.
     pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoExecute"}]);
     defaults::apply_defaults(&kind, &mut pod);
     if let Some(error) = validate::create(&kind, &pod).first() {
         bail!("{error}");
     }
     if let Some((resource, name)) = reads::of_pod(&pod).first() {
-        bail!("it names {resource}/{name}, and a static pod gets nothing from the API");
+        bail!("it references {resource}/{name}, but static pods cannot use API objects");
     }
     Ok(((namespace.into(), name), Arc::new(Pod::decode_exact(pod.to_string().as_bytes())?)))
 }

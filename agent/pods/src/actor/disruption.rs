@@ -1,26 +1,26 @@
-//! A pod that ends because its node wants it to: it took too much, the node is short of something, or the machine goes down.
+//! Node-initiated pod termination: storage limits, node-pressure eviction and graceful shutdown.
 
-use super::Actor;
+use super::PodActor;
 use crate::context::now_ms;
-use crate::life::observed::{End, Sandbox};
+use crate::life::observed::{PodOutcome, Sandbox};
 use crate::life::plan::{Action, EVICTED};
 use crate::pressure::shutdown::{REJECTED, TERMINATED};
 use crate::spec::critical::{is_critical, is_static};
 use crate::spec::translate::identity;
 
-impl Actor {
-    /// Ends the pod as Failed; false for one that ends already.
+impl PodActor {
+    /// Terminates the pod as `Failed`. Returns false if it is already terminating.
     pub(super) async fn fail(&mut self, reason: &str, message: String) -> bool {
-        let goes_on = self.observed.end.is_none() && self.pod().metadata.deletion_timestamp.is_none();
-        if goes_on {
-            self.act(Action::End(End { failed: true, reason: reason.into(), message }), now_ms()).await;
+        let is_active = self.observed.end.is_none() && self.pod().metadata.deletion_timestamp.is_none();
+        if is_active {
+            self.act(Action::End(PodOutcome { failed: true, reason: reason.into(), message }), now_ms()).await;
         }
-        goes_on
+        is_active
     }
 
-    /// Ends the pod if it is this one's turn to go, or hurries its end.
-    pub(super) async fn make_way(&mut self) {
-        let strain = self.strain.borrow_and_update().clone();
+    /// Terminates the pod if it is selected for eviction or shutdown, or shortens its grace period.
+    pub(super) async fn handle_disruption(&mut self) {
+        let strain = self.pressure_state.borrow_and_update().clone();
         if let Some(eviction) = strain.evicted.filter(|eviction| eviction.uid == identity(self.pod()).uid) {
             self.disrupt(EVICTED, &eviction.message, eviction.grace_seconds).await;
         }
@@ -38,14 +38,18 @@ impl Actor {
         *most = grace_seconds.min(*most);
     }
 
-    /// How a new pod ends while the machine goes down.
-    pub(super) fn comes_too_late(&self) -> Option<End> {
+    /// The rejection for a new pod during node shutdown.
+    pub(super) fn shutdown_rejection(&self) -> Option<PodOutcome> {
         let message = "Pod was rejected as the node is shutting down.";
-        self.strain.borrow().shutdown.map(|_| End { failed: true, reason: REJECTED.into(), message: message.into() })
+        self.pressure_state.borrow().shutdown.map(|_| PodOutcome {
+            failed: true,
+            reason: REJECTED.into(),
+            message: message.into(),
+        })
     }
 
-    /// Nobody makes another in the place of a static pod: it begins again with its node.
-    pub(super) fn outlive_shutdown(&mut self) {
+    /// Restarts a static pod after a node shutdown, because no controller replaces it.
+    pub(super) fn restart_static_after_shutdown(&mut self) {
         let by_shutdown =
             self.observed.end.as_ref().is_some_and(|end| [TERMINATED, REJECTED].contains(&end.reason.as_str()));
         if by_shutdown && is_static(self.pod()) {

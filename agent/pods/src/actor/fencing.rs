@@ -1,52 +1,53 @@
-//! The fenced pod's side of its task: runs the lease's keeper, and reacts when the helper freezes, resumes or kills the containers.
+//! Fencing (at-most-once execution) in the pod worker: renews the pod's lease, and reacts when its shim process
+//! (helper) freezes, resumes or kills the containers.
 
 use std::time::Duration;
 
 use skiff_runtime::PodState as RuntimeState;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Actor, Event};
+use super::{Event, PodActor};
 use crate::context::now_ms;
 use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage};
 use crate::spec::translate::identity;
 
-impl Actor {
-    /// Starts the keeper where a lease is requested, or the helper may have one.
-    pub(super) fn keep_lease(&mut self) {
-        let Some(made) = self.made.clone().filter(|_| self.fencing.keeper.is_none()) else { return };
-        let state = made.state();
+impl PodActor {
+    /// Starts the renewal task if a lease is requested or the helper may hold one.
+    pub(super) fn start_lease_task(&mut self) {
+        let Some(sandbox) = self.sandbox.clone().filter(|_| self.fencing.lease_holder.is_none()) else { return };
+        let state = sandbox.state();
         let may_have_one = match state.lease {
             Some(lease) => lease.armed,
-            // An older agent leased the pods of StatefulSets, also those that it had started without.
+            // Older agents leased all StatefulSet pods, including those started without a lease.
             None => {
                 let mut owners = self.pod().metadata.owner_references.iter().flatten();
-                state.synced && (made.spec().leased || owners.any(|owner| owner.kind == "StatefulSet"))
+                state.synced && (sandbox.spec().leased || owners.any(|owner| owner.kind == "StatefulSet"))
             }
         };
         let is_requested = lease::request(self.pod()).is_some() && (state.lease.is_some() || !self.fencing.released);
         if is_requested || may_have_one && !self.fencing.released {
-            let (keeper, sender) = (self.ctx.keeper(self.pod()), self.sender.clone());
+            let (renewer, sender) = (self.ctx.lease_holder(self.pod()), self.sender.clone());
             let confirm = move |request| {
                 let sender = sender.clone();
                 async move { drop(sender.send(Event::Leased(request)).await) }
             };
-            self.fencing.keeper = Some(AbortOnDropHandle::new(tokio::spawn(keeper.keep(made, confirm))));
+            self.fencing.lease_holder = Some(AbortOnDropHandle::new(tokio::spawn(renewer.run(sandbox, confirm))));
         }
     }
 
-    /// Takes in the keeper's confirmation of a request, or None for a release.
-    pub(super) fn leased(&mut self, request: Option<String>) {
+    /// Records a confirmed lease request, or `None` for a release.
+    pub(super) fn on_lease_confirmed(&mut self, request: Option<String>) {
         self.fencing.released = request.is_none();
         if request.is_none() {
-            self.fencing.keeper = None;
+            self.fencing.lease_holder = None;
         }
         self.observed.lease = request;
     }
 
     /// Follows the helper's state.
     pub(super) async fn observe_lease(&mut self, state: &RuntimeState) {
-        self.keep_lease();
+        self.start_lease_task();
         if state.fenced {
             if matches!(self.observed.sandbox, Sandbox::Ready { .. }) {
                 self.observed.sandbox = Sandbox::Lost;
@@ -74,7 +75,7 @@ impl Actor {
         }
     }
 
-    /// A frozen container serves nobody, and must not fail its liveness probe.
+    /// A frozen container is not ready, and must not fail its liveness probe.
     fn suspend_probes(&mut self) {
         self.live.values_mut().for_each(|live| live.probes = None);
         self.observed.containers.values_mut().for_each(|seen| seen.ready = false);

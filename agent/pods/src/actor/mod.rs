@@ -1,7 +1,8 @@
-//! The task of one pod: it plans, acts, and folds what happens into what is known.
+//! Per-pod worker task: plans, starts actions and applies their results to the observed state.
 //!
-//! It owns the pod's state alone. Everything slow runs in tasks of its own that come back with an [`Event`]; nothing in
-//! here waits for a process, an image or a network. So a pod that hangs hurts nobody, and a deletion is heard at once.
+//! The actor is the sole owner of the pod's state. Slow work runs in subtasks that return an [`Event`], so the actor
+//! never waits for a process, an image or the network. A hung pod affects no other, and deletions are handled
+//! immediately.
 
 mod admission;
 mod disruption;
@@ -20,122 +21,121 @@ use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::caught::caught;
+use crate::catch_panic::catch_panic;
 use crate::context::{Context, now_ms};
-use crate::life::addresses::Addresses;
-use crate::life::allocation::Share;
+use crate::life::addresses::PodIps;
+use crate::life::allocation::PodAllocation;
 use crate::life::backoff::Backoff;
 use crate::life::fit::{Footprint, Occupant};
+use crate::life::from_status::recover_from_status;
 use crate::life::lease;
-use crate::life::observed::{ContainerObserved, End, Observed, Sandbox, Stage, Volumes, container_id};
-use crate::life::plan::{Action, PodState, plan};
-use crate::life::recall::recall;
-use crate::life::record::Record;
-use crate::life::resize::{POD, as_given, is_given};
+use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes, container_id};
+use crate::life::plan::{Action, DesiredPod, plan};
+use crate::life::record::PodRecord;
+use crate::life::resize::{POD, is_allocated, with_allocated};
 use crate::objects::Key;
 use crate::probes::probe::{self};
 use crate::spec::critical::is_static;
 use crate::spec::ephemeral;
 use crate::spec::resources::{containers, with_pod_limits};
 use crate::spec::translate::{PodPaths, identity, stop_signal};
-use crate::steps::kill::{Killer, LEAST_AFTER_HOOK};
-use crate::steps::start::{StartError, Starter, target};
+use crate::steps::kill::{ContainerStop, MIN_GRACE_AFTER_HOOK};
+use crate::steps::start::{ContainerStarter, StartError, target};
 use crate::steps::{mounts, prepare};
-use crate::storage::local_storage::Limits;
-use crate::streams::visible::Directory;
-pub use state::{Actor, Input};
-use state::{Event, Live};
+use crate::storage::local_storage::StorageLimits;
+use crate::streams::directory::PodDirectory;
+use state::{ContainerTasks, Event};
+pub use state::{PodActor, PodInput};
 
-/// Results of a pod's tasks that wait to be read; more than a pod with many containers ever has at once.
+/// Capacity of the subtask result queue, more than any pod needs at once.
 const EVENTS_MAX: usize = 64;
-/// Until a sandbox that could not be removed is tried again.
+/// Delay before retrying a failed sandbox teardown.
 const RETRY_MS: u64 = 2_000;
-/// Between attempts to make a sandbox or to fill volumes: doubled from the first to the longest, as the kubelet does
-/// (its exponential back-off of volume operations).
+/// Exponential backoff limits for sandbox and volume setup, matching the kubelet's volume operations.
 const SETUP_FIRST_MS: u64 = 500;
 const SETUP_LONGEST_MS: u64 = 122_000;
-/// Until a container whose configuration lacks something is tried again, unless the objects change before.
+/// Retry delay after a container configuration error, unless a referenced object changes first.
 const CONFIG_RETRY_MS: u64 = 5_000;
-/// From a change of an image to the stop of its container. A kubelet reports the stop a second or more later, and clients that patch a pod and read it
-/// back rely on finding it still ready.
+/// Delay between an image change and stopping the container. The kubelet takes a second or more, and clients that patch
+/// a pod and read it back expect it to be still ready.
 const REPLACE_AFTER_MS: u64 = 1_500;
 
-impl Actor {
-    /// A pod that is new here.
-    pub fn new(ctx: Arc<Context>, directory: Directory, mut input: watch::Receiver<Input>) -> Actor {
+impl PodActor {
+    /// Creates the worker for a new pod.
+    pub fn new(ctx: Arc<Context>, directory: PodDirectory, mut input: watch::Receiver<PodInput>) -> PodActor {
         let current = input.borrow_and_update().clone();
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let paths = PodPaths::new(&ctx.config.root_dir, &ctx.config.log_dir, &identity(&current.pod));
         let written = current.pod.status.clone().unwrap_or_default();
         let over = matches!(written.phase.as_deref(), Some("Succeeded" | "Failed"));
-        let mut observed = Observed { start_ms: now_ms(), ..Observed::default() };
+        let mut observed = ObservedPod { start_ms: now_ms(), ..ObservedPod::default() };
         if over {
             let failed = written.phase.as_deref() == Some("Failed");
             observed.end =
-                Some(End { failed, reason: written.reason.clone().unwrap_or_default(), message: String::new() });
+                Some(PodOutcome { failed, reason: written.reason.clone().unwrap_or_default(), message: String::new() });
         }
-        let share = Share::new(&ctx.ledger, identity(&current.pod).uid);
+        let allocation = PodAllocation::new(&ctx.ledger, identity(&current.pod).uid);
         let occupant = Occupant::new(ctx.occupancy.clone(), identity(&current.pod).uid);
-        let strain = ctx.strain.subscribe();
-        Actor {
+        let pressure_state = ctx.strain.subscribe();
+        PodActor {
             ctx,
             directory,
             input,
             current,
             paths,
             observed,
-            made: None,
+            sandbox: None,
             fencing: Default::default(),
             states: None,
             storage: None,
-            strain,
+            pressure_state,
             live: BTreeMap::new(),
             reported: PodStatus::default(),
-            told: false,
+            has_reported: false,
             saved: None,
-            share,
+            allocation,
             occupant,
             replace_ms: 0,
             resize_retry_ms: 0,
             renew_ms: u64::MAX,
             stopping_since_ms: None,
             refreshing: false,
-            refreshing_in_vain: false,
+            refresh_is_stale: false,
             refresh_again: false,
             sandbox_backoff: Backoff::default(),
             files_backoff: Backoff::default(),
-            quiet: over,
+            skip_status: over,
             events,
             sender,
         }
     }
 
-    /// A pod that an agent before this one ran: `made` is its sandbox if that still lives.
+    /// Adopts a pod from a previous agent. `sandbox` is set if it is still alive.
     pub fn adopt(
         ctx: Arc<Context>,
-        directory: Directory,
-        input: watch::Receiver<Input>,
-        record: Record,
-        made: Option<RuntimePod>,
-    ) -> Actor {
-        let mut actor = Actor::new(ctx, directory, input);
+        directory: PodDirectory,
+        input: watch::Receiver<PodInput>,
+        record: PodRecord,
+        sandbox: Option<RuntimePod>,
+    ) -> PodActor {
+        let mut actor = PodActor::new(ctx, directory, input);
         actor.observed = record.observed;
         actor.reported = record.status;
-        actor.quiet = false;
-        let alive = made.is_some();
-        if let Some(made) = made {
-            actor.set_made(made);
+        actor.skip_status = false;
+        let alive = sandbox.is_some();
+        if let Some(sandbox) = sandbox {
+            actor.set_sandbox(sandbox);
         }
         actor.resume(alive);
-        actor.outlive_shutdown();
+        actor.restart_static_after_shutdown();
         if actor.observed.end.is_none() {
-            // Before any new pod is checked against it.
-            actor.occupant.set(Footprint::of(&as_given(actor.pod(), &actor.observed.given)));
+            // Register it before any new pod is admitted.
+            actor.occupant.set(Footprint::of(&with_allocated(actor.pod(), &actor.observed.given)));
         }
         actor
     }
 
-    /// What was under way when the agent stopped is taken up from what the runtime says.
+    /// Resumes interrupted operations from the runtime's state.
     fn resume(&mut self, alive: bool) {
         match (&self.observed.sandbox, alive) {
             (Sandbox::Ready { .. }, true) | (Sandbox::None, false) => {}
@@ -144,10 +144,10 @@ impl Actor {
         if self.observed.volumes != Volumes::Ready {
             self.observed.volumes = Volumes::None;
         }
-        let made = self.made.clone();
+        let sandbox = self.sandbox.clone();
         let mut running = Vec::new();
         for (name, seen) in &mut self.observed.containers {
-            let state = made.as_ref().and_then(|made| made.container(&container_id(name, seen.attempt)));
+            let state = sandbox.as_ref().and_then(|sandbox| sandbox.container(&container_id(name, seen.attempt)));
             if matches!(seen.stage, Stage::Starting) {
                 seen.stage = match state {
                     Some(state) => Stage::Running { started_ms: state.started_ms, killing: false },
@@ -163,31 +163,31 @@ impl Actor {
             for (name, started_ms) in running {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
             }
-            self.forget_ended();
-            // Idempotent: addresses and tokens as they should be.
-            self.rewire();
+            self.remove_exited();
+            // Both are idempotent, and restore addresses and tokens.
+            self.reattach();
             self.refresh(false);
         }
     }
 
-    /// Runs until the pod is gone or the agent ends.
+    /// Runs until the pod is gone or the agent stops.
     pub async fn run(mut self) {
-        recall(&self.current.pod, &mut self.observed, now_ms());
+        recover_from_status(&self.current.pod, &mut self.observed, now_ms());
         self.admit().await;
-        self.take_stock();
-        // Its record may be older than those of its volumes, or lost.
+        self.init_allocation();
+        // The pod's record may be lost, or older than its volume records.
         if self.observed.sandbox == Sandbox::None && mounts::pods(&self.ctx).contains(&identity(self.pod()).uid) {
             self.observed.sandbox = Sandbox::Lost;
         }
-        self.make_way().await;
+        self.handle_disruption().await;
         loop {
             self.observe().await;
             let now = now_ms();
             self.resize(now).await;
             let input = self.current.clone();
-            let Input { pod, removed, lacks_volumes, .. } = &input;
-            let wanted = PodState { pod, removed: *removed, lacks_volumes: *lacks_volumes };
-            let plan = plan(wanted, &self.observed, now);
+            let PodInput { pod, removed, lacks_volumes, .. } = &input;
+            let desired = DesiredPod { pod, removed: *removed, lacks_volumes: *lacks_volumes };
+            let plan = plan(desired, &self.observed, now);
             let mut again = false;
             for action in plan.actions {
                 again |= self.act(action, now).await;
@@ -201,17 +201,17 @@ impl Actor {
             }
             let retry_ms = [self.resize_retry_ms, self.replace_ms].into_iter().filter(|at_ms| *at_ms > now);
             let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).fold(self.renew_ms, u64::min);
-            let waits_for_room = self.observed.resize.pending.is_some();
+            let resize_is_pending = self.observed.resize.pending.is_some();
             tokio::select! {
                 changed = self.input.changed() => match changed {
                     Ok(()) => self.take_input(),
-                    // The agent ends; the pod goes on without it.
+                    // The agent is stopping. The pod continues to run.
                     Err(_) => return,
                 },
                 Some(event) = self.events.recv() => self.handle(event).await,
                 () = changed(&mut self.states) => {}
-                () = self.share.freed(), if waits_for_room => {}
-                Ok(()) = self.strain.changed() => self.make_way().await,
+                () = self.allocation.freed(), if resize_is_pending => {}
+                Ok(()) = self.pressure_state.changed() => self.handle_disruption().await,
                 () = sleep_until(wake_ms), if wake_ms < u64::MAX => {
                     if self.renew_ms <= now_ms() {
                         self.refresh(false);
@@ -233,9 +233,9 @@ impl Actor {
             self.replace_ms = now_ms() + REPLACE_AFTER_MS;
         }
         self.current = next;
-        recall(&self.current.pod, &mut self.observed, now_ms());
+        recover_from_status(&self.current.pod, &mut self.observed, now_ms());
         if objects_changed {
-            // What was missing may be there now.
+            // A missing object may exist now.
             for seen in self.observed.containers.values_mut() {
                 if let Stage::Waiting { reason, retry_ms, .. } = &mut seen.stage
                     && reason == "CreateContainerConfigError"
@@ -260,11 +260,11 @@ impl Actor {
     }
 
     /// The pod with the resources that the node has granted, which differ from its spec while a resize is pending.
-    fn pod_as_given(&self) -> Arc<Pod> {
-        if is_given(self.pod(), &self.observed.given) {
+    fn allocated_pod(&self) -> Arc<Pod> {
+        if is_allocated(self.pod(), &self.observed.given) {
             self.pod().clone()
         } else {
-            Arc::new(as_given(self.pod(), &self.observed.given))
+            Arc::new(with_allocated(self.pod(), &self.observed.given))
         }
     }
 
@@ -280,7 +280,7 @@ impl Actor {
         found.or_else(|| ephemeral::find(spec, name).map(ephemeral::container))
     }
 
-    /// The instance whose processes a container is to see beside its own; empty for none.
+    /// The container instance whose PID namespace an ephemeral container joins, or empty for none.
     fn processes_of(&self, name: &str) -> Result<String, String> {
         let Some(target) = self.pod().spec.as_ref().and_then(|spec| ephemeral::target(spec, name)) else {
             return Ok(String::new());
@@ -295,27 +295,27 @@ impl Actor {
         self.observed.containers.entry(name.to_owned()).or_default()
     }
 
-    fn ip(&self) -> Option<Addresses> {
+    fn ip(&self) -> Option<PodIps> {
         self.observed.ip.clone()
     }
 
-    fn set_made(&mut self, made: RuntimePod) {
-        self.states = Some(made.watch());
-        self.storage = Limits::of(self.pod()).filter(|_| !is_static(self.pod())).map(|limits| {
-            let (made, paths, sender) = (made.clone(), self.paths.clone(), self.sender.clone());
+    fn set_sandbox(&mut self, sandbox: RuntimePod) {
+        self.states = Some(sandbox.watch());
+        self.storage = StorageLimits::of(self.pod()).filter(|_| !is_static(self.pod())).map(|limits| {
+            let (sandbox, paths, sender) = (sandbox.clone(), self.paths.clone(), self.sender.clone());
             AbortOnDropHandle::new(tokio::spawn(async move {
-                let why = limits.wait_until_passed(made, paths).await;
-                let _ = sender.send(Event::Evicted(why)).await;
+                let restart_reason = limits.wait_until_exceeded(sandbox, paths).await;
+                let _ = sender.send(Event::Evicted(restart_reason)).await;
             }))
         });
-        self.made = Some(made);
+        self.sandbox = Some(sandbox);
     }
 
     async fn event(&self, container: Option<&str>, warning: bool, reason: &str, message: String) {
         self.ctx.event(self.pod(), container, warning, reason, message).await;
     }
 
-    /// Begins an action. True when the plan must be made again at once.
+    /// Starts an action. Returns true if the pod must be replanned immediately.
     async fn act(&mut self, action: Action, now: u64) -> bool {
         match action {
             Action::CreateSandbox => self.create_sandbox(),
@@ -360,28 +360,28 @@ impl Actor {
     fn create_sandbox(&mut self) {
         self.observed.sandbox = Sandbox::Creating;
         let (ctx, pod, paths, sender) =
-            (self.ctx.clone(), self.pod_as_given(), self.paths.clone(), self.sender.clone());
-        let keeper = lease::request(&pod).map(|_| ctx.keeper(&pod));
+            (self.ctx.clone(), self.allocated_pod(), self.paths.clone(), self.sender.clone());
+        let lease_holder = lease::request(&pod).map(|_| ctx.lease_holder(&pod));
         tokio::spawn(async move {
-            if let Some(keeper) = keeper
-                && !keeper.may_mount().await
+            if let Some(lease_holder) = lease_holder
+                && !lease_holder.may_mount().await
             {
-                let why = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
-                return drop(sender.send(Event::Sandbox(Err(("Fenced", why)))).await);
+                let restart_reason = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
+                return drop(sender.send(Event::Sandbox(Err(("Fenced", restart_reason)))).await);
             }
             let work = prepare::sandbox(&ctx, &pod, &paths);
-            let result = caught("sandbox", &identity(&pod).uid, work).await;
+            let result = catch_panic("sandbox", &identity(&pod).uid, work).await;
             let result = match result {
                 Ok(result) => result,
-                Err(why) => {
+                Err(restart_reason) => {
                     prepare::clear(&ctx, &pod).await;
-                    Err(("FailedCreatePodSandBox", why))
+                    Err(("FailedCreatePodSandBox", restart_reason))
                 }
             };
-            if let Err(mpsc::error::SendError(Event::Sandbox(Ok((made, _))))) =
+            if let Err(mpsc::error::SendError(Event::Sandbox(Ok((sandbox, _))))) =
                 sender.send(Event::Sandbox(result)).await
             {
-                drop(made);
+                drop(sandbox);
             }
         });
     }
@@ -391,17 +391,22 @@ impl Actor {
         self.live.values().for_each(|live| live.cancel.cancel());
         self.live.clear();
         (self.states, self.fencing, self.storage) = (None, Default::default(), None);
-        // Nobody reads the volumes of a pod that is over, and it may have filled the disk.
+        // A terminal pod's volumes are no longer read and may have filled the disk.
         let unused = self.observed.end.is_some().then(|| self.paths.volumes());
-        let (ctx, pod, made, sender) = (self.ctx.clone(), self.pod().clone(), self.made.take(), self.sender.clone());
+        let (ctx, pod, sandbox, sender) =
+            (self.ctx.clone(), self.pod().clone(), self.sandbox.take(), self.sender.clone());
         tokio::spawn(async move {
             let down = async || {
-                let work = prepare::tear_down(&ctx, &pod, made.clone());
-                caught("tear down", &identity(&pod).uid, work).await.flatten()
+                let work = prepare::tear_down(&ctx, &pod, sandbox.clone());
+                catch_panic("tear down", &identity(&pod).uid, work).await.flatten()
             };
-            while let Err(why) = down().await {
+            while let Err(restart_reason) = down().await {
                 let id = identity(&pod);
-                tracing::warn!(namespace = id.namespace, pod = id.name, "cannot tear the pod down, retrying: {why}");
+                tracing::warn!(
+                    namespace = id.namespace,
+                    pod = id.name,
+                    "cannot tear the pod down, retrying: {restart_reason}"
+                );
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
             if let Some(dir) = unused {
@@ -422,11 +427,11 @@ impl Actor {
         self.event(Some(name), true, "Failed", "Error: ImagePullBackOff".into()).await;
     }
 
-    /// Writes files: the first time, or again because objects changed or tokens age.
+    /// Writes the pod's files, initially or after an object change or for token renewal.
     fn refresh(&mut self, first: bool) {
-        // Whoever cannot write now is not woken for it again: the next files that are written set a new time.
+        // Clear the timer in case the write is skipped. The next successful write sets it again.
         self.renew_ms = u64::MAX;
-        let Some(made) = self.made.clone() else { return };
+        let Some(sandbox) = self.sandbox.clone() else { return };
         self.refresh_again = self.refreshing;
         if self.refreshing || (!first && self.observed.volumes != Volumes::Ready) {
             return;
@@ -435,31 +440,37 @@ impl Actor {
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
         tokio::spawn(async move {
-            let work = prepare::files(&ctx, &pod, &made, ip.as_ref(), &paths, first);
-            let result = caught("files", &identity(&pod).uid, work).await.flatten();
+            let work = prepare::files(&ctx, &pod, &sandbox, ip.as_ref(), &paths, first);
+            let result = catch_panic("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
         });
     }
 
-    /// Tells the network once more of a pod that it may have forgotten.
-    fn rewire(&self) {
-        let (Some(made), Some(_)) = (self.made.clone(), self.observed.ip.as_ref()) else { return };
+    /// Reattaches the pod to the network after an agent restart.
+    fn reattach(&self) {
+        let (Some(sandbox), Some(_)) = (self.sandbox.clone(), self.observed.ip.as_ref()) else { return };
         let (ctx, pod) = (self.ctx.clone(), self.pod().clone());
         tokio::spawn(async move {
-            if let Err(why) = prepare::attach(&ctx, &pod, &made).await {
-                ctx.event(&pod, None, true, "NetworkNotReady", format!("attach the pod to the network again: {why}"))
-                    .await;
+            if let Err(restart_reason) = prepare::attach(&ctx, &pod, &sandbox).await {
+                ctx.event(
+                    &pod,
+                    None,
+                    true,
+                    "NetworkNotReady",
+                    format!("reattach the pod to the network: {restart_reason}"),
+                )
+                .await;
             }
         });
     }
 
     fn start(&mut self, name: &str, now: u64) {
-        let (Some(mut container), Some(made)) = (self.container(name), self.made.clone()) else { return };
+        let (Some(mut container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
         let given = self.observed.given.get(name).cloned();
-        let whole = self.observed.given.get(POD).cloned();
-        container.resources = given.as_ref().map(|own| with_pod_limits(own, whole.as_ref()));
+        let pod_level = self.observed.given.get(POD).cloned();
+        container.resources = given.as_ref().map(|own| with_pod_limits(own, pod_level.as_ref()));
         let seen = self.seen(name);
-        (seen.resources, seen.inherited) = (given, whole);
+        (seen.resources, seen.inherited) = (given, pod_level);
         let replaced = std::mem::take(&mut seen.replaced);
         if let Stage::Exited(exit) = &seen.stage {
             seen.last = Some(exit.clone());
@@ -472,16 +483,16 @@ impl Actor {
         seen.stage = Stage::Starting;
         seen.image = container.image.clone().unwrap_or_default();
         let attempt = seen.attempt;
-        // On record before it can be so: the next agent would start it again.
+        // Persist first, or a restarted agent would start the container twice.
         self.save(self.reported.clone());
         let processes_of = self.processes_of(name);
         self.stopping_since_ms = None;
-        let live = Live::default();
-        let starter = Starter {
+        let live = ContainerTasks::default();
+        let starter = ContainerStarter {
             ctx: self.ctx.clone(),
-            pod: self.pod_as_given(),
+            pod: self.allocated_pod(),
             paths: self.paths.clone(),
-            made,
+            sandbox,
             ip: self.observed.ip.clone(),
             processes_of,
             cancel: live.cancel.clone(),
@@ -490,39 +501,39 @@ impl Actor {
         let (name, sender) = (name.to_owned(), self.sender.clone());
         tokio::spawn(async move {
             let work = starter.start(&container, attempt);
-            let result = caught("start", &identity(&starter.pod).uid, work).await;
-            let result = result.unwrap_or_else(|why| Err(StartError::Config(why)));
+            let result = catch_panic("start", &identity(&starter.pod).uid, work).await;
+            let result = result.unwrap_or_else(|restart_reason| Err(StartError::Config(restart_reason)));
             let _ = sender.send(Event::Started { name, attempt, result }).await;
         });
     }
 
-    /// A pod has one grace period: sidecars, which end one after the other, get what is left of it.
+    /// The remaining grace period. A pod has only one, so sidecars, which stop in sequence, get the remainder.
     fn grace_left(&mut self, name: &str, grace_seconds: u64, now: u64) -> u64 {
         if grace_seconds == 0 || self.live.get(name).is_some_and(|live| live.kill.is_some()) {
             return grace_seconds;
         }
         let passed = now.saturating_sub(*self.stopping_since_ms.get_or_insert(now)) / 1000;
-        grace_seconds.saturating_sub(passed).max(LEAST_AFTER_HOOK.as_secs().min(grace_seconds))
+        grace_seconds.saturating_sub(passed).max(MIN_GRACE_AFTER_HOOK.as_secs().min(grace_seconds))
     }
 
-    /// Begins to stop a container, or hurries a stop that is under way. `why`: when it will be started again.
-    async fn kill(&mut self, name: &str, grace_seconds: u64, why: Option<String>) {
+    /// Starts stopping a container, or shortens a stop in progress. `restart_reason` is set if it will be restarted.
+    async fn kill(&mut self, name: &str, grace_seconds: u64, restart_reason: Option<String>) {
         let Some(container) = self.container(name) else { return };
         let live = self.live.entry(name.to_owned()).or_default();
         live.cancel.cancel();
         let deadline_ms = now_ms().saturating_add(grace_seconds.saturating_mul(1000));
-        let Some(made) = self.made.clone() else { return };
+        let Some(sandbox) = self.sandbox.clone() else { return };
         if !matches!(self.observed.containers.get(name).map(|seen| &seen.stage), Some(Stage::Running { .. })) {
             return;
         }
-        let hurried = match &live.kill {
+        let is_shortened = match &live.kill {
             Some((_, before_ms)) if *before_ms <= deadline_ms => return,
             Some(_) => true,
             None => false,
         };
-        live.probes = live.probes.take().filter(|_| container.readiness_probe.is_some() && why.is_none());
-        if !hurried {
-            let message = why.unwrap_or_else(|| format!("Stopping container {name}"));
+        live.probes = live.probes.take().filter(|_| container.readiness_probe.is_some() && restart_reason.is_none());
+        if !is_shortened {
+            let message = restart_reason.unwrap_or_else(|| format!("Stopping container {name}"));
             self.event(Some(name), false, "Killing", message).await;
         }
         let image = self.ctx.deps.runtime.images().resolve(container.image.as_deref().unwrap_or_default());
@@ -531,13 +542,13 @@ impl Actor {
         if let Stage::Running { killing, .. } = &mut self.seen(name).stage {
             *killing = true;
         }
-        let killer = Killer {
+        let killer = ContainerStop {
             ctx: self.ctx.clone(),
             pod: self.pod().clone(),
-            target: target(&self.ctx, &made, name, attempt, self.observed.ip.as_ref()),
+            target: target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref()),
             container,
             grace: Duration::from_secs(grace_seconds),
-            hook: !hurried,
+            hook: !is_shortened,
             signal,
         };
         let task = AbortOnDropHandle::new(tokio::spawn(killer.kill()));
@@ -545,16 +556,16 @@ impl Actor {
     }
 
     fn start_probes(&mut self, name: &str, age: Duration) {
-        let (Some(container), Some(made)) = (self.container(name), self.made.clone()) else { return };
+        let (Some(container), Some(sandbox)) = (self.container(name), self.sandbox.clone()) else { return };
         let seen = self.seen(name);
         let (attempt, restored) = (seen.attempt, (seen.started, seen.ready));
-        let target = target(&self.ctx, &made, name, attempt, self.observed.ip.as_ref());
-        let (sender, mut news) = mpsc::channel(4);
+        let target = target(&self.ctx, &sandbox, name, attempt, self.observed.ip.as_ref());
+        let (sender, mut update) = mpsc::channel(4);
         let (events, owner) = (self.sender.clone(), name.to_owned());
         let task = tokio::spawn(async move {
             let forward = async {
-                while let Some(news) = news.recv().await {
-                    let event = Event::Probe { name: owner.clone(), attempt, news };
+                while let Some(update) = update.recv().await {
+                    let event = Event::Probe { name: owner.clone(), attempt, update };
                     if events.send(event).await.is_err() {
                         return;
                     }
@@ -566,7 +577,7 @@ impl Actor {
     }
 }
 
-/// Wakes when the runtime has news; never without a sandbox.
+/// Waits for a runtime state change. Never completes without a sandbox.
 async fn changed(states: &mut Option<watch::Receiver<RuntimeState>>) {
     match states {
         Some(receiver) => {

@@ -1,31 +1,31 @@
-//! What happened to a pod, folded into what is known of it: exits, results of tasks, words of probes.
+//! Applies container exits, subtask results and probe results to a pod's observed state.
 
 use std::time::Duration;
 
 use skiff_runtime::Phase;
 
-use super::{Actor, CONFIG_RETRY_MS, Event, SETUP_FIRST_MS, SETUP_LONGEST_MS};
+use super::{CONFIG_RETRY_MS, Event, PodActor, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
-use crate::life::addresses::Addresses;
+use crate::life::addresses::PodIps;
 use crate::life::backoff::Backoff;
 use crate::life::observed::{Exit, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
-use crate::pressure::excess::tell_of_forks;
-use crate::probes::probe::{Kind, News};
+use crate::pressure::limit_events::report_pid_limit;
+use crate::probes::probe::{ProbeKind, ProbeUpdate};
 use crate::spec::resources::containers;
 use crate::spec::translate::identity;
 use crate::steps::start::{StartError, Started};
-use crate::streams::logs::last_words;
+use crate::streams::logs::termination_message;
 
-/// Termination messages of all containers of a pod together, as with a kubelet.
+/// Limit on the combined termination messages of a pod's containers, as in the kubelet.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;
 
-impl Actor {
-    /// Folds the runtime's state into what is known: exits, and the loss of the whole sandbox.
+impl PodActor {
+    /// Applies the runtime's state: container exits and sandbox loss.
     pub(super) async fn observe(&mut self) {
-        let Some(made) = self.made.clone() else { return self.end_without_sandbox().await };
-        let state = made.state();
+        let Some(sandbox) = self.sandbox.clone() else { return self.mark_exited_without_sandbox().await };
+        let state = sandbox.state();
         let running: Vec<(String, u32)> = self
             .observed
             .containers
@@ -48,7 +48,7 @@ impl Actor {
                     id: id.clone(),
                     code: 137,
                     reason: "ContainerStatusUnknown".into(),
-                    message: "The container ended together with the pod's helper process".into(),
+                    message: "The container exited together with the pod's helper process".into(),
                     started_ms: now_ms(),
                     finished_ms: now_ms(),
                     ..Exit::default()
@@ -56,18 +56,18 @@ impl Actor {
             };
             if let Some(exit) = exit {
                 if exit.reason == "OOMKilled" {
-                    let why = format!("Container {name} was killed for want of memory");
-                    self.event(Some(&name), true, "OOMKilled", why).await;
+                    let cause = format!("Container {name} was killed because it ran out of memory");
+                    self.event(Some(&name), true, "OOMKilled", cause).await;
                 }
-                if exit.code != 0 && made.refused_forks(&id) > 0 {
-                    tell_of_forks(&self.ctx, self.pod()).await;
+                if exit.code != 0 && sandbox.denied_forks(&id) > 0 {
+                    report_pid_limit(&self.ctx, self.pod()).await;
                 }
                 self.ended(&name, exit).await;
                 if !state.gone {
-                    // Its exit code is on record before the helper forgets it.
+                    // Persist the exit code before the helper discards it.
                     self.save(self.reported.clone());
-                    let made = made.clone();
-                    tokio::spawn(async move { made.remove_container(&id).await });
+                    let sandbox = sandbox.clone();
+                    tokio::spawn(async move { sandbox.remove_container(&id).await });
                 }
             }
         }
@@ -79,9 +79,9 @@ impl Actor {
         self.observe_lease(&state).await;
     }
 
-    /// Containers that the record lists as running have ended if the sandbox is gone, as after a power cut.
-    /// A deleted pod gets no new sandbox that could show it, and would wait for their exit forever.
-    async fn end_without_sandbox(&mut self) {
+    /// Marks recorded containers as exited if the sandbox is gone, as after a power failure. A deleted pod gets no new
+    /// sandbox and would otherwise wait for their exit forever.
+    async fn mark_exited_without_sandbox(&mut self) {
         let running = self.observed.containers.iter().filter(|(_, seen)| matches!(seen.stage, Stage::Running { .. }));
         for (name, seen) in running.map(|(name, seen)| (name.clone(), seen.clone())).collect::<Vec<_>>() {
             let Stage::Running { started_ms, .. } = seen.stage else { continue };
@@ -89,7 +89,7 @@ impl Actor {
                 id: container_id(&name, seen.attempt),
                 code: 137,
                 reason: "ContainerStatusUnknown".into(),
-                message: "The container ended together with the pod's helper process".into(),
+                message: "The container exited together with the pod's helper process".into(),
                 started_ms,
                 finished_ms: now_ms(),
                 ..Exit::default()
@@ -98,19 +98,19 @@ impl Actor {
         }
     }
 
-    /// Removes the instances whose end an earlier agent has noted as its last deed.
-    pub(super) fn forget_ended(&self) {
-        let Some(made) = &self.made else { return };
+    /// Removes instances whose exit a previous agent recorded just before it stopped.
+    pub(super) fn remove_exited(&self) {
+        let Some(sandbox) = &self.sandbox else { return };
         let exits = self.observed.containers.values().flat_map(|seen| seen.exit().into_iter().chain(&seen.last));
         for exit in exits {
-            let (made, id) = (made.clone(), exit.id.clone());
-            tokio::spawn(async move { made.remove_container(&id).await });
+            let (sandbox, id) = (sandbox.clone(), exit.id.clone());
+            tokio::spawn(async move { sandbox.remove_container(&id).await });
         }
     }
 
-    pub(super) fn give_devices_back(&self) {
+    pub(super) fn release_devices(&self) {
         let uid = identity(self.pod()).uid;
-        self.ctx.deps.devices.take_back(|pod| pod == uid);
+        self.ctx.deps.devices.release(|pod| pod == uid);
     }
 
     fn exit_of(&self, name: &str, attempt: u32, ended: &skiff_runtime::ContainerState) -> Exit {
@@ -123,7 +123,7 @@ impl Actor {
             .container(name)
             .is_some_and(|c| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
         let log = (fallback && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
-        let mut message = last_words(&self.paths.termination(name, attempt), log.as_deref());
+        let mut message = termination_message(&self.paths.termination(name, attempt), log.as_deref());
         message.truncate(message.floor_char_boundary(MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1)));
         Exit {
             id: ended.id.clone(),
@@ -155,10 +155,10 @@ impl Actor {
     pub(super) async fn handle(&mut self, event: Event) {
         let now = now_ms();
         match event {
-            Event::Sandbox(Ok((made, ip))) => {
-                self.set_made(made);
+            Event::Sandbox(Ok((sandbox, ip))) => {
+                self.set_sandbox(sandbox);
                 self.sandbox_backoff = Backoff::default();
-                let ip = ip.map(Addresses);
+                let ip = ip.map(PodIps);
                 self.observed.sandbox = Sandbox::Ready { ip: ip.clone() };
                 let host = self.ctx.host_ips();
                 self.observed.ip = ip;
@@ -173,22 +173,22 @@ impl Actor {
             Event::TornDown => self.torn_down(),
             Event::Files { first, result } => self.files_written(first, result, now).await,
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,
-            Event::Probe { name, attempt, news } => self.probed(&name, attempt, news).await,
-            Event::Leased(request) => self.leased(request),
+            Event::Probe { name, attempt, update } => self.on_probe(&name, attempt, update).await,
+            Event::Leased(request) => self.on_lease_confirmed(request),
             Event::Evicted(message) => drop(self.fail(EVICTED, message).await),
         }
     }
 
-    /// Nothing of the sandbox is left. If the pod goes on, everything that ran in it starts over.
+    /// Handles a completed teardown. If the pod is still active, all its containers start again.
     fn torn_down(&mut self) {
         self.observed.sandbox = Sandbox::None;
         self.observed.volumes = Volumes::None;
-        self.refreshing_in_vain = self.refreshing;
+        self.refresh_is_stale = self.refreshing;
         self.renew_ms = u64::MAX;
         self.observed.ip = None;
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
-            self.share.give_back();
-            self.give_devices_back();
+            self.allocation.release();
+            self.release_devices();
             return;
         }
         self.start_over(now_ms());
@@ -202,11 +202,11 @@ impl Actor {
 
     async fn files_written(&mut self, first: bool, result: Result<u64, String>, now: u64) {
         self.refreshing = false;
-        let in_vain = std::mem::take(&mut self.refreshing_in_vain);
+        let is_stale = std::mem::take(&mut self.refresh_is_stale);
         match result {
-            // The sandbox went meanwhile, and the files with it. Another may have waited for its own.
-            _ if in_vain => self.observed.volumes = Volumes::None,
-            _ if self.made.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
+            // The sandbox and its files were removed meanwhile. A new sandbox may be waiting for its own.
+            _ if is_stale => self.observed.volumes = Volumes::None,
+            _ if self.sandbox.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
             Ok(renew_ms) => {
                 self.renew_ms = if self.refresh_again { now } else { renew_ms };
                 self.files_backoff = Backoff::default();
@@ -214,13 +214,13 @@ impl Actor {
                     self.observed.volumes = Volumes::Ready;
                 }
             }
-            Err(why) => {
-                self.event(None, true, "FailedMount", why.clone()).await;
+            Err(cause) => {
+                self.event(None, true, "FailedMount", cause.clone()).await;
                 self.files_backoff.attempt_within(now, SETUP_FIRST_MS, SETUP_LONGEST_MS);
                 let retry_ms = now + self.files_backoff.wait_ms;
                 self.renew_ms = if first { u64::MAX } else { retry_ms };
                 if first {
-                    self.observed.volumes = Volumes::Failed { message: why, retry_ms };
+                    self.observed.volumes = Volumes::Failed { message: cause, retry_ms };
                 }
             }
         }
@@ -243,10 +243,10 @@ impl Actor {
                 seen.image_backoff = Default::default();
                 seen.stage = Stage::Running { started_ms: now, killing: false };
                 self.start_probes(name, Duration::ZERO);
-                if let Some(why) = started.hook_failure {
+                if let Some(cause) = started.hook_failure {
                     let grace =
                         self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-                    let message = format!("FailedPostStartHook: {why}");
+                    let message = format!("FailedPostStartHook: {cause}");
                     self.kill(name, grace.max(0) as u64, Some(message)).await;
                 }
             }
@@ -280,26 +280,26 @@ impl Actor {
         }
     }
 
-    async fn probed(&mut self, name: &str, attempt: u32, news: News) {
-        let is_frozen = self.made.as_ref().is_some_and(|made| made.state().is_frozen());
+    async fn on_probe(&mut self, name: &str, attempt: u32, update: ProbeUpdate) {
+        let is_frozen = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.state().is_frozen());
         let seen = self.seen(name);
         if is_frozen || seen.attempt != attempt || !matches!(seen.stage, Stage::Running { .. }) {
             return;
         }
-        match news {
-            News::Started => seen.started = true,
-            News::Ready(ready) => seen.ready = ready,
-            News::Failed(kind, why) => {
-                let message = format!("{} probe failed: {why}", kind.word());
+        match update {
+            ProbeUpdate::Started => seen.started = true,
+            ProbeUpdate::Ready(ready) => seen.ready = ready,
+            ProbeUpdate::Failed(kind, cause) => {
+                let message = format!("{} probe failed: {cause}", kind.label());
                 self.event(Some(name), true, "Unhealthy", message).await;
             }
-            News::Warning(kind, why) => {
-                self.event(Some(name), true, "ProbeWarning", format!("{} probe warning: {why}", kind.word())).await;
+            ProbeUpdate::Warning(kind, cause) => {
+                self.event(Some(name), true, "ProbeWarning", format!("{} probe warning: {cause}", kind.label())).await;
             }
-            News::Dead(kind, grace) => {
+            ProbeUpdate::RestartRequired(kind, grace) => {
                 let own = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
                 let grace = grace.unwrap_or_else(|| own.unwrap_or(30).max(0) as u64);
-                let word = if kind == Kind::Startup { "startup" } else { "liveness" };
+                let word = if kind == ProbeKind::Startup { "startup" } else { "liveness" };
                 let message = format!("Container {name} failed {word} probe, will be restarted");
                 self.kill(name, grace, Some(message)).await;
             }

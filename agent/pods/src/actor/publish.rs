@@ -1,40 +1,40 @@
-//! What others learn of a pod: its status, its record, its streams, and in the end that it is gone.
+//! Publishes a pod's status, on-disk record and stream endpoints, and reports its removal.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
-use super::Actor;
+use super::PodActor;
 use crate::desired::Report;
 use crate::life::observed::{Sandbox, Stage, container_id};
-use crate::life::record::Record;
+use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
 use crate::life::status::status;
 use crate::spec::ephemeral;
 use crate::spec::translate::identity;
-use crate::streams::visible::{VisibleContainer, VisiblePod};
+use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
 
-impl Actor {
-    /// Shows, saves and reports what changed.
+impl PodActor {
+    /// Publishes, saves and reports any changes.
     pub(super) async fn publish(&mut self, now: u64) {
         if self.observed.cleaned {
             return;
         }
         self.show();
-        if self.quiet {
+        if self.skip_status {
             return;
         }
         let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
         let status = status(self.pod(), &self.observed, &situation, &self.reported, now);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            // The scheduler may hand out its resources as soon as it sees this status.
+            // The scheduler may reassign its resources as soon as it sees this status.
             self.occupant.release();
         }
         let changed = status != self.reported;
         if changed || self.saved.as_ref() != Some(&self.observed) {
             self.save(status.clone());
         }
-        // An agent that came back tells every status once: somebody may have spoken for the pod meanwhile.
-        if changed || !self.told {
-            self.told = true;
+        // A restarted agent reports every status once, because the control plane may have changed it meanwhile.
+        if changed || !self.has_reported {
+            self.has_reported = true;
             let id = identity(self.pod());
             self.reported = status.clone();
             let report =
@@ -44,9 +44,9 @@ impl Actor {
     }
 
     pub(super) fn save(&mut self, status: PodStatus) {
-        let record = Record { pod: Pod::clone(self.pod()), observed: self.observed.clone(), status };
+        let record = PodRecord { pod: Pod::clone(self.pod()), observed: self.observed.clone(), status };
         if let Err(error) = record.save(&self.paths.dir) {
-            tracing::error!(dir = %self.paths.dir.display(), "save a pod's record: {error}");
+            tracing::error!(dir = %self.paths.dir.display(), "failed to save pod record: {error}");
         }
         self.saved = Some(record.observed);
     }
@@ -62,28 +62,28 @@ impl Actor {
                 _ => None,
             };
             let running = started_ms.is_some();
-            let began = running || matches!(seen.stage, Stage::Exited(_));
-            let newest = if began { Some(seen.attempt) } else { seen.attempt.checked_sub(1) };
+            let has_started = running || matches!(seen.stage, Stage::Exited(_));
+            let newest = if has_started { Some(seen.attempt) } else { seen.attempt.checked_sub(1) };
             let log = |attempt: Option<u32>| attempt.map(|attempt| self.paths.log(&container.name, attempt));
             let again = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
                 && self.observed.end.is_none();
-            VisibleContainer {
+            ContainerSnapshot {
                 running: running.then(|| container_id(&container.name, seen.attempt)),
                 started_ms,
                 log: log(newest),
                 previous: log(newest.and_then(|newest| newest.checked_sub(1))),
                 tty: container.tty.unwrap_or(false),
                 stdin_once: container.stdin_once.unwrap_or(false),
-                lives: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
+                is_live: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };
-        let visible = VisiblePod {
+        let visible = PodSnapshot {
             object: self.pod().clone(),
             start_ms: self.observed.start_ms,
             uid: identity(self.pod()).uid,
             paths: self.paths.clone(),
-            made: self.made.clone(),
-            is_over: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
+            sandbox: self.sandbox.clone(),
+            is_terminating: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,
             own_network: spec.host_network != Some(true),
             containers: lasting.chain(once).map(|container| (container.name.clone(), show(&container))).collect(),
@@ -91,17 +91,17 @@ impl Actor {
         self.directory.set(&self.key(), visible);
     }
 
-    /// Removes the last traces and says so.
+    /// Removes the pod's remaining files and reports it as gone.
     pub(super) async fn clean(&mut self) {
         let id = identity(self.pod());
         self.directory.remove(&self.key(), &id.uid);
-        self.give_devices_back();
+        self.release_devices();
         let dirs = [self.paths.dir.clone(), self.paths.logs.clone()];
         let removed = tokio::task::spawn_blocking(move || {
             for dir in &dirs {
                 match std::fs::remove_dir_all(dir) {
                     Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        tracing::error!(dir = %dir.display(), "remove a pod's files: {error}");
+                        tracing::error!(dir = %dir.display(), "failed to remove pod files: {error}");
                     }
                     _ => {}
                 }

@@ -1,101 +1,107 @@
-//! Resize in place: what a pod's object asks for now is given where it is free, and brought into force without a restart where the container lets it.
+//! In-place pod resize: allocates the requested resources if they are free, and applies them without a restart where
+//! the resize policy allows.
 
 use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
 
-use super::Actor;
+use super::PodActor;
 use crate::life::allocation::Requests;
 use crate::life::fit::Footprint;
 use crate::life::observed::{Resize, Stage, container_id};
 use crate::life::plan::grace_seconds;
-use crate::life::resize::{POD, as_given, is_given, message, wanted, wants_restart};
+use crate::life::resize::{POD, is_allocated, message, needs_restart, requested_resources, with_allocated};
 use crate::spec::resources::{kernel_resources, pod_level, pod_resources, with_pod_limits};
 
-/// Until limits that could not be put in force are tried again.
+/// Retry delay after a failed resize.
 const RETRY_MS: u64 = 10_000;
 
-impl Actor {
-    /// Notes what the pod has when this agent takes it up: what its object asks for, unless an earlier agent gave it something else.
-    pub(super) fn take_stock(&mut self) {
+impl PodActor {
+    /// Registers the pod's allocation at startup: its spec, unless an earlier agent recorded a different one.
+    pub(super) fn init_allocation(&mut self) {
         if self.observed.end.is_some() {
             return;
         }
         if self.observed.given.is_empty() {
-            self.observed.given = wanted(self.pod());
+            self.observed.given = requested_resources(self.pod());
         }
         if self.observed.in_force.is_empty() {
             // Records of earlier releases have no pod-level resources.
-            self.observed.given.extend(pod_level(&self.current.pod).map(|whole| (POD.to_owned(), whole.clone())));
+            self.observed.given.extend(
+                pod_level(&self.current.pod).map(|pod_resources_spec| (POD.to_owned(), pod_resources_spec.clone())),
+            );
             self.observed.in_force = self.observed.given.clone();
         }
         for (name, seen) in &mut self.observed.containers {
-            // An earlier agent that did not note it knew no resize.
+            // An earlier agent that did not record this did not support resize.
             if seen.resources.is_none() {
                 seen.resources = self.observed.given.get(name).cloned();
             }
         }
-        let pod = as_given(self.pod(), &self.observed.given);
-        self.share.set(Requests::of(&pod));
+        let pod = with_allocated(self.pod(), &self.observed.given);
+        self.allocation.set(Requests::of(&pod));
         self.occupant.set(Footprint::of(&pod));
-        if let Some(Err(error)) = self.made.as_ref().map(|made| made.weigh(pod_resources(&pod).cpu_shares)) {
-            tracing::warn!("count a pod in its class of service: {error}");
+        if let Some(Err(error)) =
+            self.sandbox.as_ref().map(|sandbox| sandbox.set_cpu_shares(pod_resources(&pod).cpu_shares))
+        {
+            tracing::warn!("failed to add the pod's CPU weight to its QoS class: {error}");
         }
     }
 
-    /// Brings what is in force nearer to what the object asks for.
+    /// Advances a resize toward the pod's spec.
     pub(super) async fn resize(&mut self, now: u64) {
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
             self.observed.resize = Resize::default();
             return;
         }
-        if is_given(self.pod(), &self.observed.given) {
+        if is_allocated(self.pod(), &self.observed.given) {
             self.observed.resize.pending = None;
         } else {
-            self.ask().await;
+            self.request_allocation().await;
         }
         if self.observed.resize.progress.is_some() && self.resize_retry_ms <= now {
-            match self.enforce().await.and_then(|()| self.settle()) {
+            match self.enforce().await.and_then(|()| self.finish_resize()) {
                 Ok(true) => {
                     self.observed.resize.progress = None;
-                    let pod = as_given(self.pod(), &self.observed.given);
+                    let pod = with_allocated(self.pod(), &self.observed.given);
                     self.event(None, false, "ResizeCompleted", message(&pod, "Pod resize completed", "")).await;
                 }
                 Ok(false) => {}
-                Err(why) => {
+                Err(cause) => {
                     self.resize_retry_ms = now + RETRY_MS;
-                    if self.observed.resize.progress.as_ref() != Some(&why) {
-                        self.event(None, true, "ResizeError", message(self.pod(), "Pod resize error", &why)).await;
+                    if self.observed.resize.progress.as_ref() != Some(&cause) {
+                        self.event(None, true, "ResizeError", message(self.pod(), "Pod resize error", &cause)).await;
                     }
-                    self.observed.resize.progress = Some(why);
+                    self.observed.resize.progress = Some(cause);
                 }
             }
         }
     }
 
-    /// Asks the node for what the object asks for.
-    async fn ask(&mut self) {
+    /// Requests the spec's resources from the node.
+    async fn request_allocation(&mut self) {
         let requests = Requests::of(self.pod());
-        let refusal = self.share.change(requests, self.ctx.config.capacity).err();
-        match &refusal {
+        let rejection = self.allocation.change(requests, self.ctx.config.capacity).err();
+        match &rejection {
             None => {
-                self.observed.given = wanted(self.pod());
+                self.observed.given = requested_resources(self.pod());
                 self.occupant.set(Footprint::of(self.pod()));
                 self.observed.resize.progress = Some(String::new());
                 self.resize_retry_ms = 0;
                 self.event(None, false, "ResizeStarted", message(self.pod(), "Pod resize started", "")).await;
             }
-            Some(why) if refusal != self.observed.resize.pending => {
-                let text = message(self.pod(), &format!("Pod resize {}", why.reason), &why.message);
-                self.event(None, true, &format!("Resize{}", why.reason), text).await;
+            Some(cause) if rejection != self.observed.resize.pending => {
+                let text = message(self.pod(), &format!("Pod resize {}", cause.reason), &cause.message);
+                self.event(None, true, &format!("Resize{}", cause.reason), text).await;
             }
             Some(_) => {}
         }
-        self.observed.resize.pending = refusal;
+        self.observed.resize.pending = rejection;
     }
 
-    /// Puts what was given in force, container by container.
+    /// Applies the allocated resources to each container.
     async fn enforce(&mut self) -> Result<(), String> {
         self.widen_pod()?;
-        let (spec, whole) = (self.pod().spec.clone().unwrap_or_default(), self.observed.given.get(POD).cloned());
+        let (spec, pod_resources_spec) =
+            (self.pod().spec.clone().unwrap_or_default(), self.observed.given.get(POD).cloned());
         let mut result = Ok(());
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
             let own = self.observed.given.get(&container.name).cloned().unwrap_or_default();
@@ -104,49 +110,50 @@ impl Actor {
                 continue;
             }
             let has = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
-            let given = with_pod_limits(&own, whole.as_ref());
-            if wants_restart(container, &has, &given) {
+            let given = with_pod_limits(&own, pod_resources_spec.as_ref());
+            if needs_restart(container, &has, &given) {
                 seen.replaced = true;
-                let why = format!("Container {} resize requires restart", container.name);
-                self.kill(&container.name, grace_seconds(self.pod()), Some(why)).await;
+                let cause = format!("Container {} resize requires restart", container.name);
+                self.kill(&container.name, grace_seconds(self.pod()), Some(cause)).await;
                 continue;
             }
             let id = container_id(&container.name, seen.attempt);
             let limited = if has == given { Ok(()) } else { self.limit(&container.name, &id, &has, &given) };
             if limited.is_ok() {
                 let seen = self.seen(&container.name);
-                (seen.resources, seen.inherited) = (Some(own), whole.clone());
+                (seen.resources, seen.inherited) = (Some(own), pod_resources_spec.clone());
             }
             result = result.and(limited);
         }
         result
     }
 
-    /// Raises the pod's limits ahead of its containers': with cgroup v1, a child's CPU quota cannot exceed its parent's.
+    /// Raises the pod's limits ahead of its containers': with cgroup v1, a child's CPU quota cannot exceed its
+    /// parent's.
     fn widen_pod(&self) -> Result<(), String> {
-        let Some(made) = &self.made else { return Ok(()) };
+        let Some(sandbox) = &self.sandbox else { return Ok(()) };
         let [old, mut new] =
-            [&self.observed.in_force, &self.observed.given].map(|all| pod_resources(&as_given(self.pod(), all)));
+            [&self.observed.in_force, &self.observed.given].map(|all| pod_resources(&with_allocated(self.pod(), all)));
         // Zero is no limit.
         new.cpu_quota_us =
             if old.cpu_quota_us.min(new.cpu_quota_us) == 0 { 0 } else { old.cpu_quota_us.max(new.cpu_quota_us) };
         new.memory_bytes =
             if old.memory_bytes.min(new.memory_bytes) == 0 { 0 } else { old.memory_bytes.max(new.memory_bytes) };
-        made.resize(&new).map_err(|error| error.to_string())
+        sandbox.resize(&new).map_err(|error| error.to_string())
     }
 
-    /// Gives a running container other limits.
+    /// Updates a running container's limits.
     fn limit(&self, name: &str, id: &str, has: &Amounts, given: &Amounts) -> Result<(), String> {
-        let Some(made) = &self.made else { return Err("the pod has no sandbox".into()) };
+        let Some(sandbox) = &self.sandbox else { return Err("the pod has no sandbox".into()) };
         let (before, mut limits) = (kernel_resources(has), kernel_resources(given));
         limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(given, self.ctx.config.capacity);
-        let used = made.container_stats(id).memory_bytes;
+        let used = sandbox.container_stats(id).memory_bytes;
         check_decrease(&format!("container {name:?}"), before.memory_bytes, limits.memory_bytes, used)?;
-        made.resize_container(id, &limits).map_err(|error| error.to_string())
+        sandbox.resize_container(id, &limits).map_err(|error| error.to_string())
     }
 
-    /// Gives the pod its final limits once every running container has its own. True when the resize is complete.
-    fn settle(&mut self) -> Result<bool, String> {
+    /// Sets the pod's final limits once all running containers are resized. Returns true when the resize is complete.
+    fn finish_resize(&mut self) -> Result<bool, String> {
         let given = &self.observed.given;
         let done = self.observed.containers.iter().all(|(name, seen)| match &seen.stage {
             _ if !given.contains_key(name) => true,
@@ -159,10 +166,11 @@ impl Actor {
         if !done {
             return Ok(false);
         }
-        if let Some(made) = &self.made {
-            let [old, new] = [&self.observed.in_force, given].map(|all| pod_resources(&as_given(self.pod(), all)));
-            check_decrease("pod", old.memory_bytes, new.memory_bytes, made.stats().memory_bytes)?;
-            made.resize(&new).map_err(|error| error.to_string())?;
+        if let Some(sandbox) = &self.sandbox {
+            let [old, new] =
+                [&self.observed.in_force, given].map(|all| pod_resources(&with_allocated(self.pod(), all)));
+            check_decrease("pod", old.memory_bytes, new.memory_bytes, sandbox.stats().memory_bytes)?;
+            sandbox.resize(&new).map_err(|error| error.to_string())?;
         }
         self.observed.in_force = given.clone();
         Ok(true)

@@ -1,16 +1,16 @@
-//! State and events of a pod's actor, the task that drives one pod.
+//! State and event types of the per-pod worker task (`PodActor`).
 
 use crate::context::Context;
-use crate::life::allocation::Share;
+use crate::life::allocation::PodAllocation;
 use crate::life::backoff::Backoff;
 use crate::life::fit::Occupant;
-use crate::life::observed::Observed;
-use crate::pressure::conditions::Strain;
-use crate::probes::probe::News;
+use crate::life::observed::ObservedPod;
+use crate::pressure::conditions::PressureState;
+use crate::probes::probe::ProbeUpdate;
 use crate::spec::translate::PodPaths;
 use crate::steps::prepare;
 use crate::steps::start::{StartError, Started};
-use crate::streams::visible::Directory;
+use crate::streams::directory::PodDirectory;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use std::collections::BTreeMap;
@@ -20,20 +20,19 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The level as far as one pod is concerned.
+/// The desired state of one pod.
 #[derive(Debug, Clone, Default)]
-pub struct Input {
-    /// Its object.
+pub struct PodInput {
     pub pod: Arc<Pod>,
-    /// It is not on the list any more.
+    /// The pod is no longer in the desired state.
     pub removed: bool,
-    /// The volume of one of its claims is not there yet.
+    /// The volume of one of its PVCs is not known yet.
     pub lacks_volumes: bool,
-    /// Counts changes of the objects that it refers to.
+    /// Incremented when a referenced object changes.
     pub objects: u64,
 }
 
-/// What comes back from a pod's tasks.
+/// The result of a subtask.
 pub(super) enum Event {
     Sandbox(Result<(RuntimePod, Option<Vec<IpAddr>>), prepare::SandboxError>),
     TornDown,
@@ -49,72 +48,72 @@ pub(super) enum Event {
     Probe {
         name: String,
         attempt: u32,
-        news: News,
+        update: ProbeUpdate,
     },
-    /// The request for a fencing lease that is armed now; None: the lease was released.
+    /// The fencing lease request that is now armed, or `None` if the lease was released.
     Leased(Option<String>),
-    /// It took too much of the node, and of what.
+    /// The pod exceeded a storage limit, with the eviction message.
     Evicted(String),
 }
 
-/// Tasks that live as long as a container's instance.
+/// Tasks tied to one container instance.
 #[derive(Default)]
-pub(super) struct Live {
+pub(super) struct ContainerTasks {
     pub(super) probes: Option<AbortOnDropHandle<()>>,
     pub(super) kill: Option<(AbortOnDropHandle<()>, u64)>,
     pub(super) cancel: CancellationToken,
 }
 
-/// One pod's task.
-pub struct Actor {
+/// The worker for one pod.
+pub struct PodActor {
     pub(super) ctx: Arc<Context>,
-    pub(super) directory: Directory,
-    pub(super) input: watch::Receiver<Input>,
-    pub(super) current: Input,
+    pub(super) directory: PodDirectory,
+    pub(super) input: watch::Receiver<PodInput>,
+    pub(super) current: PodInput,
     pub(super) paths: PodPaths,
-    pub(super) observed: Observed,
-    pub(super) made: Option<RuntimePod>,
+    pub(super) observed: ObservedPod,
+    pub(super) sandbox: Option<RuntimePod>,
     pub(super) fencing: Fencing,
     pub(super) states: Option<watch::Receiver<RuntimeState>>,
-    /// Looks at what the pod writes.
+    /// Monitors the pod's ephemeral storage usage.
     pub(super) storage: Option<AbortOnDropHandle<()>>,
-    /// Says when the pod has to go for the node's sake.
-    pub(super) strain: watch::Receiver<Strain>,
-    pub(super) live: BTreeMap<String, Live>,
+    /// Signals evictions and node shutdown.
+    pub(super) pressure_state: watch::Receiver<PressureState>,
+    pub(super) live: BTreeMap<String, ContainerTasks>,
     pub(super) reported: PodStatus,
-    /// Whether this agent has told the status since it started.
-    pub(super) told: bool,
-    pub(super) saved: Option<Observed>,
-    /// What the pod has of the node.
-    pub(super) share: Share,
+    /// Whether the status has been reported since the agent started.
+    pub(super) has_reported: bool,
+    pub(super) saved: Option<ObservedPod>,
+    /// The node resources allocated to the pod.
+    pub(super) allocation: PodAllocation,
     /// Its entry among the admitted pods.
     pub(super) occupant: Occupant,
     /// When a container whose image was changed may be stopped.
     pub(super) replace_ms: u64,
-    /// When limits that could not be put in force are tried again.
+    /// When to retry a failed resize.
     pub(super) resize_retry_ms: u64,
-    /// When files want to be written again for their tokens.
+    /// When files must be rewritten to renew their tokens.
     pub(super) renew_ms: u64,
-    /// When the first container was asked to end with the pod.
+    /// When termination of the pod's first container started.
     pub(super) stopping_since_ms: Option<u64>,
     pub(super) refreshing: bool,
-    /// The files that are being written are those of a sandbox that has gone.
-    pub(super) refreshing_in_vain: bool,
-    /// Something changed while they were being written.
+    /// The file refresh in flight is for a sandbox that no longer exists.
+    pub(super) refresh_is_stale: bool,
+    /// Inputs changed during the file refresh.
     pub(super) refresh_again: bool,
     pub(super) sandbox_backoff: Backoff,
     pub(super) files_backoff: Backoff,
-    /// The pod was over before this agent ever saw it: its status is not ours to write.
-    pub(super) quiet: bool,
+    /// The pod was terminal before this agent saw it, so its status is not written.
+    pub(super) skip_status: bool,
     pub(super) events: mpsc::Receiver<Event>,
     pub(super) sender: mpsc::Sender<Event>,
 }
 
-/// What the pod's task knows of its sandbox's lease.
+/// The actor's view of its sandbox's fencing lease.
 #[derive(Default)]
 pub(super) struct Fencing {
-    pub(super) keeper: Option<AbortOnDropHandle<()>>,
-    /// The keeper has released the lease, and ended.
+    pub(super) lease_holder: Option<AbortOnDropHandle<()>>,
+    /// The renewal task has released the lease and exited.
     pub(super) released: bool,
     /// Whether the containers were last seen frozen, and the helper's count of freezes then.
     pub(super) seen: Option<(bool, u32)>,

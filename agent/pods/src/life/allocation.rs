@@ -1,4 +1,4 @@
-//! CPU and memory that the pods of this node have been given: one that wants more gets it only where it is free.
+//! Per-node ledger of CPU and memory allocations, used to admit pod resizes.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,15 @@ use tokio::sync::watch;
 
 use crate::spec::resources::{NodeCapacity, overhead};
 
-/// What a pod asks for, its containers together.
+/// The total requests of a pod's containers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Requests {
-    /// Thousandths of a CPU.
     pub cpu_millis: i64,
-    /// Bytes.
     pub memory_bytes: i64,
 }
 
 impl Requests {
-    /// As the pod's object says.
+    /// Computes the requests from the pod spec.
     pub fn of(pod: &Pod) -> Requests {
         let total = pod_total(&json!(pod), "requests");
         Requests {
@@ -33,35 +31,34 @@ impl Requests {
     }
 }
 
-/// Why a pod is not given what it asks for: as the condition `PodResizePending` says it.
+/// The reason that a resize is not granted, as shown in the `PodResizePending` condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    /// `Deferred` until others give something back, or `Infeasible` on this node.
+pub struct ResizeRejection {
+    /// `Deferred` until resources are freed, or `Infeasible` on this node.
     pub reason: String,
-    /// A sentence.
     pub message: String,
 }
 
-/// What each pod has, by its UID.
+/// Allocations by pod UID.
 #[derive(Debug, Clone, Default)]
-pub struct Ledger(BTreeMap<String, Requests>);
+pub struct AllocationLedger(BTreeMap<String, Requests>);
 
 type Amount = fn(&Requests) -> i64;
 
 const CPU: (&str, Amount) = ("cpu", |requests| requests.cpu_millis);
 const MEMORY: (&str, Amount) = ("memory", |requests| requests.memory_bytes);
 
-impl Ledger {
-    /// Whether a pod can have so much instead of what it has. The words are the kubelet's. Who wants less of something gets that always.
-    fn judge(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), Refusal> {
-        let refusal = |reason: &str, message: String| Err(Refusal { reason: reason.into(), message });
+impl AllocationLedger {
+    /// Checks whether a pod's allocation may change to `requested`. Decreases always fit. Messages match the kubelet's.
+    fn check(&self, uid: &str, wanted: &Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+        let reject = |reason: &str, message: String| Err(ResizeRejection { reason: reason.into(), message });
         let capacity = Requests { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
         for (name, of) in [MEMORY, CPU] {
             let (requested, capacity) = (of(wanted), of(&capacity));
             if requested > capacity {
-                let why =
+                let detail =
                     format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}");
-                return refusal("Infeasible", why);
+                return reject("Infeasible", detail);
             }
         }
         let has = self.0.get(uid).copied().unwrap_or_default();
@@ -70,17 +67,17 @@ impl Ledger {
             let used = others.map(|(_, requests)| of(requests)).fold(0, i64::saturating_add);
             let (requested, capacity) = (of(wanted), of(&capacity));
             if requested > of(&has) && requested.saturating_add(used) > capacity {
-                let why = format!(
+                let detail = format!(
                     "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
                 );
-                return refusal("Deferred", why);
+                return reject("Deferred", detail);
             }
         }
         Ok(())
     }
 
-    /// Notes what a pod has now; true when that is less of something than before.
-    fn note(&mut self, uid: &str, now: Option<Requests>) -> bool {
+    /// Records a pod's allocation. Returns true if any resource decreased.
+    fn record(&mut self, uid: &str, now: Option<Requests>) -> bool {
         let before = match now {
             Some(now) => self.0.insert(uid.to_owned(), now),
             None => self.0.remove(uid),
@@ -90,51 +87,51 @@ impl Ledger {
     }
 }
 
-/// One pod's entry in the ledger. It goes with this.
-pub struct Share {
-    ledger: watch::Sender<Ledger>,
-    freed: watch::Receiver<Ledger>,
+/// One pod's ledger entry, removed on drop.
+pub struct PodAllocation {
+    ledger: watch::Sender<AllocationLedger>,
+    freed: watch::Receiver<AllocationLedger>,
     uid: String,
 }
 
-impl Share {
-    /// An empty one.
-    pub fn new(ledger: &watch::Sender<Ledger>, uid: String) -> Share {
-        Share { ledger: ledger.clone(), freed: ledger.subscribe(), uid }
+impl PodAllocation {
+    /// Creates an empty allocation.
+    pub fn new(ledger: &watch::Sender<AllocationLedger>, uid: String) -> PodAllocation {
+        PodAllocation { ledger: ledger.clone(), freed: ledger.subscribe(), uid }
     }
 
-    /// Notes what the pod has whether or not it is free: the scheduler gave it.
+    /// Records the allocation unconditionally, because the scheduler granted it.
     pub fn set(&self, has: Requests) {
-        self.ledger.send_if_modified(|ledger| ledger.note(&self.uid, Some(has)));
+        self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, Some(has)));
     }
 
-    /// Takes so much instead, if it is free.
-    pub fn change(&mut self, wanted: Requests, node: NodeCapacity) -> Result<(), Refusal> {
-        // What is freed from now on is news.
+    /// Changes the allocation if the resources are free.
+    pub fn change(&mut self, wanted: Requests, node: NodeCapacity) -> Result<(), ResizeRejection> {
+        // Only later releases should wake the caller.
         self.freed.mark_unchanged();
-        let mut judged = Ok(());
+        let mut result = Ok(());
         self.ledger.send_if_modified(|ledger| {
-            judged = ledger.judge(&self.uid, &wanted, node);
-            judged.is_ok() && ledger.note(&self.uid, Some(wanted))
+            result = ledger.check(&self.uid, &wanted, node);
+            result.is_ok() && ledger.record(&self.uid, Some(wanted))
         });
-        judged
+        result
     }
 
-    /// Gives everything back.
-    pub fn give_back(&self) {
-        self.ledger.send_if_modified(|ledger| ledger.note(&self.uid, None));
+    /// Releases the allocation.
+    pub fn release(&self) {
+        self.ledger.send_if_modified(|ledger| ledger.record(&self.uid, None));
     }
 
-    /// Waits until some pod has given something back since the last [`Share::change`].
+    /// Waits until any pod has released resources since the last [`PodAllocation::change`].
     pub async fn freed(&mut self) {
-        // The sender is ours too, so it does not end.
+        // This struct also holds a sender, so the channel never closes.
         let _ = self.freed.changed().await;
     }
 }
 
-impl Drop for Share {
+impl Drop for PodAllocation {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
     }
 }
 
@@ -143,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_free_is_given_once() {
+    fn free_resources_are_allocated_once() {
         let node = NodeCapacity { cpu_millis: 4000, memory_bytes: 1000, ephemeral_storage_bytes: 0 };
-        let ledger = watch::channel(Ledger::default()).0;
-        let (mut a, b) = (Share::new(&ledger, "a".into()), Share::new(&ledger, "b".into()));
+        let ledger = watch::channel(AllocationLedger::default()).0;
+        let (mut a, b) = (PodAllocation::new(&ledger, "a".into()), PodAllocation::new(&ledger, "b".into()));
         let of = |cpu_millis: i64, memory_bytes: i64| Requests { cpu_millis, memory_bytes };
         a.set(of(1000, 500));
         b.set(of(2000, 500));
         let mut check = |cpu: i64, memory: i64, expect: &str| {
             let said =
-                a.change(of(cpu, memory), node).err().map(|refusal| format!("{} {}", refusal.reason, refusal.message));
+                a.change(of(cpu, memory), node).err().map(|reject| format!("{} {}", reject.reason, reject.message));
             assert_eq!(said.unwrap_or_default(), expect, "{cpu} {memory}");
         };
         check(2000, 500, "");
@@ -165,9 +162,9 @@ mod tests {
         check(5000, 1, "Infeasible Node didn't have enough capacity: cpu, requested: 5000, capacity: 4000");
         drop(b);
         check(4000, 1000, "");
-        // A node that shrank under its pods refuses none that shrinks too.
+        // On an overcommitted node, a decrease is still accepted.
         let tight = NodeCapacity { cpu_millis: 3000, ..node };
-        let b = Share::new(&ledger, "b".into());
+        let b = PodAllocation::new(&ledger, "b".into());
         b.set(of(2000, 0));
         assert_eq!(a.change(of(2500, 1000), tight), Ok(()));
     }

@@ -8,24 +8,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use skiff_api::requirement::NodeTerm;
 
-use crate::desired::Desired;
-use crate::life::observed::End;
+use crate::desired::DesiredState;
+use crate::life::observed::PodOutcome;
 use crate::life::restart::is_sidecar;
 use crate::objects::Key;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::{NodeCapacity, amount, pod_requests};
 use crate::spec::translate::identity;
 
-/// The resources whose allocatable amount the agent knows by itself, in the order in which they are checked.
-const OWN: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
+/// The resources whose allocatable amounts the agent knows locally, in check order.
+const BUILTIN_RESOURCES: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
 
-/// What a pod takes of its node.
+/// A pod's resource requests and host ports.
 #[derive(Debug, Clone, Default)]
 pub struct Footprint {
     key: Key,
-    /// Thousandths for `cpu`, units for the rest.
+    /// Millicores for `cpu`, plain units otherwise.
     requests: BTreeMap<String, i64>,
-    /// Host IPs by port and protocol; an empty one stands for all.
+    /// Host IPs by port and protocol. An empty IP means all addresses.
     ports: BTreeMap<(i32, String), BTreeSet<String>>,
 }
 
@@ -59,15 +59,15 @@ impl Footprint {
     }
 }
 
-/// What a node offers.
-pub struct Offer<'a> {
+/// The node's allocatable resources and labels.
+pub struct NodeAllocatable<'a> {
     pub capacity: NodeCapacity,
     pub max_pods: u32,
-    /// The Node object, for labels and other resources. Without it, the scheduler's decision on those stands.
+    /// The Node object, for labels and other resources. Without it, those checks are skipped.
     pub node: Option<&'a Node>,
 }
 
-impl Offer<'_> {
+impl NodeAllocatable<'_> {
     /// None for a resource that the node does not list, such as a cluster-level one.
     fn allocatable(&self, name: &str) -> Option<i64> {
         match name {
@@ -84,7 +84,9 @@ impl Offer<'_> {
 /// Whether the check of this pod depends on the Node object.
 pub fn needs_node(pod: &Pod, footprint: &Footprint) -> bool {
     let has_selector = pod.spec.iter().any(|spec| spec.node_selector.iter().any(|labels| !labels.is_empty()));
-    has_selector || required_terms(pod).is_some() || footprint.requests.keys().any(|name| !OWN.contains(&name.as_str()))
+    has_selector
+        || required_terms(pod).is_some()
+        || footprint.requests.keys().any(|name| !BUILTIN_RESOURCES.contains(&name.as_str()))
 }
 
 fn required_terms(pod: &Pod) -> Option<impl Iterator<Item = NodeTerm>> {
@@ -107,27 +109,30 @@ fn matches(pod: &Pod, node: &Node) -> bool {
         && required_terms(pod).is_none_or(|mut terms| terms.any(|term| term.matches(name, &labels)))
 }
 
-/// How a pod ends that does not fit; none if it does.
-fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &Offer<'_>) -> Option<End> {
-    let end = |reason: &str, why: &str| {
-        Some(End { failed: true, reason: reason.into(), message: format!("Pod was rejected: {why}") })
+/// The rejection for a pod that does not fit, or `None` if it fits.
+fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &NodeAllocatable<'_>) -> Option<PodOutcome> {
+    let end = |reason: &str, detail: &str| {
+        Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
     if pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os")).is_some_and(|os| os != "linux") {
-        let why = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return end("PodOSSelectorNodeLabelDoesNotMatch", why);
+        let detail = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return end("PodOSSelectorNodeLabelDoesNotMatch", detail);
     }
-    let names = OWN.into_iter().chain(own.requests.keys().map(String::as_str).filter(|name| !OWN.contains(name)));
-    // A kubelet evicts others for a critical pod. Here it overcommits the node, and node-pressure eviction handles a real shortage.
+    let names = BUILTIN_RESOURCES
+        .into_iter()
+        .chain(own.requests.keys().map(String::as_str).filter(|name| !BUILTIN_RESOURCES.contains(name)));
+    // A kubelet evicts others for a critical pod. Here it overcommits the node, and node-pressure eviction handles a
+    // real shortage.
     for name in names.filter(|_| !is_critical(pod)) {
         let (Some(requested @ 1..), Some(capacity)) = (own.requests.get(name).copied(), offer.allocatable(name)) else {
             continue;
         };
         let used = others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);
         if requested.saturating_add(used) > capacity {
-            let why = format!(
+            let detail = format!(
                 "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
             );
-            return end(&format!("OutOf{name}"), &why);
+            return end(&format!("OutOf{name}"), &detail);
         }
     }
     if offer.node.is_some_and(|node| !matches(pod, node)) {
@@ -160,14 +165,15 @@ impl Occupant {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Enters the pod if it fits; otherwise returns how it ends.
-    pub fn admit(&self, pod: &Pod, offer: &Offer<'_>, level: &Desired) -> Option<End> {
+    /// Registers the pod if it fits, or returns the rejection.
+    pub fn admit(&self, pod: &Pod, offer: &NodeAllocatable<'_>, desired: &DesiredState) -> Option<PodOutcome> {
         let (own, mut all) = (Footprint::of(pod), self.all());
-        // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be stopping.
+        // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be
+        // stopping.
         let exists = |uid: &str, other: &Footprint| {
-            let listed = level.pods.get(&other.key).filter(|listed| listed.metadata.uid.as_deref() == Some(uid));
+            let listed = desired.pods.get(&other.key).filter(|listed| listed.metadata.uid.as_deref() == Some(uid));
             let phase = listed.map(|listed| listed.status.as_ref().and_then(|status| status.phase.as_deref()));
-            phase.map_or(!level.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
+            phase.map_or(!desired.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
         };
         let others = all.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
         let end = rejection(pod, &own, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
@@ -177,7 +183,7 @@ impl Occupant {
         end
     }
 
-    /// Enters a pod that was admitted earlier, or records its resize.
+    /// Registers a pod that was admitted earlier, or records its resize.
     pub fn set(&self, footprint: Footprint) {
         self.all().insert(self.uid.clone(), footprint);
     }
@@ -208,7 +214,7 @@ mod tests {
         let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "status": {"allocatable": {"a.example/gpu": "2"}}});
         let node = serde_json::from_value(node).unwrap();
         let capacity = NodeCapacity { cpu_millis: 2000, memory_bytes: 1000, ephemeral_storage_bytes: 1000 };
-        let (pod, offer) = (pod(spec), Offer { capacity, max_pods: 2, node: Some(&node) });
+        let (pod, offer) = (pod(spec), NodeAllocatable { capacity, max_pods: 2, node: Some(&node) });
         rejection(&pod, &Footprint::of(&pod), &[&Footprint::of(&other)], &offer)
             .map(|end| end.reason)
             .unwrap_or_default()

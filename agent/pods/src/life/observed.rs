@@ -1,179 +1,169 @@
-//! What the agent knows of a pod: the plan's second input, and the record that outlives the agent.
+//! The observed state of a pod's sandbox, volumes and containers, which determines its next lifecycle actions and
+//! survives agent restarts.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
 
-use crate::life::addresses::Addresses;
-use crate::life::allocation::Refusal;
+use crate::life::addresses::PodIps;
+use crate::life::allocation::ResizeRejection;
 use crate::life::backoff::Backoff;
 
-/// All of a pod's life so far.
+/// The observed state of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Observed {
+pub struct ObservedPod {
     /// When the agent first saw it.
     pub start_ms: u64,
     /// Namespaces and network.
     pub sandbox: Sandbox,
-    /// Address in the pod network; none without a sandbox or with the host's network.
-    pub ip: Option<Addresses>,
-    /// Address that the status shows, also after the end.
-    pub shown_ip: Option<Addresses>,
-    /// Files that are made for it.
+    /// The pod IPs. `None` without a sandbox or with host networking.
+    pub ip: Option<PodIps>,
+    /// The IPs shown in the status, retained after termination.
+    pub shown_ip: Option<PodIps>,
+    /// The state of the pod's volume files.
     pub volumes: Volumes,
     /// Init and main containers; their names are unique in a pod.
     pub containers: BTreeMap<String, ContainerObserved>,
-    /// What the node has given to each container, by name: what the object asked for when there was room for it.
+    /// The resources allocated to each container, by name.
     #[serde(default)]
     pub given: BTreeMap<String, ResourceRequirements>,
-    /// What was given when the last resize was completed, or when the pod was admitted.
+    /// The allocation as of the last completed resize, or of admission.
     #[serde(default)]
     pub in_force: BTreeMap<String, ResourceRequirements>,
-    /// A change of that which is not done.
+    /// The state of an unfinished resize.
     #[serde(default)]
     pub resize: Resize,
-    /// The pod is over, and this is how.
-    pub end: Option<End>,
-    /// It ended for the sake of others, and this is why.
+    /// The pod's outcome, once it is terminal.
+    pub end: Option<PodOutcome>,
+    /// The disruption message, if the node terminated the pod.
     #[serde(default)]
     pub disruption: Option<String>,
-    /// Its node, which wants it gone, waits no longer than this for a container.
+    /// Upper limit on the grace period, set by eviction or shutdown.
     #[serde(default)]
     pub grace_seconds_max: Option<u64>,
-    /// The request for a fencing lease that is in force: no container runs without that lease, in this sandbox or a later one.
+    /// The active fencing lease request. No container runs without that lease, in this sandbox or a later one.
     #[serde(default)]
     pub lease: Option<String>,
-    /// Everything is removed.
+    /// Cleanup is complete.
     pub cleaned: bool,
 }
 
-/// How far a resize has come.
+/// The progress of a resize.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resize {
-    /// The node does not give what the object asks for now.
-    pub pending: Option<Refusal>,
-    /// What was given is not in force everywhere yet; why not, where that failed, else empty.
+    /// Set while the node cannot allocate the requested resources.
+    pub pending: Option<ResizeRejection>,
+    /// Set while the allocation is being applied. Holds the last error, or is empty.
     pub progress: Option<String>,
 }
 
-/// How a pod ended.
+/// The outcome of a terminal pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
+pub struct PodOutcome {
     /// `Failed` rather than `Succeeded`.
     pub failed: bool,
     /// `DeadlineExceeded`, or empty.
     pub reason: String,
-    /// A sentence, or empty.
+    /// May be empty.
     pub message: String,
 }
 
-/// The pod's namespaces and address.
+/// The state of the pod's namespaces and address.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub enum Sandbox {
-    /// Not made yet, or taken down again.
+    /// Not yet created, or torn down.
     #[default]
     None,
-    /// Being made.
     Creating,
-    /// There.
     Ready {
-        /// Its address; none when it uses the host's network.
-        ip: Option<Addresses>,
+        /// `None` with host networking.
+        ip: Option<PodIps>,
     },
-    /// Could not be made.
+    /// Creation failed.
     Failed {
-        /// Why.
         message: String,
         /// When to try again.
         retry_ms: u64,
     },
-    /// Its helper died: what is left must be removed.
+    /// The helper died, and the remains must be removed.
     Lost,
-    /// Being removed.
     TearingDown,
 }
 
-/// Files in the pod's volumes.
+/// The state of the files in the pod's volumes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub enum Volumes {
-    /// Not made yet.
+    /// Not yet written.
     #[default]
     None,
-    /// Being made.
     Preparing,
-    /// Made.
     Ready,
-    /// Something that they need is missing.
+    /// A required object is missing.
     Failed {
-        /// What.
         message: String,
         /// When to try again.
         retry_ms: u64,
     },
 }
 
-/// One container.
+/// The observed state of a container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ContainerObserved {
-    /// Where it is.
     pub stage: Stage,
-    /// Number of the newest instance, from 0.
+    /// The number of the latest instance, starting at 0.
     pub attempt: u32,
-    /// How often a new instance followed an ended one.
+    /// The restart count.
     pub restarts: u32,
-    /// The instance before the newest.
+    /// The exit of the previous instance.
     pub last: Option<Exit>,
-    /// The image that the newest instance was started with, as the object named it.
+    /// The image that the latest instance started with, as named in the spec.
     pub image: String,
-    /// What that image was.
+    /// The resolved image reference.
     pub image_ref: String,
-    /// Its start-up probe, if any, has succeeded.
+    /// The startup probe, if any, has succeeded.
     pub started: bool,
-    /// Its readiness probe, if any, succeeds.
+    /// The readiness probe, if any, is passing.
     pub ready: bool,
-    /// What is in force for the newest instance; none for containers that ask for nothing ever.
+    /// The resources applied to the latest instance. `None` for containers that cannot have resources.
     #[serde(default)]
     pub resources: Option<ResourceRequirements>,
     /// The pod-level resources whose limits the newest instance has inherited.
     #[serde(default)]
     pub inherited: Option<ResourceRequirements>,
-    /// It was stopped for another instance, which follows at once whatever the restart policy says.
+    /// The container was stopped for replacement, and restarts immediately regardless of the restart policy.
     #[serde(default)]
     pub replaced: bool,
-    /// It had ended for good when the pod began again.
+    /// The container had finished permanently when the pod restarted.
     #[serde(default)]
     pub left_behind: bool,
-    /// Between restarts.
+    /// Restart backoff.
     pub backoff: Backoff,
-    /// Between attempts to get its image.
+    /// Image pull backoff.
     pub image_backoff: Backoff,
 }
 
-/// The newest instance.
+/// The state of the latest instance.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
-    /// None yet; the reason as a status shows it, and when to try (0: at once).
+    /// Not started yet.
     Waiting {
         /// `ContainerCreating`, `ErrImagePull`, ...
         reason: String,
-        /// A sentence, or empty.
+        /// May be empty.
         message: String,
-        /// Not before then.
+        /// The earliest next attempt; 0 means immediately.
         retry_ms: u64,
-        /// Since then.
+        /// When the wait started.
         since_ms: u64,
     },
-    /// Image, environment and process are being got.
+    /// The image, environment and process are being prepared.
     Starting,
-    /// It runs.
     Running {
-        /// Since then.
         started_ms: u64,
         /// It is being stopped.
         killing: bool,
     },
-    /// It ended.
     Exited(Exit),
 }
 
@@ -183,32 +173,30 @@ impl Default for Stage {
     }
 }
 
-/// How an instance ended.
+/// The termination state of a container instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     /// The runtime's id.
     pub id: String,
     /// 0 to 255.
     pub code: i32,
-    /// Or 0.
+    /// The terminating signal, or 0.
     pub signal: i32,
     /// `Completed`, `Error`, `OOMKilled`, `StartError`, ...
     pub reason: String,
     /// The termination message.
     pub message: String,
-    /// Its life.
     pub started_ms: u64,
-    /// Its end.
     pub finished_ms: u64,
 }
 
 impl ContainerObserved {
-    /// There is a process, or soon will be.
+    /// Whether the container is starting or running.
     pub fn active(&self) -> bool {
         matches!(self.stage, Stage::Starting | Stage::Running { .. })
     }
 
-    /// The newest instance's end, if it has ended.
+    /// The exit of the latest instance, if it has exited.
     pub fn exit(&self) -> Option<&Exit> {
         match &self.stage {
             Stage::Exited(exit) => Some(exit),

@@ -1,68 +1,59 @@
-//! What to do next with a pod: a function of what is wanted, what is known, and the time.
+//! Computes a pod's next lifecycle actions, such as starting or killing a container, from its desired state, its
+//! observed state and the time.
 //!
-//! The order is Kubernetes': sandbox, volumes, init containers one after the other (those that restart always are
-//! sidecars: they count as done once started, and go on), then all others. Everything that stops, stops main containers
-//! first and sidecars in reverse order after them. An action that is under way shows in what is observed, so planning
-//! again at any time does no harm.
+//! The order follows Kubernetes: sandbox, volumes, init containers in sequence (sidecars count as done once started),
+//! then the main containers. Termination stops the main containers first, then sidecars in reverse order. Actions in
+//! flight appear in the observed state, so replanning at any time is safe.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
-use crate::life::observed::{ContainerObserved, End, Observed, Sandbox, Stage, Volumes};
-use crate::life::restart::{all_again_ms, is_sidecar, restarts};
+use crate::life::observed::{ContainerObserved, ObservedPod, PodOutcome, Sandbox, Stage, Volumes};
+use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
 
-/// The pod as it is wanted.
+/// The desired state of a pod.
 #[derive(Debug, Clone, Copy)]
-pub struct PodState<'a> {
-    /// Its object.
+pub struct DesiredPod<'a> {
     pub pod: &'a Pod,
-    /// It is not on this node's list any more.
+    /// The pod is no longer assigned to this node.
     pub removed: bool,
-    /// The volume of one of its claims is not there yet.
+    /// The volume of one of its PVCs is not known yet.
     pub lacks_volumes: bool,
 }
 
 /// One step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Make namespaces and network.
+    /// Create the namespaces and network.
     CreateSandbox,
     /// Remove processes, namespaces, network.
     TearDown,
     /// Write files into volumes.
     PrepareVolumes,
-    /// Get the image and run a new instance.
-    Start {
-        /// The container.
-        name: String,
-    },
-    /// Stop an instance; a shorter grace than before makes haste.
+    /// Pull the image and start a new instance.
+    Start { name: String },
+    /// Stop an instance. A shorter grace period overrides an earlier one.
     Kill {
-        /// The container.
         name: String,
         /// Seconds from the signal to the kill.
         grace_seconds: u64,
     },
-    /// Stop an instance whose definition is not what is wanted any more; the next one follows it.
+    /// Stop an instance whose definition has changed, so that a new one starts.
     Replace {
-        /// The container.
         name: String,
         /// Seconds from the signal to the kill.
         grace_seconds: u64,
     },
-    /// The failed pull is now a wait.
-    NotePullBackOff {
-        /// The container.
-        name: String,
-    },
-    /// All containers have ended, to run again in their order.
+    /// Change the reason from `ErrImagePull` to `ImagePullBackOff`.
+    NotePullBackOff { name: String },
+    /// All containers have exited and are to restart in order.
     StartOver,
-    /// The pod is over.
-    End(End),
-    /// Remove directories and logs: nothing is left to do for this pod, ever.
+    /// Mark the pod as terminal.
+    End(PodOutcome),
+    /// Remove the pod's directories and logs. This is the final action.
     Clean,
 }
 
-/// Steps for now, and when to plan again if nothing happens before.
+/// The actions to take now, and when to replan if nothing else happens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// In order.
@@ -76,7 +67,7 @@ impl Plan {
         self.wake_ms = Some(self.wake_ms.map_or(at_ms, |have| have.min(at_ms)));
     }
 
-    /// True when the time has come; otherwise remembers it.
+    /// Returns true if `at_ms` has passed, and otherwise schedules a wakeup.
     fn due(&mut self, at_ms: u64, now_ms: u64) -> bool {
         if at_ms > now_ms {
             self.wake(at_ms);
@@ -85,27 +76,27 @@ impl Plan {
     }
 }
 
-/// How long a failed pull shows as one before it shows as a wait.
+/// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const PULL_ERROR_SHOWN_MS: u64 = 1_000;
 
-/// How long a pod waits for its volumes before it says that they are missing.
+/// How long a pod waits for its volumes before reporting them as missing.
 const VOLUMES_WAIT_MS: u64 = 10_000;
 
-/// Why a pod ends that took too much of its node.
+/// The status reason of an evicted pod.
 pub const EVICTED: &str = "Evicted";
-/// Such a pod gets no time to take more: the kubelet's grace for it.
+/// The grace period for evictions, as in the kubelet.
 pub const EVICTED_GRACE_SECONDS: u64 = 1;
 
-/// Decides.
-pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
+/// Plans the next actions for a pod.
+pub fn plan(desired: DesiredPod<'_>, observed: &ObservedPod, now_ms: u64) -> Plan {
     let mut plan = Plan::default();
-    let Some(spec) = &wanted.pod.spec else {
+    let Some(spec) = &desired.pod.spec else {
         return Plan { actions: vec![Action::Clean], wake_ms: None };
     };
     if observed.cleaned {
         return plan;
     }
-    let deleted = wanted.removed || wanted.pod.metadata.deletion_timestamp.is_some();
+    let deleted = desired.removed || desired.pod.metadata.deletion_timestamp.is_some();
     if !deleted
         && observed.end.is_none()
         && let Some(limit) = spec.active_deadline_seconds
@@ -113,18 +104,18 @@ pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
         let deadline = observed.start_ms.saturating_add((limit.max(0) as u64).saturating_mul(1000));
         if plan.due(deadline, now_ms) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
-            plan.actions.push(Action::End(End { failed: true, reason: "DeadlineExceeded".into(), message }));
+            plan.actions.push(Action::End(PodOutcome { failed: true, reason: "DeadlineExceeded".into(), message }));
             return plan;
         }
     }
     if deleted || observed.end.is_some() {
-        stop(&mut plan, wanted, spec, observed, deleted);
+        stop(&mut plan, desired, spec, observed, deleted);
         return plan;
     }
     match &observed.sandbox {
-        // Volumes are made when their pod has its node, and are there in a moment.
+        // Volumes are provisioned after the pod is scheduled, and normally appear quickly.
         Sandbox::None
-            if wanted.lacks_volumes && !plan.due(observed.start_ms.saturating_add(VOLUMES_WAIT_MS), now_ms) => {}
+            if desired.lacks_volumes && !plan.due(observed.start_ms.saturating_add(VOLUMES_WAIT_MS), now_ms) => {}
         Sandbox::None => plan.actions.push(Action::CreateSandbox),
         Sandbox::Failed { retry_ms, .. } => {
             if plan.due(*retry_ms, now_ms) {
@@ -141,7 +132,7 @@ pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
                 }
             }
             Volumes::Preparing => {}
-            Volumes::Ready => match all_again_ms(spec, observed) {
+            Volumes::Ready => match restart_all_at_ms(spec, observed) {
                 Some(at_ms) => restart_all(&mut plan, observed, at_ms, now_ms),
                 None => containers(&mut plan, spec, observed, now_ms),
             },
@@ -150,8 +141,8 @@ pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
     plan
 }
 
-/// A rule has asked for it: what still runs is killed, without grace or hook, and then all begin again.
-fn restart_all(plan: &mut Plan, observed: &Observed, at_ms: u64, now_ms: u64) {
+/// Handles `RestartAllContainers`: kills running containers without grace period or hooks, then restarts all.
+fn restart_all(plan: &mut Plan, observed: &ObservedPod, at_ms: u64, now_ms: u64) {
     let active = observed.containers.iter().filter(|(_, seen)| seen.active());
     plan.actions.extend(active.map(|(name, _)| Action::Kill { name: name.clone(), grace_seconds: 0 }));
     if plan.actions.is_empty() && plan.due(at_ms, now_ms) {
@@ -159,19 +150,19 @@ fn restart_all(plan: &mut Plan, observed: &Observed, at_ms: u64, now_ms: u64) {
     }
 }
 
-/// Whether all init containers are done: ended well, or (sidecars) started.
-pub fn initialized(spec: &PodSpec, observed: &Observed) -> bool {
+/// Whether all init containers have succeeded or, for sidecars, started.
+pub fn initialized(spec: &PodSpec, observed: &ObservedPod) -> bool {
     spec.init_containers.iter().flatten().all(|container| {
         let Some(seen) = observed.containers.get(&container.name) else { return false };
         if is_sidecar(container) {
             return seen.started;
         }
         seen.exit().is_some_and(|exit| exit.code == 0)
-    }) || main_began(spec, observed)
+    }) || main_started(spec, observed)
 }
 
-/// A main container has run in this sandbox: init is behind the pod, whatever sidecars do now.
-fn main_began(spec: &PodSpec, observed: &Observed) -> bool {
+/// Whether a main container has run in this sandbox. Initialization is then complete, regardless of the sidecars.
+fn main_started(spec: &PodSpec, observed: &ObservedPod) -> bool {
     spec.containers.iter().any(|container| {
         observed
             .containers
@@ -180,7 +171,7 @@ fn main_began(spec: &PodSpec, observed: &Observed) -> bool {
     })
 }
 
-/// When a new instance may start, if the container wants one.
+/// The earliest start time of the next instance, if one is due.
 fn next_start(seen: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Option<u64> {
     match &seen.stage {
         Stage::Waiting { retry_ms, .. } => Some(*retry_ms),
@@ -190,7 +181,7 @@ fn next_start(seen: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Optio
     }
 }
 
-fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64) {
+fn containers(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod, now_ms: u64) {
     let unseen = ContainerObserved::default();
     let seen = |container: &Container| observed.containers.get(&container.name).unwrap_or(&unseen);
     let start = |plan: &mut Plan, name: &str| {
@@ -207,29 +198,29 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
             plan.actions.push(Action::Start { name: name.to_owned() });
         }
     };
-    // Whoever looks into a pod wants to see also how it fails to begin.
+    // Ephemeral containers start first, so that they can debug a failing initialization.
     for container in spec.ephemeral_containers.iter().flatten() {
         start(plan, &container.name);
     }
-    let began = main_began(spec, observed);
+    let has_main_started = main_started(spec, observed);
     for container in spec.init_containers.iter().flatten() {
         let state = seen(container);
         if is_sidecar(container) {
             replace_if_changed(plan, spec, container, state);
             start(plan, &container.name);
-            if !began && !state.started {
+            if !has_main_started && !state.started {
                 return;
             }
             continue;
         }
-        if began {
+        if has_main_started {
             continue;
         }
         match state.exit() {
             Some(exit) if exit.code == 0 => continue,
             Some(exit) if !restarts(spec, &container.name, exit.code) => {
-                let message = format!("init container {} ended with exit code {}", container.name, exit.code);
-                end(plan, observed, End { failed: true, reason: String::new(), message });
+                let message = format!("init container {} exited with code {}", container.name, exit.code);
+                end(plan, observed, PodOutcome { failed: true, reason: String::new(), message });
                 return;
             }
             _ => {}
@@ -241,7 +232,7 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
         replace_if_changed(plan, spec, container, seen(container));
         start(plan, &container.name);
     }
-    over(plan, spec, observed);
+    finish_if_done(plan, spec, observed);
 }
 
 fn replace_if_changed(plan: &mut Plan, spec: &PodSpec, container: &Container, state: &ContainerObserved) {
@@ -252,37 +243,37 @@ fn replace_if_changed(plan: &mut Plan, spec: &PodSpec, container: &Container, st
     }
 }
 
-/// A pod whose main containers have all ended for good is over.
-fn over(plan: &mut Plan, spec: &PodSpec, observed: &Observed) {
+/// Marks the pod as terminal if all main containers have exited and will not restart.
+fn finish_if_done(plan: &mut Plan, spec: &PodSpec, observed: &ObservedPod) {
     let code = |container: &Container| {
         let seen = observed.containers.get(&container.name).filter(|seen| !seen.replaced)?;
         seen.exit().map(|exit| exit.code).filter(|code| !restarts(spec, &container.name, *code))
     };
     if let Some(codes) = spec.containers.iter().map(code).collect::<Option<Vec<i32>>>() {
         let failed = codes.iter().any(|code| *code != 0);
-        end(plan, observed, End { failed, reason: String::new(), message: String::new() });
+        end(plan, observed, PodOutcome { failed, reason: String::new(), message: String::new() });
     }
 }
 
-fn end(plan: &mut Plan, observed: &Observed, end: End) {
+fn end(plan: &mut Plan, observed: &ObservedPod, end: PodOutcome) {
     if observed.end.is_none() {
         plan.actions.push(Action::End(end));
     }
 }
 
-/// Seconds that a stopping pod's containers have.
+/// The grace period of a terminating pod, in seconds.
 pub fn grace_seconds(pod: &Pod) -> u64 {
     let spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     let deletion = pod.metadata.deletion_timestamp.as_ref().and(pod.metadata.deletion_grace_period_seconds);
     deletion.or(spec).unwrap_or(30).max(0) as u64
 }
 
-fn stop(plan: &mut Plan, wanted: PodState<'_>, spec: &PodSpec, observed: &Observed, deleted: bool) {
+fn stop(plan: &mut Plan, desired: DesiredPod<'_>, spec: &PodSpec, observed: &ObservedPod, deleted: bool) {
     let evicted = observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
     let grace_seconds = match observed.grace_seconds_max {
-        Some(most) => grace_seconds(wanted.pod).min(most),
+        Some(most) => grace_seconds(desired.pod).min(most),
         None if evicted => EVICTED_GRACE_SECONDS,
-        None => grace_seconds(wanted.pod),
+        None => grace_seconds(desired.pod),
     };
     let active = |name: &&String| observed.containers.get(*name).is_some_and(ContainerObserved::active);
     let kill = |plan: &mut Plan, name: &String| {
@@ -341,22 +332,22 @@ mod tests {
     }
 
     /// Names and stages of containers in a pod whose sandbox and files are ready.
-    fn observed(stages: &[(&str, Stage, bool)]) -> Observed {
+    fn observed(stages: &[(&str, Stage, bool)]) -> ObservedPod {
         let containers = stages.iter().map(|(name, stage, started)| {
             (
                 name.to_string(),
                 ContainerObserved { stage: stage.clone(), started: *started, ..ContainerObserved::default() },
             )
         });
-        Observed {
+        ObservedPod {
             sandbox: Sandbox::Ready { ip: None },
             volumes: Volumes::Ready,
             containers: containers.collect(),
-            ..Observed::default()
+            ..ObservedPod::default()
         }
     }
 
-    fn words(plan: &Plan) -> String {
+    fn describe(plan: &Plan) -> String {
         let word = |action: &Action| match action {
             Action::Start { name } => format!("start {name}"),
             Action::Kill { name, grace_seconds } => format!("kill {name} {grace_seconds}"),
@@ -368,12 +359,12 @@ mod tests {
     }
 
     #[test]
-    fn the_way_up() {
+    fn plans_startup_steps() {
         let pod = pod(json!({"containers": [{"name": "a"}]}), false);
         let check = |sandbox: Sandbox, volumes: Volumes, expect: &str| {
-            let observed = Observed { sandbox: sandbox.clone(), volumes, ..Observed::default() };
+            let observed = ObservedPod { sandbox: sandbox.clone(), volumes, ..ObservedPod::default() };
             assert_eq!(
-                words(&plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
+                describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
                 expect,
                 "{sandbox:?}"
             );
@@ -393,8 +384,9 @@ mod tests {
     fn containers_in_order() {
         let check = |spec: serde_json::Value, stages: &[(&str, Stage, bool)], expect: &str| {
             let pod = pod(spec.clone(), false);
-            let got = plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed(stages), 1_000_000);
-            assert_eq!(words(&got), expect, "{spec} {stages:?}");
+            let got =
+                plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed(stages), 1_000_000);
+            assert_eq!(describe(&got), expect, "{spec} {stages:?}");
         };
         let two =
             json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}, {"name": "b"}]});
@@ -419,13 +411,13 @@ mod tests {
         let other = json!({"containers": [{"name": "a", "image": "other"}]});
         check(other.clone(), &[("a", running(), true)], "replace a");
         check(other, &[("a", Stage::Running { started_ms: 0, killing: true }, true)], "");
-        // One that looks into the pod waits for nobody, never starts again, and holds nobody up.
-        let looked_into = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "a"}],
+        // An ephemeral container waits for no other, never restarts and blocks nothing.
+        let with_ephemeral = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "a"}],
             "ephemeralContainers": [{"name": "e"}]});
-        check(looked_into.clone(), &[], "start e, start i");
-        check(looked_into.clone(), &[("e", exited(1, 0), false)], "start i");
+        check(with_ephemeral.clone(), &[], "start e, start i");
+        check(with_ephemeral.clone(), &[("e", exited(1, 0), false)], "start i");
         check(
-            looked_into,
+            with_ephemeral,
             &[("e", running(), true), ("i", exited(0, 0), false), ("a", exited(0, 0), false)],
             "end succeeded",
         );
@@ -437,12 +429,12 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_replaced_is_followed_whatever_the_policy() {
+    fn replaced_container_restarts_regardless_of_policy() {
         let pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}), false);
         let mut observed = observed(&[("a", exited(0, 0), false)]);
         observed.containers.get_mut("a").unwrap().replaced = true;
-        let got = plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100);
-        assert_eq!(words(&got), "start a");
+        let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100);
+        assert_eq!(describe(&got), "start a");
     }
 
     #[test]
@@ -453,7 +445,7 @@ mod tests {
         let check = |a: Stage, b: Stage, expect: &str| {
             let observed = observed(&[("a", a, false), ("b", b, false)]);
             assert_eq!(
-                words(&plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
+                describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
                 expect
             );
         };
@@ -465,15 +457,15 @@ mod tests {
     }
 
     #[test]
-    fn restarts_wait() {
+    fn restarts_back_off() {
         let pod = pod(json!({"containers": [{"name": "a"}]}), false);
         let mut observed = observed(&[("a", exited(1, 50_000), false)]);
         let mut check = |wait_ms: u64, now: u64, expect: &str, wake: Option<u64>| {
             if let Some(seen) = observed.containers.get_mut("a") {
                 (seen.backoff.wait_ms, seen.backoff.attempt_ms) = (wait_ms, 40_000);
             }
-            let got = plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, now);
-            assert_eq!((words(&got).as_str(), got.wake_ms), (expect, wake), "{wait_ms} {now}");
+            let got = plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, now);
+            assert_eq!((describe(&got).as_str(), got.wake_ms), (expect, wake), "{wait_ms} {now}");
         };
         check(0, 50_000, "start a", None);
         check(10_000, 50_000, "", Some(60_000));
@@ -481,14 +473,14 @@ mod tests {
     }
 
     #[test]
-    fn the_way_down() {
+    fn plans_termination_steps() {
         let spec = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}, {"name": "t", "restartPolicy": "Always"}], "containers": [{"name": "a"}],
             "ephemeralContainers": [{"name": "e"}]});
         let pod = pod(spec, true);
         let check = |stages: &[(&str, Stage, bool)], sandbox: Sandbox, expect: &str| {
-            let observed = Observed { sandbox, ..observed(stages) };
+            let observed = ObservedPod { sandbox, ..observed(stages) };
             assert_eq!(
-                words(&plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1)),
+                describe(&plan(DesiredPod { pod: &pod, removed: false, lacks_volumes: false }, &observed, 1)),
                 expect,
                 "{stages:?}"
             );
@@ -508,13 +500,13 @@ mod tests {
     #[test]
     fn deadlines() {
         let pod = pod(json!({"activeDeadlineSeconds": 5, "containers": [{"name": "a"}]}), false);
-        let state = PodState { pod: &pod, removed: false, lacks_volumes: false };
+        let state = DesiredPod { pod: &pod, removed: false, lacks_volumes: false };
         let mut observed = observed(&[("a", running(), true)]);
         observed.start_ms = 1000;
         let early = plan(state, &observed, 2000);
-        assert_eq!((words(&early).as_str(), early.wake_ms), ("", Some(6000)));
-        assert_eq!(words(&plan(state, &observed, 6000)), "end failed");
-        observed.end = Some(End { failed: true, reason: String::new(), message: String::new() });
-        assert_eq!(words(&plan(state, &observed, 6000)), "kill a 30");
+        assert_eq!((describe(&early).as_str(), early.wake_ms), ("", Some(6000)));
+        assert_eq!(describe(&plan(state, &observed, 6000)), "end failed");
+        observed.end = Some(PodOutcome { failed: true, reason: String::new(), message: String::new() });
+        assert_eq!(describe(&plan(state, &observed, 6000)), "kill a 30");
     }
 }

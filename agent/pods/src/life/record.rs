@@ -1,4 +1,4 @@
-//! What survives the agent: a pod's object, what was known of it, and its last status, in one small file.
+//! A pod's on-disk record, which survives agent restarts: its object, observed state and last status.
 
 use std::fs;
 use std::io;
@@ -9,28 +9,29 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 use skiff_runtime::private;
 
-use crate::life::observed::Observed;
+use crate::life::observed::ObservedPod;
 
 const FILE: &str = "record.json";
 
 /// One pod's record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
-    /// As last wanted.
+pub struct PodRecord {
+    /// The last desired object.
     pub pod: Pod,
-    /// As last known.
-    pub observed: Observed,
-    /// As last reported.
+    /// The last observed state.
+    pub observed: ObservedPod,
+    /// The last reported status.
     pub status: PodStatus,
 }
 
-impl Record {
-    /// Writes it whole or not at all. No sync: after a power cut the pods are gone anyway, and their status says what ran.
+impl PodRecord {
+    /// Writes the record atomically. It is not synced: after a power failure the pods are gone, and their status
+    /// records what ran.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         private::dir(dir)?;
         let fresh = dir.join("record.json.new");
         private::write(&fresh, &serde_json::to_vec(self)?)?;
-        // A file that is renamed over another is sent to the disk at once by ext4, and the next save waits for that.
+        // ext4 flushes a file that is renamed over another, which would delay the next save.
         match renameat2(AT_FDCWD, &fresh, AT_FDCWD, &dir.join(FILE), RenameFlags::RENAME_EXCHANGE) {
             Ok(()) => fs::remove_file(fresh),
             Err(_) => fs::rename(fresh, dir.join(FILE)),
@@ -38,7 +39,7 @@ impl Record {
     }
 
     /// The record in a pod's directory, if there is a readable one.
-    pub fn load(dir: &Path) -> Option<Record> {
+    pub fn load(dir: &Path) -> Option<PodRecord> {
         serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()
     }
 }

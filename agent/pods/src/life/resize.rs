@@ -1,4 +1,4 @@
-//! Resize in place, as far as it is decided: what a pod asks for now, what of a change wants a restart, and how it is told.
+//! Pure logic for in-place resize: requested resources, restart policy and event messages.
 
 use std::collections::BTreeMap;
 
@@ -13,33 +13,33 @@ pub type ByContainer = BTreeMap<String, ResourceRequirements>;
 /// The key of the pod-level resources: no container has an empty name.
 pub const POD: &str = "";
 
-/// What the pod's object asks for.
-pub fn wanted(pod: &Pod) -> ByContainer {
+/// The resources in the pod spec.
+pub fn requested_resources(pod: &Pod) -> ByContainer {
     let own = containers(pod).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()));
-    own.chain(pod_level(pod).map(|whole| (POD.to_owned(), whole.clone()))).collect()
+    own.chain(pod_level(pod).map(|pod_level_resources| (POD.to_owned(), pod_level_resources.clone()))).collect()
 }
 
-/// Whether that is what it has been given.
-pub fn is_given(pod: &Pod, given: &ByContainer) -> bool {
+/// Whether the spec matches the allocation.
+pub fn is_allocated(pod: &Pod, allocated: &ByContainer) -> bool {
     let nothing = ResourceRequirements::default();
-    given.get(POD) == pod_level(pod)
-        && containers(pod).all(|one| given.get(&one.name) == Some(one.resources.as_ref().unwrap_or(&nothing)))
+    allocated.get(POD) == pod_level(pod)
+        && containers(pod).all(|one| allocated.get(&one.name) == Some(one.resources.as_ref().unwrap_or(&nothing)))
 }
 
-/// The pod as if it asked for what it has been given.
-pub fn as_given(pod: &Pod, given: &ByContainer) -> Pod {
+/// The pod with its resources replaced by the allocation.
+pub fn with_allocated(pod: &Pod, allocated: &ByContainer) -> Pod {
     let mut pod = pod.clone();
-    if let Some(spec) = pod.spec.as_mut().filter(|_| !given.is_empty()) {
-        spec.resources = given.get(POD).cloned();
+    if let Some(spec) = pod.spec.as_mut().filter(|_| !allocated.is_empty()) {
+        spec.resources = allocated.get(POD).cloned();
         for one in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-            one.resources = given.get(&one.name).cloned().or(one.resources.take());
+            one.resources = allocated.get(&one.name).cloned().or(one.resources.take());
         }
     }
     pod
 }
 
-/// Whether a container must begin anew for this change, by its `resizePolicy`.
-pub fn wants_restart(container: &Container, from: &ResourceRequirements, to: &ResourceRequirements) -> bool {
+/// Whether the container's `resizePolicy` requires a restart for this change.
+pub fn needs_restart(container: &Container, from: &ResourceRequirements, to: &ResourceRequirements) -> bool {
     let differs = |name: &str| {
         amount(from.limits.as_ref(), name) != amount(to.limits.as_ref(), name)
             || amount(from.requests.as_ref(), name) != amount(to.requests.as_ref(), name)
@@ -87,14 +87,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_policy_is_for_one_resource() {
+    fn resize_policy_applies_per_resource() {
         let container: Container = serde_json::from_value(json!({"name": "c", "resizePolicy": [
             {"resourceName": "cpu", "restartPolicy": "NotRequired"},
             {"resourceName": "memory", "restartPolicy": "RestartContainer"}]}))
         .unwrap();
         let check = |from: serde_json::Value, to: serde_json::Value, expect: bool| {
             let of = |value: &serde_json::Value| serde_json::from_value(value.clone()).unwrap();
-            assert_eq!(wants_restart(&container, &of(&from), &of(&to)), expect, "{from} {to}");
+            assert_eq!(needs_restart(&container, &of(&from), &of(&to)), expect, "{from} {to}");
         };
         let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
         check(limits("1", "1Mi"), limits("2", "1Mi"), false);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn events_say_all_of_it() {
+    fn event_message_lists_all_resources() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"generation": 2},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1"}}}]}}))
         .unwrap();

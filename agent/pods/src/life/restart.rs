@@ -1,50 +1,52 @@
-//! What follows when a container ends: its first rule that fits the exit code says it, else its own policy, else the pod's.
+//! Container restart policy: the first rule that matches the exit code applies, then the container's policy, then the
+//! pod's.
 //!
-//! Plan, status and streams all ask here, so that they agree. Rules: Kubernetes documentation, "Pod Lifecycle".
+//! The planner, status and streams all use this module, so they agree. Source: Kubernetes documentation, "Pod
+//! Lifecycle".
 
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
 
-use crate::life::observed::{Observed, Stage};
+use crate::life::observed::{ObservedPod, Stage};
 
-/// What an exit leads to.
+/// The consequence of an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum RestartAction {
     Nothing,
     Restart,
-    /// All containers end, and the pod begins with its first init container again, in the sandbox and volumes that it has.
+    /// Restart all containers, from the first init container, in the same sandbox and volumes.
     RestartAll,
 }
 
-/// A sidecar: an init container that goes on beside the others.
+/// Whether an init container is a sidecar.
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Whether an instance that ended with this code is followed by another.
+/// Whether a container restarts after this exit code.
 pub fn restarts(spec: &PodSpec, name: &str, code: i32) -> bool {
-    next(spec, name, code) != Next::Nothing
+    next(spec, name, code) != RestartAction::Nothing
 }
 
-/// When all containers may begin again, if the exit of one asks for that. A pod that does so over and over backs off as a container does.
-pub fn all_again_ms(spec: &PodSpec, observed: &Observed) -> Option<u64> {
-    let asking = observed.containers.iter().filter(|(_, seen)| !seen.replaced).filter_map(|(name, seen)| {
-        let exit = seen.exit().filter(|exit| next(spec, name, exit.code) == Next::RestartAll)?;
+/// When all containers may restart, if an exit triggered `RestartAllContainers`. The usual backoff applies.
+pub fn restart_all_at_ms(spec: &PodSpec, observed: &ObservedPod) -> Option<u64> {
+    let triggers = observed.containers.iter().filter(|(_, seen)| !seen.replaced).filter_map(|(name, seen)| {
+        let exit = seen.exit().filter(|exit| next(spec, name, exit.code) == RestartAction::RestartAll)?;
         Some(seen.backoff.earliest_ms(exit.finished_ms))
     });
-    asking.max()
+    triggers.max()
 }
 
-/// The pod begins again, by a rule or in a new sandbox: containers that have ended and are to run once more wait for their turn.
-pub fn start_over(spec: &PodSpec, observed: &mut Observed, now_ms: u64) {
-    let all = all_again_ms(spec, observed).is_some();
-    for (container, init) in lasting(spec) {
+/// Resets exited containers that must run again, after a restart rule or in a new sandbox.
+pub fn start_over(spec: &PodSpec, observed: &mut ObservedPod, now_ms: u64) {
+    let all = restart_all_at_ms(spec, observed).is_some();
+    for (container, init) in non_ephemeral(spec) {
         let Some(seen) = observed.containers.get_mut(&container.name) else { continue };
         let Some(exit) = seen.exit().cloned() else { continue };
         let next = next(spec, &container.name, exit.code);
-        if next == Next::RestartAll {
+        if next == RestartAction::RestartAll {
             seen.backoff.attempt(now_ms);
         }
-        seen.left_behind = !(all || init || next == Next::Restart);
+        seen.left_behind = !(all || init || next == RestartAction::Restart);
         if !seen.left_behind {
             seen.last = Some(exit);
             seen.attempt += 1;
@@ -55,24 +57,24 @@ pub fn start_over(spec: &PodSpec, observed: &mut Observed, now_ms: u64) {
 }
 
 /// All but the ephemeral containers, and whether each is an init container.
-fn lasting(spec: &PodSpec) -> impl Iterator<Item = (&Container, bool)> {
+fn non_ephemeral(spec: &PodSpec) -> impl Iterator<Item = (&Container, bool)> {
     let init = spec.init_containers.iter().flatten().map(|container| (container, true));
     init.chain(spec.containers.iter().map(|container| (container, false)))
 }
 
-fn next(spec: &PodSpec, name: &str, code: i32) -> Next {
-    let Some((container, init)) = lasting(spec).find(|(container, _)| container.name == name) else {
-        return Next::Nothing;
+fn next(spec: &PodSpec, name: &str, code: i32) -> RestartAction {
+    let Some((container, init)) = non_ephemeral(spec).find(|(container, _)| container.name == name) else {
+        return RestartAction::Nothing;
     };
     let rule = container.restart_policy_rules.iter().flatten().find(|rule| fits(rule, code));
     let policy = container.restart_policy.as_deref().or(spec.restart_policy.as_deref());
     match (rule.map(|rule| rule.action.as_str()), policy) {
-        (Some("RestartAllContainers"), _) => Next::RestartAll,
-        _ if init && code == 0 && !is_sidecar(container) => Next::Nothing,
-        (Some("Restart"), _) => Next::Restart,
-        (_, Some("Never")) => Next::Nothing,
-        (_, Some("OnFailure")) if code == 0 => Next::Nothing,
-        _ => Next::Restart,
+        (Some("RestartAllContainers"), _) => RestartAction::RestartAll,
+        _ if init && code == 0 && !is_sidecar(container) => RestartAction::Nothing,
+        (Some("Restart"), _) => RestartAction::Restart,
+        (_, Some("Never")) => RestartAction::Nothing,
+        (_, Some("OnFailure")) if code == 0 => RestartAction::Nothing,
+        _ => RestartAction::Restart,
     }
 }
 
@@ -84,7 +86,7 @@ fn fits(rule: &ContainerRestartRule, code: i32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Next::{Nothing, Restart, RestartAll};
+    use super::RestartAction::{Nothing, Restart, RestartAll};
     use super::*;
     use crate::life::observed::{ContainerObserved, Exit};
     use serde_json::{Value, json};
@@ -94,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn rules_then_the_container_then_the_pod() {
-        // What follows the exit codes 0, 1 and 2.
-        let check = |list: &str, pod: &str, own: Option<&str>, rules: &[Value], expect: [Next; 3]| {
+    fn rules_override_container_then_pod_policy() {
+        // The expected action for exit codes 0, 1 and 2.
+        let check = |list: &str, pod: &str, own: Option<&str>, rules: &[Value], expect: [RestartAction; 3]| {
             let spec =
                 json!({"restartPolicy": pod, list: [{"name": "c", "restartPolicy": own, "restartPolicyRules": rules}]});
             let typed = serde_json::from_value(spec.clone()).unwrap();
@@ -117,15 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn all_begin_again_later_and_later() {
-        let asks = json!({"name": "c", "restartPolicyRules": [rule("RestartAllContainers", "In", 0)]});
-        let spec = serde_json::from_value(json!({"containers": [asks]})).unwrap();
+    fn restart_all_backs_off() {
+        let trigger = json!({"name": "c", "restartPolicyRules": [rule("RestartAllContainers", "In", 0)]});
+        let spec = serde_json::from_value(json!({"containers": [trigger]})).unwrap();
         let containers = [("c".to_owned(), ContainerObserved::default())].into();
-        let mut observed = Observed { containers, ..Observed::default() };
+        let mut observed = ObservedPod { containers, ..ObservedPod::default() };
         for (finished_ms, expect) in [(1_000, 1_000), (2_000, 12_000), (13_000, 33_000)] {
-            assert_eq!(all_again_ms(&spec, &observed), None);
+            assert_eq!(restart_all_at_ms(&spec, &observed), None);
             observed.containers.get_mut("c").unwrap().stage = Stage::Exited(Exit { finished_ms, ..Exit::default() });
-            assert_eq!(all_again_ms(&spec, &observed), Some(expect));
+            assert_eq!(restart_all_at_ms(&spec, &observed), Some(expect));
             start_over(&spec, &mut observed, expect);
         }
     }

@@ -1,7 +1,7 @@
-//! What a pod's status says: a function of the pod, what is known of it, the status before, and the time.
+//! Computes a pod's status from its spec, observed state, previous status and the time.
 //!
-//! Phases, conditions, reasons and their words are those that people and tools know from the kubelet. A condition keeps
-//! the time of its last change as long as its value stays.
+//! Phases, conditions, reasons and messages match the kubelet's. A condition's transition time changes only when its
+//! value does.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,43 +15,50 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use skiff_types::fencing::LEASED;
 
-use crate::life::observed::{ContainerObserved, Exit, Observed, Resize, Sandbox, Stage, container_id};
+use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, container_id};
 use crate::life::plan::initialized;
-use crate::life::resize::{as_given, is_given};
-use crate::life::restart::{all_again_ms, is_sidecar, restarts};
+use crate::life::resize::{is_allocated, with_allocated};
+use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
 use crate::spec::ephemeral;
-use crate::spec::fields::Situation;
+use crate::spec::fields::DownwardContext;
 use crate::spec::resources::{pod_limits, pod_requests, qos_class};
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
 
-/// Conditions that are ours; all others of the object are kept as they are.
-const OWN: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+/// Conditions owned by the agent. All others are preserved.
+const OWNED_CONDITIONS: [&str; 5] =
+    ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
-/// Also ours, and there only while there is something to say.
+/// Agent-owned conditions that are present only during a resize.
 const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
-/// Ours as well, from the first time on that a rule restarts all containers.
+/// Agent-owned, and present after the first `RestartAllContainers`.
 const RESTARTING: &str = "AllContainersRestarting";
 
-/// Tells those who count a pod's failures that it was not the pod's. Others than its node say it, too.
+/// Marks a failure as not caused by the pod. Other components also set it.
 const DISRUPTED: &str = "DisruptionTarget";
 
-/// A time of the API.
+/// Converts milliseconds since the epoch to an API time.
 pub fn time(ms: u64) -> Time {
     // The API's times have seconds only.
     Time(Timestamp::from_second((ms / 1000) as i64).unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
-/// The whole status. `before`: the last one that was reported.
-pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &PodStatus, now_ms: u64) -> PodStatus {
+/// Computes the full status. `before` is the last reported one.
+pub fn status(
+    pod: &Pod,
+    observed: &ObservedPod,
+    situation: &DownwardContext,
+    before: &PodStatus,
+    now_ms: u64,
+) -> PodStatus {
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     let id = identity(pod);
     let unseen = ContainerObserved::default();
     let ready_to_start = matches!(observed.sandbox, Sandbox::Ready { .. });
     let init_done = initialized(spec, observed);
-    // The kubelet's word for every container of such a pod until it is made, not only for those that wait for others.
+    // In a pod with init containers, the kubelet reports `PodInitializing` for every container that is not yet created.
     let has_init = spec.init_containers.iter().flatten().next().is_some();
     let list = |containers: &[Container], init: bool| -> Vec<ContainerStatus> {
         let each = |container: &Container| {
@@ -61,7 +68,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };
-            with_given(container_status(&id, container, seen, &again, has_init, init), observed)
+            with_allocation(container_status(&id, container, seen, &again, has_init, init), observed)
         };
         containers.iter().map(each).collect()
     };
@@ -89,33 +96,36 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     let conditions = Conditions { pod, before, now_ms, over, phase };
     let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
     all.extend(conditions.resize(&observed.resize));
-    all.extend(conditions.restarting(all_again_ms(spec, observed).is_some()));
+    all.extend(conditions.restarting(restart_all_at_ms(spec, observed).is_some()));
     all.extend(conditions.leased(observed.lease.as_deref()));
     conditions.disrupted(observed.disruption.as_deref(), &mut all);
     status.conditions = Some(all);
-    // A pod that was over before anything began has no containers to tell of: its own reason is what tools show.
-    let begun = observed.end.is_none() || !observed.containers.is_empty();
-    status.container_statuses = Some(containers).filter(|_| begun);
-    let init_containers = if begun { init_containers } else { Vec::new() };
+    // A pod that was rejected before anything started has no container statuses, so that tools show the pod's reason.
+    let has_started = observed.end.is_none() || !observed.containers.is_empty();
+    status.container_statuses = Some(containers).filter(|_| has_started);
+    let init_containers = if has_started { init_containers } else { Vec::new() };
     status.init_container_statuses = Some(init_containers).filter(|list| !list.is_empty());
     status.ephemeral_container_statuses = ephemeral_statuses(&id, spec, observed);
     status
 }
 
-/// Adds what the node has granted to a container that was created. One that is not running will start with that.
-fn with_given(status: ContainerStatus, observed: &Observed) -> ContainerStatus {
+/// Adds the allocated resources to a created container's status. A stopped container will start with them.
+fn with_allocation(status: ContainerStatus, observed: &ObservedPod) -> ContainerStatus {
     let Some(given) = observed.given.get(&status.name).filter(|_| status.container_id.is_some()) else { return status };
     let resources = status.resources.or_else(|| Some(given.clone()));
     ContainerStatus { allocated_resources: given.requests.clone(), resources, ..status }
 }
 
-/// The requests that the node has set aside for the whole pod, and the resources that are in force.
-fn pod_resources(pod: &Pod, observed: &Observed) -> (Option<BTreeMap<String, Quantity>>, Option<ResourceRequirements>) {
+/// The pod's allocated requests, and the resources that are applied.
+fn pod_resources(
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> (Option<BTreeMap<String, Quantity>>, Option<ResourceRequirements>) {
     if observed.given.is_empty() {
         return (None, None);
     }
     let some = |list: BTreeMap<String, Quantity>| Some(list).filter(|list| !list.is_empty());
-    let with = |all| if is_given(pod, all) { Cow::Borrowed(pod) } else { Cow::Owned(as_given(pod, all)) };
+    let with = |all| if is_allocated(pod, all) { Cow::Borrowed(pod) } else { Cow::Owned(with_allocated(pod, all)) };
     let in_force = with(&observed.in_force);
     let resources = ResourceRequirements {
         requests: some(pod_requests(&in_force)),
@@ -125,8 +135,8 @@ fn pod_resources(pod: &Pod, observed: &Observed) -> (Option<BTreeMap<String, Qua
     (some(pod_requests(&with(&observed.given))), Some(resources))
 }
 
-/// Nobody waits for one of these to be ready or started.
-fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &Observed) -> Option<Vec<ContainerStatus>> {
+/// Ephemeral containers never report ready or started.
+fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &ObservedPod) -> Option<Vec<ContainerStatus>> {
     let has_init = spec.init_containers.iter().flatten().next().is_some();
     let all = spec.ephemeral_containers.iter().flatten().map(|one| {
         let seen = observed.containers.get(&one.name).cloned().unwrap_or_default();
@@ -136,8 +146,8 @@ fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &Observed) -> 
     Some(all.collect()).filter(|all: &Vec<_>| !all.is_empty())
 }
 
-fn phase(spec: &PodSpec, observed: &Observed, pod: &Pod, containers: &[ContainerStatus]) -> &'static str {
-    // Who sees it Failed starts another in its place, so not while it takes its time to end.
+fn phase(spec: &PodSpec, observed: &ObservedPod, pod: &Pod, containers: &[ContainerStatus]) -> &'static str {
+    // Controllers replace a `Failed` pod, so delay that phase until its containers have stopped.
     let lingers = observed.disruption.is_some() && observed.containers.values().any(ContainerObserved::active);
     if let Some(end) = observed.end.as_ref().filter(|_| !lingers) {
         return if end.failed { "Failed" } else { "Succeeded" };
@@ -173,7 +183,7 @@ fn container_status(
     init: bool,
 ) -> ContainerStatus {
     let uid = &id.uid;
-    // One that waits to be started again has ended, as well as the one before it.
+    // During backoff, the last state is the latest exit.
     let backs_off = seen.exit().filter(|exit| again(exit.code) && seen.backoff.wait_ms > 0);
     let state = match (backs_off, &seen.stage) {
         (Some(_), _) => waiting("CrashLoopBackOff", &back_off(id, container, seen.backoff.wait_ms)),
@@ -182,7 +192,7 @@ fn container_status(
     let running = matches!(seen.stage, Stage::Running { .. });
     let known = running || seen.exit().is_some() || seen.last.is_some();
     let attempt_id = format!("skiff://{uid}/{}", container_id(&container.name, seen.attempt));
-    // An ordinary init container is ready when it has done its work, and not before.
+    // A regular init container is ready only after it succeeds.
     let ordinary_init = init && !is_sidecar(container);
     let completed_init = ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
     let resources = seen.resources.as_ref().or(container.resources.as_ref()).filter(|_| running);
@@ -204,7 +214,7 @@ fn container_status(
     }
 }
 
-/// What a container is doing, unless it backs off.
+/// A container's state, ignoring backoff.
 fn container_state(uid: &str, stage: &Stage, has_init: bool) -> ContainerState {
     let creating = if has_init { "PodInitializing" } else { "ContainerCreating" };
     match stage {
@@ -309,7 +319,7 @@ impl Conditions<'_> {
             }
         };
         let ready = match (&containers_ready, gates.is_empty()) {
-            (Err(why), _) => Err(why.clone()),
+            (Err(cause), _) => Err(cause.clone()),
             (Ok(()), true) => Ok(()),
             (Ok(()), false) => Err((
                 "ReadinessGatesNotReady",
@@ -331,11 +341,11 @@ impl Conditions<'_> {
             )),
         };
         let mut all = vec![
-            self.condition(OWN[0], if ready_to_start { Ok(()) } else { Err(("", String::new())) }),
-            self.condition(OWN[1], initialized),
-            self.condition(OWN[2], ready),
-            self.condition(OWN[3], containers_ready),
-            self.condition(OWN[4], Ok(())),
+            self.condition(OWNED_CONDITIONS[0], if ready_to_start { Ok(()) } else { Err(("", String::new())) }),
+            self.condition(OWNED_CONDITIONS[1], initialized),
+            self.condition(OWNED_CONDITIONS[2], ready),
+            self.condition(OWNED_CONDITIONS[3], containers_ready),
+            self.condition(OWNED_CONDITIONS[4], Ok(())),
         ];
         all.extend(self.others().cloned());
         all
@@ -345,64 +355,69 @@ impl Conditions<'_> {
         if self.phase == "Succeeded" { ("PodCompleted", String::new()) } else { ("PodFailed", String::new()) }
     }
 
-    /// Conditions that somebody else writes.
+    /// Conditions written by other components.
     fn others(&self) -> impl Iterator<Item = &PodCondition> {
         let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let ours = |kind: &str| OWN.contains(&kind) || RESIZE.contains(&kind) || [RESTARTING, LEASED].contains(&kind);
+        let ours = |kind: &str| {
+            OWNED_CONDITIONS.contains(&kind) || RESIZE.contains(&kind) || [RESTARTING, LEASED].contains(&kind)
+        };
         written.into_iter().flatten().filter(move |condition| !ours(&condition.type_))
     }
 
-    /// A resize that waits, and one that is under way.
+    /// The conditions for a pending resize and for one in progress.
     fn resize(&self, resize: &Resize) -> Vec<PodCondition> {
-        let waits = resize.pending.as_ref().map(|why| self.says(RESIZE[0], "True", &why.reason, why.message.clone()));
-        let goes_on = resize
+        let waits =
+            resize.pending.as_ref().map(|cause| self.build(RESIZE[0], "True", &cause.reason, cause.message.clone()));
+        let in_progress = resize
             .progress
             .as_ref()
-            .map(|error| self.says(RESIZE[1], "True", if error.is_empty() { "" } else { "Error" }, error.clone()));
-        waits.into_iter().chain(goes_on).collect()
+            .map(|error| self.build(RESIZE[1], "True", if error.is_empty() { "" } else { "Error" }, error.clone()));
+        waits.into_iter().chain(in_progress).collect()
     }
 
-    /// True from the exit that asks for it until the containers begin again.
-    fn restarting(&self, asked: bool) -> Option<PodCondition> {
-        if asked && !self.over && self.pod.metadata.deletion_timestamp.is_none() {
-            return Some(self.says(RESTARTING, "True", "RestartAllContainersStarted", String::new()));
+    /// True from the triggering exit until the containers restart.
+    fn restarting(&self, is_triggered: bool) -> Option<PodCondition> {
+        if is_triggered && !self.over && self.pod.metadata.deletion_timestamp.is_none() {
+            return Some(self.build(RESTARTING, "True", "RestartAllContainersStarted", String::new()));
         }
-        let said = self.before.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
-        said.then(|| self.says(RESTARTING, "False", "", String::new()))
+        let was_reported = self.before.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
+        was_reported.then(|| self.build(RESTARTING, "False", "", String::new()))
     }
 
     /// Confirms a request for a fencing lease to the control plane.
     fn leased(&self, request: Option<&str>) -> Option<PodCondition> {
-        let said = self.before.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
+        let was_reported = self.before.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
         match request {
-            Some(request) => Some(self.says(LEASED, "True", "LeaseArmed", request.to_owned())),
-            None => said.then(|| self.says(LEASED, "False", "", String::new())),
+            Some(request) => Some(self.build(LEASED, "True", "LeaseArmed", request.to_owned())),
+            None => was_reported.then(|| self.build(LEASED, "False", "", String::new())),
         }
     }
 
-    /// Takes the place of what was said of the same before.
-    fn disrupted(&self, why: Option<&str>, all: &mut Vec<PodCondition>) {
-        let Some(why) = why else { return };
+    /// Replaces any existing `DisruptionTarget` condition.
+    fn disrupted(&self, cause: Option<&str>, all: &mut Vec<PodCondition>) {
+        let Some(cause) = cause else { return };
         all.retain(|condition| condition.type_ != DISRUPTED);
-        all.push(self.says(DISRUPTED, "True", "TerminationByKubelet", why.to_owned()));
+        all.push(self.build(DISRUPTED, "True", "TerminationByKubelet", cause.to_owned()));
     }
 
     fn condition(&self, kind: &str, holds: Result<(), (&str, String)>) -> PodCondition {
         let value = if holds.is_ok() { "True" } else { "False" };
         let (reason, message) = holds.err().unwrap_or_default();
-        self.says(kind, value, reason, message)
+        self.build(kind, value, reason, message)
     }
 
-    fn says(&self, kind: &str, value: &str, reason: &str, message: String) -> PodCondition {
+    fn build(&self, kind: &str, value: &str, reason: &str, message: String) -> PodCondition {
         let find = |status: &PodStatus| {
             status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == value).cloned()
         };
-        // After a restart of the agent, what the object says counts.
-        let kept = find(self.before).or_else(|| self.pod.status.as_ref().and_then(find));
+        // After an agent restart, use the condition in the pod object.
+        let existing = find(self.before).or_else(|| self.pod.status.as_ref().and_then(find));
         PodCondition {
             type_: kind.to_owned(),
             status: value.to_owned(),
-            last_transition_time: kept.and_then(|kept| kept.last_transition_time).or(Some(time(self.now_ms))),
+            last_transition_time: existing
+                .and_then(|existing| existing.last_transition_time)
+                .or(Some(time(self.now_ms))),
             reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
             message: Some(message).filter(|message| !message.is_empty()),
             observed_generation: self.pod.metadata.generation,
@@ -417,29 +432,30 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_refused_pod_says_why_and_nothing_else() {
+    fn rejected_pod_reports_only_its_reason() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": {
             "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}}))
         .unwrap();
-        let end = crate::life::observed::End { failed: true, reason: "SysctlForbidden".into(), message: "no".into() };
-        let observed = Observed { end: Some(end), ..Observed::default() };
-        let status = status(&pod, &observed, &Situation::default(), &PodStatus::default(), 0);
+        let end =
+            crate::life::observed::PodOutcome { failed: true, reason: "SysctlForbidden".into(), message: "no".into() };
+        let observed = ObservedPod { end: Some(end), ..ObservedPod::default() };
+        let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
         assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("SysctlForbidden")));
         assert_eq!((status.container_statuses, status.init_container_statuses), (None, None));
     }
 
     #[test]
-    fn an_evicted_pod_was_disrupted_once() {
+    fn evicted_pod_has_one_disruption_condition() {
         let written =
             json!([{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": "old"}]);
         let pod: Pod =
             serde_json::from_value(json!({"spec": {"containers": []}, "status": {"conditions": written}})).unwrap();
         let check = |disruption: Option<&str>, expect: &str| {
-            let observed = Observed { disruption: disruption.map(str::to_owned), ..Observed::default() };
-            let status = status(&pod, &observed, &Situation::default(), &PodStatus::default(), 0);
-            let said = status.conditions.into_iter().flatten().filter(|condition| condition.type_ == DISRUPTED);
-            let said: Vec<_> = said.map(|condition| condition.message.unwrap_or_default()).collect();
-            assert_eq!(said, [expect]);
+            let observed = ObservedPod { disruption: disruption.map(str::to_owned), ..ObservedPod::default() };
+            let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
+            let was_reported = status.conditions.into_iter().flatten().filter(|condition| condition.type_ == DISRUPTED);
+            let was_reported: Vec<_> = was_reported.map(|condition| condition.message.unwrap_or_default()).collect();
+            assert_eq!(was_reported, [expect]);
         };
         check(Some("new"), "new");
         check(None, "old");
@@ -456,8 +472,8 @@ mod tests {
                 (name.to_string(), seen)
             });
             let sandbox = Sandbox::Ready { ip: None };
-            let observed = Observed { sandbox, containers: containers.collect(), ..Observed::default() };
-            let status = status(&pod, &observed, &Situation::default(), &PodStatus::default(), 0);
+            let observed = ObservedPod { sandbox, containers: containers.collect(), ..ObservedPod::default() };
+            let status = status(&pod, &observed, &DownwardContext::default(), &PodStatus::default(), 0);
             let all = [status.init_container_statuses, status.container_statuses].into_iter().flatten().flatten();
             let got: Vec<(String, bool, String)> = all
                 .map(|status| {
@@ -466,7 +482,7 @@ mod tests {
                 })
                 .collect();
             let expect: Vec<_> =
-                expect.iter().map(|(name, ready, why)| (name.to_string(), *ready, why.to_string())).collect();
+                expect.iter().map(|(name, ready, cause)| (name.to_string(), *ready, cause.to_string())).collect();
             assert_eq!(got, expect);
             let initialized =
                 status.conditions.into_iter().flatten().find(|condition| condition.type_ == "Initialized");

@@ -1,16 +1,16 @@
-//! What a node says of itself when it is short of something, and whom it takes in then.
+//! Node pressure conditions, and pod admission under pressure.
 
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use skiff_types::taints::tolerates;
 
-use crate::life::observed::End;
+use crate::life::observed::PodOutcome;
 use crate::life::plan::EVICTED;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 use crate::spec::critical::is_critical;
 use crate::spec::resources::qos_class;
 
-/// Which of the node's conditions hold.
+/// The node's active pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pressure {
     pub memory: bool,
@@ -18,7 +18,7 @@ pub struct Pressure {
     pub pids: bool,
 }
 
-/// One of them, in the words that people know from the kubelet.
+/// A node condition, with the kubelet's reason and message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeCondition {
     pub kind: &'static str,
@@ -27,24 +27,24 @@ pub struct NodeCondition {
     pub message: &'static str,
 }
 
-/// What the node's pods hear of its shortage.
+/// Pressure, eviction and shutdown state, broadcast to pod actors.
 #[derive(Debug, Clone, Default)]
-pub struct Strain {
+pub struct PressureState {
     pub pressure: Pressure,
-    /// Who was told last to go.
+    /// The most recent eviction.
     pub evicted: Option<Eviction>,
-    /// The machine goes down.
+    /// Set during node shutdown.
     pub shutdown: Option<Shutdown>,
 }
 
-/// Whose turn it is to end before the machine does, and how long they have.
+/// The current shutdown phase and its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shutdown {
     pub with_critical: bool,
     pub grace_seconds: u64,
 }
 
-/// A pod has to go, for the sake of the others.
+/// A request to evict a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Eviction {
     pub uid: String,
@@ -54,24 +54,24 @@ pub struct Eviction {
 
 impl Pressure {
     pub fn conditions(self) -> [NodeCondition; 3] {
-        let say = |kind, holds, yes: [&'static str; 2], no: [&'static str; 2]| {
+        let condition = |kind, holds, yes: [&'static str; 2], no: [&'static str; 2]| {
             let [reason, message] = if holds { yes } else { no };
             NodeCondition { kind, holds, reason, message }
         };
         [
-            say(
+            condition(
                 "MemoryPressure",
                 self.memory,
                 ["KubeletHasInsufficientMemory", "kubelet has insufficient memory available"],
                 ["KubeletHasSufficientMemory", "kubelet has sufficient memory available"],
             ),
-            say(
+            condition(
                 "DiskPressure",
                 self.disk,
                 ["KubeletHasDiskPressure", "kubelet has disk pressure"],
                 ["KubeletHasNoDiskPressure", "kubelet has no disk pressure"],
             ),
-            say(
+            condition(
                 "PIDPressure",
                 self.pids,
                 ["KubeletHasInsufficientPID", "kubelet has insufficient PID available"],
@@ -80,30 +80,30 @@ impl Pressure {
         ]
     }
 
-    /// How a pod ends that came while the node is short of something. Who is critical is taken in always, and who has asked for memory while only
-    /// memory is short.
-    pub fn refusal(self, pod: &Pod) -> Option<End> {
-        let held: Vec<_> = self.conditions().into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
-        if held.is_empty() || is_critical(pod) {
+    /// The rejection for a new pod under pressure. Critical pods are always admitted. Under memory pressure alone, so
+    /// are pods that are not BestEffort or that tolerate it.
+    pub fn rejection(self, pod: &Pod) -> Option<PodOutcome> {
+        let active: Vec<_> = self.conditions().into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
+        if active.is_empty() || is_critical(pod) {
             return None;
         }
         let is_memory_only = self == Pressure { memory: true, ..Pressure::default() };
-        if is_memory_only && (qos_class(pod) != "BestEffort" || bears_memory_pressure(pod)) {
+        if is_memory_only && (qos_class(pod) != "BestEffort" || tolerates_memory_pressure(pod)) {
             return None;
         }
-        let message = format!("Pod was rejected: The node had condition: [{}]. ", held.join(" "));
-        Some(End { failed: true, reason: EVICTED.into(), message })
+        let message = format!("Pod was rejected: The node had condition: [{}]. ", active.join(" "));
+        Some(PodOutcome { failed: true, reason: EVICTED.into(), message })
     }
 }
 
-fn bears_memory_pressure(pod: &Pod) -> bool {
+fn tolerates_memory_pressure(pod: &Pod) -> bool {
     let taint =
         Taint { key: "node.kubernetes.io/memory-pressure".into(), effect: "NoSchedule".into(), ..Taint::default() };
     let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
     tolerations.into_iter().any(|toleration| tolerates(toleration, &taint))
 }
 
-/// When each resource was last short: a condition stays for a while, so that pods do not come and go.
+/// When each resource was last short. Conditions persist for a transition period to prevent flapping.
 #[derive(Debug, Default)]
 pub struct Transitions {
     memory_ms: Option<u64>,
@@ -112,8 +112,8 @@ pub struct Transitions {
 }
 
 impl Transitions {
-    /// What holds now.
-    pub fn follow(&mut self, short: &[Shortage], now_ms: u64, period_ms: u64) -> Pressure {
+    /// Updates the state and returns the active conditions.
+    pub fn update(&mut self, short: &[Shortage], now_ms: u64, period_ms: u64) -> Pressure {
         let holds = |last_ms: &mut Option<u64>, is_its: fn(Resource) -> bool| {
             let is_short = short.iter().any(|shortage| is_its(shortage.signal.resource()));
             if is_short {
@@ -136,14 +136,14 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_condition_stays_for_a_while() {
+    fn condition_persists_for_transition_period() {
         let mut transitions = Transitions::default();
         let mut check = |now_ms: u64, short: &[Signal], expect: &str| {
             let short: Vec<_> =
                 short.iter().map(|signal| Shortage { signal: *signal, threshold: 1, available: 0 }).collect();
-            let held = transitions.follow(&short, now_ms, 300).conditions();
-            let held: Vec<_> = held.into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
-            assert_eq!(held.join(" "), expect, "at {now_ms}");
+            let active = transitions.update(&short, now_ms, 300).conditions();
+            let active: Vec<_> = active.into_iter().filter(|one| one.holds).map(|one| one.kind).collect();
+            assert_eq!(active.join(" "), expect, "at {now_ms}");
         };
         check(0, &[], "");
         check(1000, &[Signal::ImageFsInodes], "DiskPressure");
@@ -152,16 +152,16 @@ mod tests {
         check(1400, &[], "PIDPressure");
         check(1699, &[], "");
         assert!(
-            Transitions::default().follow(&[Shortage { signal: Signal::Pids, threshold: 1, available: 0 }], 0, 0).pids
+            Transitions::default().update(&[Shortage { signal: Signal::Pids, threshold: 1, available: 0 }], 0, 0).pids
         );
     }
 
     #[test]
-    fn who_is_taken_in_under_pressure() {
+    fn admission_under_pressure() {
         let check = |pressure: [bool; 3], spec: Value, expect: &str| {
             let [memory, disk, pids] = pressure;
             let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
-            let end = Pressure { memory, disk, pids }.refusal(&pod);
+            let end = Pressure { memory, disk, pids }.rejection(&pod);
             assert_eq!(end.map(|end| end.message).unwrap_or_default(), expect, "{pressure:?} {spec}");
         };
         let plain = || json!({"containers": [{"name": "c"}]});

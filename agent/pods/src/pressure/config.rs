@@ -1,43 +1,43 @@
-//! From when on a node is under pressure, and what it does before.
+//! Configuration of eviction thresholds, reserved resources and image garbage collection.
 
 use std::time::Duration;
 
 use crate::pressure::reserved::Reserved;
 use crate::pressure::signals::{Amount, Signal};
-use crate::pressure::soft::Soft;
+use crate::pressure::soft::SoftEviction;
 use crate::pressure::thresholds::Thresholds;
 use crate::spec::resources::NodeCapacity;
 
-/// What a node is held to.
+/// A node's pressure settings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PressureConfig {
-    /// Below these pods are evicted at once.
+    /// Thresholds that trigger immediate eviction.
     pub eviction_hard: Thresholds,
-    /// Below these after a while.
-    pub eviction_soft: Soft,
-    /// What pods cannot have at all.
+    /// Thresholds that trigger eviction after a grace period.
+    pub eviction_soft: SoftEviction,
+    /// Resources reserved for the system.
     pub reserved: Reserved,
-    /// How long a condition stays after what it says has ended.
+    /// How long a condition persists after the shortage is over.
     pub transition_period: Duration,
-    /// When unused images go though nobody wants their room yet.
+    /// Thresholds for image garbage collection.
     pub image_gc: ImageGc,
 }
 
-/// Shares of the images' file system that are in use, in percent.
+/// Image file system usage thresholds, in percent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageGc {
-    /// From here on unused images go; 100 for never.
+    /// Usage at which collection starts; 100 disables it.
     pub high_percent: u8,
-    /// Until here.
+    /// Usage at which collection stops.
     pub low_percent: u8,
 }
 
-/// The kubelet's.
+/// The kubelet's defaults.
 impl Default for PressureConfig {
     fn default() -> PressureConfig {
         PressureConfig {
             eviction_hard: Thresholds::default(),
-            eviction_soft: Soft::default(),
+            eviction_soft: SoftEviction::default(),
             reserved: Reserved::default(),
             transition_period: Duration::from_secs(300),
             image_gc: ImageGc { high_percent: 85, low_percent: 80 },
@@ -46,7 +46,7 @@ impl Default for PressureConfig {
 }
 
 impl PressureConfig {
-    /// For nodes on a machine that is not theirs: nothing is ever too little.
+    /// Disables all thresholds, for nodes that share their machine.
     pub fn none() -> PressureConfig {
         PressureConfig {
             eviction_hard: Thresholds::none(),
@@ -57,14 +57,14 @@ impl PressureConfig {
 }
 
 impl PressureConfig {
-    /// What pods can have of a machine: what is neither kept, nor so little that pods would be evicted for it.
+    /// The allocatable resources: capacity minus reservations and hard eviction thresholds.
     pub fn allocatable(&self, capacity: NodeCapacity) -> NodeCapacity {
         let Reserved { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.reserved;
         let threshold = |signal: Signal, capacity: i64| {
             let below = self.eviction_hard.threshold(signal, u64::try_from(capacity).unwrap_or(0));
             i64::try_from(below).unwrap_or(i64::MAX)
         };
-        let left = |capacity: i64, kept: i64| capacity.saturating_sub(kept).max(0);
+        let left = |capacity: i64, withheld: i64| capacity.saturating_sub(withheld).max(0);
         let memory = memory_bytes.saturating_add(threshold(Signal::Memory, capacity.memory_bytes));
         let disk = capacity.ephemeral_storage_bytes;
         NodeCapacity {
@@ -89,7 +89,7 @@ impl ImageGc {
     }
 }
 
-/// As the kubelet counts: what is kept for the administrator is in use.
+/// As in the kubelet, blocks reserved for root count as used.
 pub fn used_percent(disk: Amount) -> u64 {
     let free = u128::from(disk.available) * 100 / u128::from(disk.capacity.max(1));
     100 - u64::try_from(free).unwrap_or(100).min(100)
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unused_images_go_from_85_to_80_percent() {
+    fn image_gc_runs_from_85_to_80_percent() {
         let check = |available: u64, is_due: bool, is_done: bool| {
             let (gc, disk) = (PressureConfig::default().image_gc, Amount { available, capacity: 1000 });
             assert_eq!((gc.is_due(disk), gc.is_done(disk)), (is_due, is_done), "{available} of 1000 free");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_for_pods() {
+    fn allocatable_excludes_reserved_and_thresholds() {
         let machine = NodeCapacity { cpu_millis: 2000, memory_bytes: 1 << 30, ephemeral_storage_bytes: 100 << 30 };
         let check = |config: &PressureConfig, cpu_millis: i64, memory_mib: i64, disk_gib: i64| {
             let left = config.allocatable(machine);
@@ -124,8 +124,8 @@ mod tests {
         };
         check(&PressureConfig::none(), 2000, 1024, 100);
         check(&PressureConfig::default(), 2000, 924, 95);
-        let kept = |text: &str| PressureConfig { reserved: text.parse().unwrap(), ..PressureConfig::default() };
-        check(&kept("cpu=500m,memory=200Mi,ephemeral-storage=5Gi"), 1500, 724, 90);
-        check(&kept("cpu=3,memory=2Gi"), 0, 0, 95);
+        let withheld = |text: &str| PressureConfig { reserved: text.parse().unwrap(), ..PressureConfig::default() };
+        check(&withheld("cpu=500m,memory=200Mi,ephemeral-storage=5Gi"), 1500, 724, 90);
+        check(&withheld("cpu=3,memory=2Gi"), 0, 0, 95);
     }
 }

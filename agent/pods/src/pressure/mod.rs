@@ -1,29 +1,29 @@
-//! A node that runs short of memory, disk or process ids: what it says of that, what it throws away, and which pods it ends.
+//! Node-pressure eviction for memory, disk and PIDs: conditions, garbage collection and pod eviction.
 //!
 //! ```text
-//!   signals     /proc and file systems ─► what is left of each resource
-//!   thresholds  what is left ─► what there is too little of
-//!   soft        what there was too little of for long enough
-//!   conditions  that, and the time ─► what the node says of itself, and whom it takes in
-//!   unused      images and logs that nobody needs any more
-//!   usage       what each pod has of a resource
-//!   ranking     usage ─► who goes, and with which words
-//!   watcher     looks, and carries it out
-//!   excess      who runs against a limit of its own, in events
-//!   shutdown    a machine that goes down ends all its pods
+//!   signals       /proc and file systems ─► available amount of each resource
+//!   thresholds    available amounts ─► shortages
+//!   soft          shortages that outlast their grace period
+//!   conditions    shortages and time ─► node conditions and admission
+//!   gc            unused images and logs
+//!   usage         resource usage per pod
+//!   ranking       usage ─► eviction order and message
+//!   monitor       the eviction loop
+//!   limit_events  events for containers that hit their own limits
+//!   shutdown      graceful node shutdown
 //! ```
 //!
-//! Signals, thresholds, ranking and words are the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
+//! Signals, thresholds, ranking and messages match the kubelet's (Kubernetes documentation, "Node-pressure Eviction").
 
 pub mod conditions;
 pub mod config;
-pub mod excess;
+pub mod gc;
+pub mod limit_events;
+pub mod monitor;
 pub mod ranking;
 pub mod reserved;
 pub mod shutdown;
 pub mod signals;
 pub mod soft;
 pub mod thresholds;
-pub mod unused;
 pub mod usage;
-pub mod watcher;

@@ -1,4 +1,4 @@
-//! Who goes first when a node is short of something, and what is said of it.
+//! Ranks pods for eviction and builds the eviction message.
 
 use std::cmp::Reverse;
 
@@ -8,14 +8,14 @@ use crate::objects::Key;
 use crate::pressure::signals::Resource;
 use crate::pressure::thresholds::Shortage;
 
-/// A pod that may be evicted, with what it has of the resource.
+/// An evictable pod and its usage of the resource.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Candidate {
     pub key: Key,
     pub uid: String,
     pub priority: i32,
     pub used: u64,
-    /// What it asked for.
+    /// The pod's request.
     pub requested: u64,
     pub containers: Vec<ContainerUsage>,
 }
@@ -27,34 +27,35 @@ pub struct ContainerUsage {
     pub requested: Quantity,
 }
 
-/// The greatest goes first.
+/// Eviction order. The greatest is evicted first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
-    /// It uses more than it asked for.
+struct EvictionRank {
+    /// Usage exceeds the request.
     exceeds: bool,
     priority: Reverse<i32>,
-    /// How much more.
+    /// Usage minus the request.
     excess: i128,
 }
 
-impl Turn {
-    fn of(pod: &Candidate, resource: Resource) -> Turn {
-        // Nobody can ask for process ids.
+impl EvictionRank {
+    fn of(pod: &Candidate, resource: Resource) -> EvictionRank {
+        // PIDs cannot be requested.
         let exceeds = resource != Resource::Pids && pod.used > pod.requested;
         let excess = i128::from(pod.used) - i128::from(pod.requested);
-        Turn { exceeds, priority: Reverse(pod.priority), excess }
+        EvictionRank { exceeds, priority: Reverse(pod.priority), excess }
     }
 }
 
-/// The pod that goes. A disk may have been filled by others: for that no pod ends that has less than a tenth of what is missing.
-pub fn first(candidates: Vec<Candidate>, shortage: &Shortage) -> Option<Candidate> {
+/// Selects the pod to evict. Other software may have filled a disk, so pods that use less than a tenth of the disk
+/// shortfall are skipped.
+pub fn select_victim(candidates: Vec<Candidate>, shortage: &Shortage) -> Option<Candidate> {
     let resource = shortage.signal.resource();
     let missing = shortage.threshold.saturating_sub(shortage.available);
     let helps = |pod: &Candidate| !resource.is_disk() || pod.used >= missing / 10;
-    candidates.into_iter().filter(helps).max_by_key(|pod| Turn::of(pod, resource))
+    candidates.into_iter().filter(helps).max_by_key(|pod| EvictionRank::of(pod, resource))
 }
 
-/// Why it goes, in the kubelet's words.
+/// The eviction message, in the kubelet's wording.
 pub fn message(pod: &Candidate, shortage: &Shortage) -> String {
     let resource = shortage.signal.resource();
     let format =
@@ -82,8 +83,8 @@ mod tests {
     use crate::pressure::signals::Signal;
 
     #[test]
-    fn who_goes_first() {
-        // So much is missing; name, priority, used, requested.
+    fn ranks_pods_for_eviction() {
+        // Arguments: the shortfall, then each pod's name, priority, usage and request.
         let check = |signal: Signal, threshold: u64, pods: &[(&str, i32, u64, u64)], expect: &str| {
             let shortage = Shortage { signal, threshold, available: 0 };
             let mut left: Vec<_> = pods
@@ -97,7 +98,7 @@ mod tests {
                 })
                 .collect();
             let mut order = Vec::new();
-            while let Some(pod) = first(left.clone(), &shortage) {
+            while let Some(pod) = select_victim(left.clone(), &shortage) {
                 left.retain(|other| other.uid != pod.uid);
                 order.push(pod.uid);
             }
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words() {
+    fn message_matches_kubelet() {
         let check = |signal: Signal, threshold: u64, available: u64, used: u64, expect: &str| {
             let requested = Quantity::parse("1Mi").unwrap();
             let container = |name: &str, used: u64| ContainerUsage { name: name.into(), used, requested };

@@ -1,4 +1,4 @@
-//! What of its machine a node keeps for itself. Written as for a kubelet: `cpu=500m,memory=1Gi`.
+//! Resources reserved for the system, in the kubelet's format: `cpu=500m,memory=1Gi`.
 //!
 //! Source: Kubernetes documentation, "Reserve Compute Resources for System Daemons".
 
@@ -12,7 +12,7 @@ skiff_types::message_error! {
     InvalidReservation
 }
 
-/// The default keeps nothing.
+/// Reserved resources. The default reserves nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Reserved {
     pub cpu_millis: i64,
@@ -42,17 +42,18 @@ impl FromStr for Reserved {
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, amount) =
                 part.split_once('=').ok_or_else(|| format!("{part:?} is not RESOURCE=AMOUNT, as in memory=1Gi"))?;
-            let amount = Quantity::parse(amount).map_err(|why| format!("{amount:?} is no amount of {name}: {why}"))?;
-            let (place, value) = match name {
+            let amount =
+                Quantity::parse(amount).map_err(|why| format!("{amount:?} is not a valid amount of {name}: {why}"))?;
+            let (field, value) = match name {
                 "cpu" => (&mut reserved.cpu_millis, amount.milli_value()),
                 "memory" => (&mut reserved.memory_bytes, amount.value()),
                 "ephemeral-storage" => (&mut reserved.ephemeral_storage_bytes, amount.value()),
-                _ => return Err(format!("{name:?} cannot be kept; there are cpu, memory, ephemeral-storage").into()),
+                _ => return Err(format!("{name:?} cannot be reserved; use cpu, memory or ephemeral-storage").into()),
             };
             if value < 0 {
-                return Err(format!("{part:?} is less than nothing").into());
+                return Err(format!("{part:?} is negative").into());
             }
-            *place = value;
+            *field = value;
         }
         Ok(reserved)
     }
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_read_and_written() {
+    fn parses_and_formats() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Reserved>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
             (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
@@ -73,8 +74,8 @@ mod tests {
         check("memory=1Gi,cpu=0.5", Ok("cpu=500m,memory=1Gi"));
         check("ephemeral-storage=10Gi", Ok("ephemeral-storage=10Gi"));
         check("memory", Err("is not RESOURCE=AMOUNT"));
-        check("disk=1Gi", Err("\"disk\" cannot be kept"));
-        check("cpu=-1", Err("less than nothing"));
-        check("cpu=some", Err("\"some\" is no amount of cpu"));
+        check("disk=1Gi", Err("\"disk\" cannot be reserved"));
+        check("cpu=-1", Err("is negative"));
+        check("cpu=some", Err("\"some\" is not a valid amount of cpu"));
     }
 }

@@ -1,20 +1,20 @@
-//! What is left of the resources that a node can run out of, by the names that thresholds have for them.
+//! Eviction signals: available memory, disk space, inodes and PIDs.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// What is watched. In this order is done something about it: memory cannot wait.
+/// An eviction signal, in order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
-    /// Memory that programs could have: all but what is in use and not easily given back.
+    /// Total memory minus the working set.
     Memory,
-    /// Bytes of the file system that holds pods' volumes, logs and own files.
+    /// Free bytes on the file system for pod volumes, logs and writable layers.
     NodeFs,
     /// Its inodes.
     NodeFsInodes,
-    /// Bytes of the file system that holds images: mostly the same one.
+    /// Free bytes on the image file system, which is usually the same one.
     ImageFs,
     /// Its inodes.
     ImageFsInodes,
@@ -22,7 +22,7 @@ pub enum Signal {
     Pids,
 }
 
-/// What pods take of a signal, as messages name it.
+/// The resource behind a signal, as named in messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     Memory,
@@ -66,7 +66,7 @@ impl Resource {
         }
     }
 
-    /// Whether it is a file system's.
+    /// Whether this is a file system resource.
     pub fn is_disk(self) -> bool {
         matches!(self, Resource::Storage | Resource::Inodes)
     }
@@ -79,17 +79,17 @@ pub struct Amount {
     pub capacity: u64,
 }
 
-/// The machine at one moment. What it does not tell is not there.
+/// A snapshot of all signals. Unavailable ones are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Observed {
+pub struct SignalReadings {
     pub amounts: BTreeMap<Signal, Amount>,
-    /// Images have a file system of their own, on which pods write nothing.
-    pub is_image_fs_apart: bool,
+    /// Images are on a separate file system, which pods do not write to.
+    pub has_separate_image_fs: bool,
 }
 
-impl Observed {
-    /// Looks at the machine, and at the file systems of two directories.
-    pub fn read(node_dir: &Path, image_dir: &Path) -> Observed {
+impl SignalReadings {
+    /// Reads the signals for the machine and for the file systems of two directories.
+    pub fn read(node_dir: &Path, image_dir: &Path) -> SignalReadings {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let mut amounts = BTreeMap::new();
         let memory = Memory::read(&text("/proc/meminfo"));
@@ -106,14 +106,14 @@ impl Observed {
         }
         let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(text);
         amounts.extend(pids(&limits, &text("/proc/loadavg")).map(|amount| (Signal::Pids, amount)));
-        // Some file systems make inodes as they need them, and say that they have none.
+        // File systems with dynamic inodes report a capacity of zero.
         amounts.retain(|_, amount| amount.capacity > 0);
         let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev()).ok();
-        Observed { amounts, is_image_fs_apart: device(node_dir) != device(image_dir) }
+        SignalReadings { amounts, has_separate_image_fs: device(node_dir) != device(image_dir) }
     }
 }
 
-/// What is left of process ids: by the lower of the kernel's limits, and its count of all processes and threads (proc(5), `/proc/loadavg`).
+/// Available PIDs: the lower kernel limit minus the count of processes and threads (proc(5), `/proc/loadavg`).
 fn pids(limits: &[String], load: &str) -> Option<Amount> {
     let capacity = limits.iter().filter_map(|limit| limit.trim().parse::<u64>().ok()).min()?;
     let used: u64 = load.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()?;
@@ -125,7 +125,7 @@ fn pids(limits: &[String], load: &str) -> Option<Amount> {
 pub struct Memory {
     pub capacity_bytes: u64,
     pub used_bytes: u64,
-    /// Without the page cache that can go at once.
+    /// Used memory minus the inactive page cache.
     pub working_set_bytes: u64,
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_texts() {
+    fn parses_proc_files() {
         let text = "MemTotal:  1000 kB\nMemFree:  300 kB\nInactive:  500 kB\nInactive(file):  200 kB\n";
         let expect = Memory { capacity_bytes: 1000 << 10, used_bytes: 700 << 10, working_set_bytes: 500 << 10 };
         assert_eq!(Memory::read(text), expect);
@@ -158,12 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn every_machine_tells_something() {
-        let observed = Observed::read(Path::new("/"), Path::new("/"));
+    fn reads_signals_from_this_machine() {
+        let observed = SignalReadings::read(Path::new("/"), Path::new("/"));
         let of = |signal: Signal| observed.amounts.get(&signal).copied().unwrap_or_default();
         for signal in [Signal::Memory, Signal::NodeFs, Signal::Pids] {
             assert!(of(signal).capacity > of(signal).available, "{signal:?}: {:?}", of(signal));
         }
-        assert!(!observed.is_image_fs_apart && Observed::read(Path::new("/"), Path::new("/proc")).is_image_fs_apart);
+        assert!(
+            !observed.has_separate_image_fs
+                && SignalReadings::read(Path::new("/"), Path::new("/proc")).has_separate_image_fs
+        );
     }
 }

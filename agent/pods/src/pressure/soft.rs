@@ -1,4 +1,5 @@
-//! Soft thresholds: the node says at once that it is under pressure, but evicts only when that has lasted, and lets the pod end in order.
+//! Soft eviction thresholds: the node reports pressure immediately, but evicts only after a grace period and lets the
+//! pod terminate gracefully.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,29 +15,29 @@ skiff_types::message_error! {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Soft {
+pub struct SoftEviction {
     pub thresholds: Thresholds,
     pub periods: GracePeriods,
-    /// The most of its own grace period that a pod gets.
+    /// The maximum termination grace period for a soft eviction.
     pub pod_grace_seconds: u64,
 }
 
-/// How long each threshold must have been passed: `memory.available=1m30s`.
+/// How long each threshold must be exceeded: `memory.available=1m30s`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GracePeriods(BTreeMap<Signal, Duration>);
 
-/// Since when each is passed, without a break.
+/// Since when each threshold has been continuously exceeded.
 #[derive(Debug, Default)]
-pub struct Lasting(BTreeMap<Signal, u64>);
+pub struct ShortageTimers(BTreeMap<Signal, u64>);
 
-impl Default for Soft {
-    fn default() -> Soft {
-        Soft { thresholds: Thresholds::none(), periods: GracePeriods::default(), pod_grace_seconds: 0 }
+impl Default for SoftEviction {
+    fn default() -> SoftEviction {
+        SoftEviction { thresholds: Thresholds::none(), periods: GracePeriods::default(), pod_grace_seconds: 0 }
     }
 }
 
-impl Soft {
-    /// A signal that has a threshold and no period.
+impl SoftEviction {
+    /// Returns a signal that has a threshold but no grace period.
     pub fn without_period(&self) -> Option<&'static str> {
         self.thresholds
             .texts()
@@ -45,9 +46,9 @@ impl Soft {
     }
 }
 
-impl Lasting {
-    /// Which of the shortages of this moment have lasted long enough.
-    pub fn follow(&mut self, short: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
+impl ShortageTimers {
+    /// Returns the current shortages that have outlasted their grace period.
+    pub fn update(&mut self, short: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
         self.0 = short.iter().map(|one| (one.signal, self.0.get(&one.signal).copied().unwrap_or(now_ms))).collect();
         let lasted =
             |signal| self.0.get(signal).map(|since_ms| Duration::from_millis(now_ms.saturating_sub(*since_ms)));
@@ -90,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_break_begins_the_period_anew() {
-        let (mut lasting, periods) = (Lasting::default(), "memory.available=1m30s".parse().unwrap());
+    fn recovery_resets_grace_period() {
+        let (mut timers, periods) = (ShortageTimers::default(), "memory.available=1m30s".parse().unwrap());
         let mut check = |second: u64, is_short: bool, expect: bool| {
             let short = is_short.then_some(Shortage { signal: Signal::Memory, threshold: 2, available: 1 });
             assert_eq!(
-                lasting.follow(short.as_slice(), &periods, second * 1000) == [Signal::Memory],
+                timers.update(short.as_slice(), &periods, second * 1000) == [Signal::Memory],
                 expect,
                 "{second}"
             );

@@ -1,29 +1,29 @@
-//! Thresholds: below which amounts a node is under pressure. They are written as for a kubelet: `memory.available<100Mi,nodefs.available<10%`.
+//! Eviction thresholds, in the kubelet's format: `memory.available<100Mi,nodefs.available<10%`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use skiff_types::quantity::{Format, Quantity};
 
-use crate::pressure::signals::{Observed, Signal};
+use crate::pressure::signals::{Signal, SignalReadings};
 
 skiff_types::message_error! {
     /// A value of `--eviction-hard` or `--eviction-soft` that cannot be parsed.
     InvalidThresholds
 }
 
-/// A signal without one does not matter.
+/// Thresholds by signal. Signals without one are ignored.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Thresholds(Vec<(Signal, Bound)>);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bound {
     Amount(Quantity),
-    /// Of what there is.
+    /// A percentage of the capacity.
     Percent(f64),
 }
 
-/// There is less of something than there should be.
+/// A signal that is below its threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
     pub signal: Signal,
@@ -31,8 +31,8 @@ pub struct Shortage {
     pub available: u64,
 }
 
-/// The kubelet's, but for two. Of a disk 5 % are enough: a machine whose disk others have filled to nine tenths runs pods well. And there is one for process ids: a machine on
-/// which nothing can start any more is no node.
+/// The kubelet's defaults, with two changes. Disk thresholds are 5%, because pods run well on a disk that other
+/// software has filled to 90%. PIDs have a threshold, because a node that cannot fork is unusable.
 impl Default for Thresholds {
     fn default() -> Thresholds {
         Thresholds(vec![
@@ -47,36 +47,36 @@ impl Default for Thresholds {
 }
 
 impl Thresholds {
-    /// Nothing is ever too little.
+    /// No thresholds.
     pub fn none() -> Thresholds {
         Thresholds(Vec::new())
     }
 
-    /// What there is too little of, the most urgent first.
-    pub fn shortages(&self, observed: &Observed) -> Vec<Shortage> {
+    /// The signals below their thresholds, most urgent first.
+    pub fn shortages(&self, observed: &SignalReadings) -> Vec<Shortage> {
         let mut short: Vec<_> = self.0.iter().filter_map(|(signal, bound)| bound.shortage(*signal, observed)).collect();
         short.sort_by_key(|shortage| shortage.signal);
         short
     }
 
-    /// Below which amount there is too little; 0 where that never is.
+    /// The threshold amount for a signal, or 0 if it has none.
     pub fn threshold(&self, signal: Signal, capacity: u64) -> u64 {
         self.0.iter().find(|(one, _)| *one == signal).map_or(0, |(_, bound)| bound.of(capacity))
     }
 
-    /// These, and behind them those of `others` whose signal `counts`.
+    /// These thresholds, followed by those in `others` whose signal passes `counts`.
     pub fn and(&self, others: &Thresholds, counts: impl Fn(Signal) -> bool) -> Thresholds {
         Thresholds(self.0.iter().chain(others.0.iter().filter(|(signal, _)| counts(*signal))).copied().collect())
     }
 
-    /// By signal, as texts.
+    /// The thresholds as text, by signal name.
     pub fn texts(&self) -> impl Iterator<Item = (&'static str, String)> {
         self.0.iter().map(|(signal, bound)| (signal.name(), bound.to_string()))
     }
 }
 
 impl Bound {
-    fn shortage(self, signal: Signal, observed: &Observed) -> Option<Shortage> {
+    fn shortage(self, signal: Signal, observed: &SignalReadings) -> Option<Shortage> {
         let amount = observed.amounts.get(&signal)?;
         let threshold = self.of(amount.capacity);
         (amount.available < threshold).then_some(Shortage { signal, threshold, available: amount.available })
@@ -89,7 +89,7 @@ impl Bound {
         }
     }
 
-    /// None for a share that means no threshold, as with the kubelet: nothing, or everything.
+    /// As in the kubelet, 0% and 100% disable the threshold and yield `None`.
     fn parse(text: &str) -> Result<Option<Bound>, String> {
         let Some(share) = text.strip_suffix('%') else {
             let amount = Quantity::parse(text).map_err(|error| error.to_string())?;
@@ -102,7 +102,7 @@ impl Bound {
         match share.parse::<f64>() {
             Ok(0.0 | 100.0) => Ok(None),
             Ok(percent) if (0.0..100.0).contains(&percent) => Ok(Some(Bound::Percent(percent))),
-            _ => Err("a share is a number from 0% to 100%".into()),
+            _ => Err("a percentage must be from 0% to 100%".into()),
         }
     }
 }
@@ -133,13 +133,14 @@ impl FromStr for Thresholds {
                 .split_once('<')
                 .ok_or_else(|| format!("{part:?} is not SIGNAL<AMOUNT, as in memory.available<100Mi"))?;
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name).ok_or_else(|| {
-                format!("{name:?} is no signal; there are {}", Signal::ALL.map(Signal::name).join(", "))
+                format!("{name:?} is not a signal; use one of {}", Signal::ALL.map(Signal::name).join(", "))
             })?;
             if named.contains(&signal) {
-                return Err(format!("{name} is named twice").into());
+                return Err(format!("{name} is specified twice").into());
             }
             named.push(signal);
-            let bound = Bound::parse(bound).map_err(|why| format!("{bound:?} is no threshold for {name}: {why}"))?;
+            let bound =
+                Bound::parse(bound).map_err(|why| format!("{bound:?} is not a valid threshold for {name}: {why}"))?;
             all.extend(bound.map(|bound| (signal, bound)));
         }
         Ok(Thresholds(all))
@@ -152,7 +153,7 @@ mod tests {
     use crate::pressure::signals::Amount;
 
     #[test]
-    fn texts_are_read_and_written() {
+    fn parses_and_formats() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Thresholds>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
             (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
@@ -167,9 +168,9 @@ mod tests {
         check("memory.available", Err("is not SIGNAL<AMOUNT"));
         check("memory.available=1Gi", Err("is not SIGNAL<AMOUNT"));
         check("memory.available<1Gi,", Err("\"\" is not SIGNAL<AMOUNT"));
-        check("memory.free<1Gi", Err("\"memory.free\" is no signal; there are memory.available, nodefs.available"));
-        check("memory.available<1Gi,memory.available<2Gi", Err("memory.available is named twice"));
-        check("memory.available<1Go", Err("\"1Go\" is no threshold for memory.available: "));
+        check("memory.free<1Gi", Err("\"memory.free\" is not a signal; use one of memory.available, nodefs.available"));
+        check("memory.available<1Gi,memory.available<2Gi", Err("memory.available is specified twice"));
+        check("memory.available<1Go", Err("\"1Go\" is not a valid threshold for memory.available: "));
         check("memory.available<-1Gi", Err("more than 0"));
         check("nodefs.available<101%", Err("from 0% to 100%"));
         check("nodefs.available<-1%", Err("from 0% to 100%"));
@@ -177,10 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_too_little_of() {
+    fn detects_shortages() {
         let check = |signal: Signal, available: u64, capacity: u64, threshold: Option<u64>| {
-            let observed =
-                Observed { amounts: [(signal, Amount { available, capacity })].into(), ..Observed::default() };
+            let observed = SignalReadings {
+                amounts: [(signal, Amount { available, capacity })].into(),
+                ..SignalReadings::default()
+            };
             let expect: Vec<_> =
                 threshold.map(|threshold| Shortage { signal, threshold, available }).into_iter().collect();
             assert_eq!(Thresholds::default().shortages(&observed), expect, "{signal:?} {available} of {capacity}");

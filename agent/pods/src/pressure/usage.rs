@@ -1,4 +1,5 @@
-//! What the pods of a node have of a resource. For a disk that means to walk through their files, so it is asked only when somebody has to go.
+//! Measures per-pod resource usage for eviction. Disk usage requires a file walk, so it is measured only when a pod
+//! must be evicted.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +17,22 @@ use crate::spec::critical::is_critical;
 use crate::spec::resources::overhead;
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::disk_usage::DiskUsage;
-use crate::storage::local_storage::Usage;
-use crate::streams::visible::{Directory, VisiblePod};
+use crate::storage::local_storage::StorageUsage;
+use crate::streams::directory::{PodDirectory, PodSnapshot};
 
-/// Every pod that may be evicted: it runs, and nobody has ended it yet.
-pub fn candidates(config: &PodsConfig, directory: &Directory, resource: Resource) -> Vec<Candidate> {
-    let pods = directory.all().into_iter().filter(|(_, pod)| !pod.is_over && !is_critical(&pod.object));
+/// All evictable pods: running, not critical and not terminating.
+pub fn candidates(config: &PodsConfig, directory: &PodDirectory, resource: Resource) -> Vec<Candidate> {
+    let pods = directory.all().into_iter().filter(|(_, pod)| !pod.is_terminating && !is_critical(&pod.object));
     pods.filter_map(|(key, pod)| {
-        let made = pod.made.as_ref()?;
+        let sandbox = pod.sandbox.as_ref()?;
         let paths = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object));
-        Some(candidate(key, &pod, made, &paths, resource))
+        Some(candidate(key, &pod, sandbox, &paths, resource))
     })
     .collect()
 }
 
-fn candidate(key: Key, pod: &VisiblePod, made: &RuntimePod, paths: &PodPaths, resource: Resource) -> Candidate {
-    let (used, containers) = used(pod, made, paths, resource);
+fn candidate(key: Key, pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Resource) -> Candidate {
+    let (used, containers) = used(pod, sandbox, paths, resource);
     let spec = pod.object.spec.clone().unwrap_or_default();
     let requested = pod_total(&json!(*pod.object), "requests").get(resource.name()).map_or(0, Quantity::value);
     let requested = requested.saturating_add(overhead(&pod.object, resource.name()));
@@ -49,25 +50,25 @@ fn candidate(key: Key, pod: &VisiblePod, made: &RuntimePod, paths: &PodPaths, re
     }
 }
 
-/// By the pod as a whole, and by its containers where they are told apart.
-fn used(pod: &VisiblePod, made: &RuntimePod, paths: &PodPaths, resource: Resource) -> (u64, BTreeMap<String, u64>) {
+/// The pod's total usage, and per-container usage where available.
+fn used(pod: &PodSnapshot, sandbox: &RuntimePod, paths: &PodPaths, resource: Resource) -> (u64, BTreeMap<String, u64>) {
     let of_disk = |part: fn(DiskUsage) -> u64| {
         let spec = pod.object.spec.as_ref();
         let volumes =
             spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten()).map(|volume| volume.name.as_str());
-        let usage = Usage::measure(volumes, made, paths);
+        let usage = StorageUsage::measure(volumes, sandbox, paths);
         (part(usage.total()), usage.containers.into_iter().map(|(name, usage)| (name, part(usage))).collect())
     };
     match resource {
         Resource::Memory => {
             let running = pod.containers.iter().filter_map(|(name, container)| {
-                Some((name.clone(), made.container_stats(container.running.as_ref()?).working_set_bytes))
+                Some((name.clone(), sandbox.container_stats(container.running.as_ref()?).working_set_bytes))
             });
-            (made.stats().working_set_bytes, running.collect())
+            (sandbox.stats().working_set_bytes, running.collect())
         }
         Resource::Storage => of_disk(|usage| usage.bytes),
         Resource::Inodes => (of_disk(|usage| usage.inodes).0, BTreeMap::new()),
-        Resource::Pids => (made.stats().pids, BTreeMap::new()),
+        Resource::Pids => (sandbox.stats().pids, BTreeMap::new()),
     }
 }
 

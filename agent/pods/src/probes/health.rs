@@ -1,6 +1,6 @@
-//! The gRPC health service (`grpc.health.v1.Health/Check`), the one call that gRPC probes make.
+//! Client for `grpc.health.v1.Health/Check`, used by gRPC probes.
 //!
-//! Its two messages have one field each, so they are written and read here by hand rather than generated.
+//! Both messages have a single field, so they are encoded directly, without generated code.
 
 use std::sync::Mutex;
 
@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use tokio::net::TcpStream;
 
 const SERVING: u64 = 1;
-/// The answer is one small number; a container that sends more is not healthy.
-const ANSWER_BYTES_MAX: usize = 1024;
+/// The response is one small integer. Anything larger counts as a failure.
+const RESPONSE_BYTES_MAX: usize = 1024;
 
-/// Asks for a service's health over a connection to this address and port.
+/// Checks a service's health over an established connection.
 pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> Result<String, String> {
     let fail = |error: String| format!("grpc {ip}:{port}: {error}");
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
@@ -27,10 +27,12 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .header("user-agent", "kube-probe/1.36")
         .body(Full::new(bytes::Bytes::from(encode(service))))
         .map_err(|error| fail(error.to_string()))?;
-    let answer = sender.send_request(request).await.map_err(|error| fail(error.to_string()))?;
-    let early = answer.headers().get("grpc-status").cloned();
-    let body =
-        Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(|error| fail(error.to_string()))?;
+    let response = sender.send_request(request).await.map_err(|error| fail(error.to_string()))?;
+    let early = response.headers().get("grpc-status").cloned();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await
+        .map_err(|error| fail(error.to_string()))?;
     let late = body.trailers().and_then(|trailers| trailers.get("grpc-status").cloned());
     drop(driver);
     match late.or(early).as_ref().and_then(|status| status.to_str().ok()) {

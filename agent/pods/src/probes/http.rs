@@ -1,6 +1,7 @@
-//! The HTTP client of probes and lifecycle hooks.
+//! HTTP client for probes and lifecycle hooks.
 //!
-//! Like a kubelet's, it follows redirects to the same host, on any port. A redirect to another host is not followed: the probe succeeds with a warning.
+//! As in the kubelet, redirects to the same host are followed, on any port. A redirect to another host makes the probe
+//! succeed with a warning.
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt::Display;
@@ -14,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::probes::target::{OUTPUT_BYTES_MAX, Target, connect, port};
+use crate::probes::target::{OUTPUT_BYTES_MAX, ProbeTarget, connect, port};
 use crate::probes::tls;
 
 /// Requests of one probe, the first one included.
@@ -22,7 +23,7 @@ const REQUESTS_MAX: usize = 10;
 
 /// One GET request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Get {
+pub struct HttpGet {
     /// Empty for the pod's address.
     pub host: String,
     pub port: u16,
@@ -38,11 +39,11 @@ struct Response {
     body: String,
 }
 
-impl Get {
+impl HttpGet {
     /// A port name is looked up in the container.
-    pub fn of(get: &HTTPGetAction, container: &Container) -> Result<Get, String> {
+    pub fn of(get: &HTTPGetAction, container: &Container) -> Result<HttpGet, String> {
         let path = escape(get.path.as_deref().unwrap_or_default());
-        Ok(Get {
+        Ok(HttpGet {
             host: get.host.clone().unwrap_or_default(),
             port: port(&get.port, container)?,
             path: if path.starts_with('/') { path } else { format!("/{path}") },
@@ -52,12 +53,12 @@ impl Get {
     }
 
     /// `Get "URL"`, for messages.
-    pub fn describe(&self, target: &Target) -> String {
+    pub fn describe(&self, target: &ProbeTarget) -> String {
         format!("Get \"{}://{}{}\"", if self.tls { "https" } else { "http" }, self.at(target).authority(), self.path)
     }
 
     /// Succeeds on a status from 200 to 399; with a warning if that is a redirect that was not followed.
-    pub async fn probe(&self, target: &Target) -> Result<Option<String>, String> {
+    pub async fn probe(&self, target: &ProbeTarget) -> Result<Option<String>, String> {
         let Response { status, body, .. } = self.follow(target, "probe").await?;
         match status.as_u16() {
             200..300 => Ok(None),
@@ -67,22 +68,22 @@ impl Get {
     }
 
     /// Succeeds on any response, as a kubelet's hook does.
-    pub async fn run_as_hook(&self, target: &Target, timeout: Duration) -> Result<(), String> {
+    pub async fn run_as_hook(&self, target: &ProbeTarget, timeout: Duration) -> Result<(), String> {
         let response = tokio::time::timeout(timeout, self.follow(target, "lifecycle")).await;
         response.map_err(|_| format!("{}: no response within {timeout:?}", self.describe(target)))?.map(drop)
     }
 
-    fn at(&self, target: &Target) -> Get {
+    fn at(&self, target: &ProbeTarget) -> HttpGet {
         let host = if self.host.is_empty() { target.ip.to_string() } else { self.host.clone() };
-        Get { host, ..self.clone() }
+        HttpGet { host, ..self.clone() }
     }
 
     fn authority(&self) -> String {
-        let Get { host, port, .. } = self;
+        let HttpGet { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    async fn follow(&self, target: &Target, purpose: &str) -> Result<Response, String> {
+    async fn follow(&self, target: &ProbeTarget, purpose: &str) -> Result<Response, String> {
         let mut get = self.at(target);
         for _ in 0..REQUESTS_MAX {
             let response = get.send(target, purpose).await?;
@@ -99,7 +100,7 @@ impl Get {
     }
 
     /// The request for a `Location`, resolved as in RFC 3986, section 5.2.
-    fn redirected(&self, location: &str) -> Option<Get> {
+    fn redirected(&self, location: &str) -> Option<HttpGet> {
         let (mut next, mut location) = (self.clone(), escape(location));
         if location.starts_with("//") {
             location.insert_str(0, if self.tls { "https:" } else { "http:" });
@@ -144,7 +145,7 @@ impl Get {
         own.fold(request, |request, (name, value)| request.header(name, value)).body(Empty::new())
     }
 
-    async fn send(&self, target: &Target, purpose: &str) -> Result<Response, String> {
+    async fn send(&self, target: &ProbeTarget, purpose: &str) -> Result<Response, String> {
         let fail = |error: &dyn Display| format!("{}: {error}", self.describe(target));
         let request = self.request(purpose).map_err(|error| fail(&error))?;
         let stream = connect(target, &self.host, self.port).await.map_err(|error| fail(&error))?;
@@ -152,7 +153,7 @@ impl Get {
             true => Box::new(tls::wrap(stream, &self.host).await.map_err(|error| fail(&error))?),
             false => Box::new(stream),
         };
-        // What Go's client sends and accepts.
+        // Match the behaviour of Go's HTTP client.
         let mut options = hyper::client::conn::http1::Builder::new();
         options.title_case_headers(true).max_headers(1000);
         options.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
@@ -171,34 +172,34 @@ impl Get {
     }
 }
 
-/// Drops the fragment and percent-encodes what a request line cannot hold.
+/// Drops the fragment and percent-encodes characters that are invalid in a request line.
 fn escape(text: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
     utf8_percent_encode(text.split('#').next().unwrap_or_default(), ESCAPED).to_string()
 }
 
 fn without_dot_segments(path: &str) -> String {
-    let mut kept = Vec::new();
+    let mut segments = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {
             "." => {}
-            ".." => drop(kept.pop()),
-            _ => kept.push(segment),
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
         }
     }
     if path.ends_with("/.") || path.ends_with("/..") {
-        kept.push("");
+        segments.push("");
     }
-    format!("/{}", kept.join("/"))
+    format!("/{}", segments.join("/"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn get(headers: &[(&str, &str)]) -> Get {
+    fn get(headers: &[(&str, &str)]) -> HttpGet {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Get { host: "pod".into(), port: 8080, path: "/a/b?q=/x".into(), tls: false, headers }
+        HttpGet { host: "pod".into(), port: 8080, path: "/a/b?q=/x".into(), tls: false, headers }
     }
 
     #[test]
@@ -219,7 +220,7 @@ mod tests {
 
     #[test]
     fn own_headers_replace_or_remove_the_defaults() {
-        let values = |get: &Get, name: &str| -> Vec<String> {
+        let values = |get: &HttpGet, name: &str| -> Vec<String> {
             let request = get.request("probe").unwrap();
             request.headers().get_all(name).iter().map(|value| value.to_str().unwrap().to_owned()).collect()
         };

@@ -1,4 +1,4 @@
-//! How a container is looked at from outside: programs, HTTP, connections and gRPC.
+//! Container probes: exec, HTTP, TCP and gRPC.
 
 pub mod check;
 pub mod health;

@@ -1,7 +1,7 @@
-//! Connections from inside a pod's network namespace, made by a process that stays outside.
+//! Opens TCP connections inside a pod's network namespace.
 //!
-//! A socket belongs to the namespace in which it was made, wherever it is used later. So a short-lived thread of its own
-//! enters the namespace, makes the socket and ends; no thread of the async executor ever changes namespace.
+//! A socket belongs to the namespace in which it was created. A short-lived thread enters the namespace to create it,
+//! so executor threads never change namespace.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use tokio::net::{TcpSocket, TcpStream};
 /// Enough for two system calls.
 const STACK_BYTES: usize = 64 * 1024;
 
-/// Connects from inside the namespace at `netns`; from here when there is none.
+/// Connects from the namespace at `netns`, or from the current one if `None`.
 pub async fn connect(netns: Option<&Path>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = match netns {
         Some(netns) => {

@@ -1,7 +1,7 @@
-//! The probes of one running container: start-up first, then liveness and readiness side by side.
+//! Probe workers for one container: the startup probe first, then liveness and readiness concurrently.
 //!
-//! Each probe is a small task that looks once a period and counts in a row; the pod's own task hears only of single
-//! failures (for events) and of a verdict that changed.
+//! Each worker checks once per period and counts consecutive results. The pod actor receives only individual failures
+//! (for events) and changes of result.
 
 use std::time::{Duration, Instant};
 
@@ -9,50 +9,51 @@ use futures_util::future::join;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::sync::mpsc;
 
-use crate::probes::check::Look;
-use crate::probes::target::Target;
+use crate::probes::check::ProbeCheck;
+use crate::probes::target::ProbeTarget;
 
-/// First pause after a first look that failed.
-const EAGER_PAUSE: Duration = Duration::from_millis(100);
+/// Initial retry delay after the first failed check.
+const EAGER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Which probe.
+/// The probe type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Holds off the others.
+pub enum ProbeKind {
+    /// Delays the other probes.
     Startup,
     /// Restarts the container.
     Liveness,
-    /// Takes the pod out of its services.
+    /// Removes the pod from Service endpoints.
     Readiness,
 }
 
-impl Kind {
+impl ProbeKind {
     /// As in `Liveness probe failed: ...`.
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
-            Kind::Startup => "Startup",
-            Kind::Liveness => "Liveness",
-            Kind::Readiness => "Readiness",
+            ProbeKind::Startup => "Startup",
+            ProbeKind::Liveness => "Liveness",
+            ProbeKind::Readiness => "Readiness",
         }
     }
 }
 
-/// What a probe has to say.
+/// An update from a probe worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
+pub enum ProbeUpdate {
     /// The container counts as started.
     Started,
-    /// It is ready, or is not any more.
+    /// Readiness changed.
     Ready(bool),
-    /// One look failed.
-    Failed(Kind, String),
+    /// One check failed.
+    Failed(ProbeKind, String),
     /// One check succeeded with a warning.
-    Warning(Kind, String),
-    /// So many failed in a row that it must be restarted, within this grace (seconds) if the probe has its own.
-    Dead(Kind, Option<u64>),
+    Warning(ProbeKind, String),
+    /// The failure threshold was reached and the container must restart, with the probe's grace period in seconds if
+    /// set.
+    RestartRequired(ProbeKind, Option<u64>),
 }
 
-/// Counts looks in a row.
+/// Counts consecutive results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Streak {
     successes: u32,
@@ -60,7 +61,7 @@ pub struct Streak {
 }
 
 impl Streak {
-    /// Counts one look; `Some` when enough of one kind came in a row.
+    /// Records one result. Returns `Some` when a threshold is reached.
     pub fn count(&mut self, success: bool, success_threshold: u32, failure_threshold: u32) -> Option<bool> {
         if success {
             *self = Streak { successes: self.successes.saturating_add(1), failures: 0 };
@@ -72,49 +73,52 @@ impl Streak {
     }
 }
 
-/// Probes until it is dropped. `age`: how long the container has run already (after the agent came back).
-/// `restored`: what was known then.
+/// Runs the probes until dropped. After an agent restart, `age` is the container's run time and `restored` its last
+/// (started, ready) state.
 pub async fn run(
     container: Container,
-    target: Target,
+    target: ProbeTarget,
     age: Duration,
     restored: (bool, bool),
-    news: mpsc::Sender<News>,
+    updates: mpsc::Sender<ProbeUpdate>,
 ) {
     let (mut started, ready) = restored;
     if let Some(probe) = container.startup_probe.as_ref().filter(|_| !started) {
-        match watch(Kind::Startup, probe, &container, &target, age, None, &news).await {
+        match watch(ProbeKind::Startup, probe, &container, &target, age, None, &updates).await {
             Some(true) => started = true,
             _ => return,
         }
-        let _ = news.send(News::Started).await;
+        let _ = updates.send(ProbeUpdate::Started).await;
     }
     if !started {
-        let _ = news.send(News::Started).await;
+        let _ = updates.send(ProbeUpdate::Started).await;
     }
     let liveness = async {
         if let Some(probe) = &container.liveness_probe {
-            watch(Kind::Liveness, probe, &container, &target, age, None, &news).await;
+            watch(ProbeKind::Liveness, probe, &container, &target, age, None, &updates).await;
         }
     };
     let readiness = async {
         match &container.readiness_probe {
-            Some(probe) => drop(watch(Kind::Readiness, probe, &container, &target, age, Some(ready), &news).await),
-            None => drop(news.send(News::Ready(true)).await),
+            Some(probe) => {
+                let _ = watch(ProbeKind::Readiness, probe, &container, &target, age, Some(ready), &updates).await;
+            }
+            None => drop(updates.send(ProbeUpdate::Ready(true)).await),
         }
     };
     join(liveness, readiness).await;
 }
 
-/// One probe's loop. Start-up ends with its verdict, liveness with a death, readiness (`ready` given) never.
+/// One probe's loop. A startup probe returns on its result, a liveness probe on failure, and a readiness probe (`ready`
+/// is set) never.
 async fn watch(
-    kind: Kind,
+    kind: ProbeKind,
     probe: &Probe,
     container: &Container,
-    target: &Target,
+    target: &ProbeTarget,
     age: Duration,
     mut ready: Option<bool>,
-    news: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<ProbeUpdate>,
 ) -> Option<bool> {
     let positive = |value: Option<i32>, default: i32| {
         u64::from(value.filter(|value| *value > 0).unwrap_or(default).unsigned_abs())
@@ -126,36 +130,36 @@ async fn watch(
     let grace = probe.termination_grace_period_seconds.map(i64::unsigned_abs);
     let delay = Duration::from_secs(probe.initial_delay_seconds.unwrap_or(0).max(0) as u64).saturating_sub(age);
     tokio::time::sleep(delay).await;
-    let look = Look::of_probe(probe, container);
+    let check = ProbeCheck::from_probe(probe, container);
     let mut streak = Streak::default();
-    // Between the first look and the end of its period come a few more, ever further apart, so that a pod that is ready
-    // is seen to be so at once. They can only succeed: a failure of theirs counts for nothing.
-    let eager = kind != Kind::Liveness;
-    let mut pause = if eager { period.min(EAGER_PAUSE) } else { period };
+    // Extra checks with increasing delays run during the first period, so that readiness is detected quickly. Their
+    // failures are ignored.
+    let eager = kind != ProbeKind::Liveness;
+    let mut pause = if eager { period.min(EAGER_RETRY_DELAY) } else { period };
     let mut due = Instant::now();
     loop {
-        let result = match &look {
-            Ok(look) => look.look(target, timeout).await,
-            Err(why) => Err(why.clone()),
+        let result = match &check {
+            Ok(check) => check.run(target, timeout).await,
+            Err(reason) => Err(reason.clone()),
         };
         let success = result.is_ok();
         let counts = success || Instant::now() >= due;
         if counts {
             due = Instant::now() + period;
             match result {
-                Err(why) => news.send(News::Failed(kind, why)).await.ok()?,
-                Ok(Some(warning)) => news.send(News::Warning(kind, warning)).await.ok()?,
+                Err(reason) => updates.send(ProbeUpdate::Failed(kind, reason)).await.ok()?,
+                Ok(Some(warning)) => updates.send(ProbeUpdate::Warning(kind, warning)).await.ok()?,
                 Ok(None) => {}
             }
             match (kind, streak.count(success, successes, failures)) {
-                (Kind::Startup, Some(true)) => return Some(true),
-                (Kind::Startup | Kind::Liveness, Some(false)) => {
-                    news.send(News::Dead(kind, grace)).await.ok()?;
+                (ProbeKind::Startup, Some(true)) => return Some(true),
+                (ProbeKind::Startup | ProbeKind::Liveness, Some(false)) => {
+                    updates.send(ProbeUpdate::RestartRequired(kind, grace)).await.ok()?;
                     return Some(false);
                 }
-                (Kind::Readiness, Some(verdict)) if ready != Some(verdict) => {
+                (ProbeKind::Readiness, Some(verdict)) if ready != Some(verdict) => {
                     ready = Some(verdict);
-                    news.send(News::Ready(verdict)).await.ok()?;
+                    updates.send(ProbeUpdate::Ready(verdict)).await.ok()?;
                 }
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! The container that a probe or lifecycle hook is for, and connections to it.
+//! The target container of a probe or lifecycle hook, and connections to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -10,12 +10,12 @@ use tokio::net::lookup_host;
 
 use crate::probes::netns;
 
-/// Bytes of a command's output or a response's body that are kept for a message.
+/// Bytes of command output or response body retained for a message.
 pub const OUTPUT_BYTES_MAX: usize = 10 * 1024;
 
-/// Where a container can be looked at.
+/// A container to probe.
 #[derive(Clone)]
-pub struct Target {
+pub struct ProbeTarget {
     /// The runtime's pod.
     pub pod: RuntimePod,
     /// The runtime's container.
@@ -41,23 +41,23 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     u16::try_from(number).ok().filter(|port| *port > 0).ok_or_else(|| format!("invalid port number: {number}"))
 }
 
-/// A connection to the pod, or to another host from inside it. A name, which mostly is `localhost`, is resolved by the node.
-pub async fn connect(target: &Target, host: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
+/// Connects to the pod, or to another host from inside it. Host names, usually `localhost`, are resolved by the node.
+pub async fn connect(target: &ProbeTarget, host: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
     let addresses: Vec<_> = match host {
         "" => vec![SocketAddr::new(target.ip, port)],
         _ => lookup_host((host, port)).await.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?.collect(),
     };
-    let mut why = format!("dial tcp: lookup {host}: no such host");
+    let mut last_error = format!("dial tcp: lookup {host}: no such host");
     for address in addresses {
         match netns::connect(target.netns.as_deref(), address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => why = format!("dial tcp {address}: connect: {}", words(&error)),
+            Err(error) => last_error = format!("dial tcp {address}: connect: {}", describe_error(&error)),
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
-fn words(error: &std::io::Error) -> String {
+fn describe_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
         _ => error.to_string(),

@@ -1,7 +1,6 @@
-//! TLS towards a container that is being probed, without asking who it is.
+//! TLS for HTTPS probes, without certificate verification.
 //!
-//! A probe asks whether the pod that this node itself runs answers; its certificate proves nothing to the node (it is most
-//! often self-signed), so it is not checked. Nothing secret is sent.
+//! A probe only checks that a local pod responds. Its certificate is usually self-signed, and nothing secret is sent.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -15,11 +14,11 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Bytes both ways, with TLS or without.
+/// A plaintext or TLS stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Speaks TLS over a connection.
+/// Performs the TLS handshake.
 pub async fn wrap(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     let config = match CONFIG.get() {
@@ -35,17 +34,17 @@ fn config() -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .expect("ring has cipher suites for TLS 1.2 and 1.3");
-    builder.dangerous().with_custom_certificate_verifier(Arc::new(Anyone { provider })).with_no_client_auth()
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification { provider })).with_no_client_auth()
 }
 
-/// Accepts any certificate. Its signature of the handshake proves nothing then, and checking it would reject X.509 v1, short RSA keys and P-521, which a
-/// kubelet accepts.
+/// Accepts any certificate. The handshake signature is not checked either, because that would reject X.509 v1, short
+/// RSA keys and P-521, which the kubelet accepts.
 #[derive(Debug)]
-struct Anyone {
+struct NoVerification {
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

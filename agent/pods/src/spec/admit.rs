@@ -1,17 +1,17 @@
-//! What this node refuses, before anything is made: a pod asks for protection or parameters that nothing here would give it.
+//! Admission checks for security features and sysctls that this node cannot provide.
 //!
-//! What is refused for good ends the pod as Failed, with the reasons that people know from the kubelet. What the runtime
-//! lacks altogether fails the sandbox ([`unsupported`]), as a runtime's own refusal does elsewhere. What other
-//! implementations ignore too, but a user may count on, is an event ([`ignored`]). Nothing is dropped in silence.
+//! A permanent rejection marks the pod as `Failed`, with the kubelet's reasons. Features that the runtime lacks fail
+//! the container ([`unsupported_container`]). Fields that have no effect produce an event ([`ignored`]), so nothing is
+//! dropped silently.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
-use crate::life::observed::End;
-use crate::spec::apparmor::{self, Wish};
+use crate::life::observed::PodOutcome;
+use crate::spec::apparmor::{self, ProfileRequest};
 
-/// Parameters that a pod may set without being asked whether it may: they are of its own namespaces, and hurt neither
-/// its neighbours nor its node (Kubernetes documentation, "Using sysctls", the safe set of 1.36).
-const SAFE: [&str; 12] = [
+/// Sysctls that are always allowed, because they are namespaced and cannot harm other pods or the node (Kubernetes
+/// documentation, "Using sysctls", the safe set of 1.36).
+const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -26,65 +26,67 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// Facts of the node that decide.
+/// The host's security modules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Host {
+pub struct HostSecurity {
     /// The kernel enforces SELinux labels, which this runtime does not set.
     pub selinux: bool,
     /// The kernel enforces AppArmor profiles.
     pub apparmor: bool,
 }
 
-impl Host {
-    /// As it is now (selinuxfs(5) is mounted when SELinux is on).
-    pub fn read() -> Host {
+impl HostSecurity {
+    /// Detects the current state. selinuxfs(5) is mounted when SELinux is enabled.
+    pub fn read() -> HostSecurity {
         let has = |path: &str| std::path::Path::new(path).exists();
-        Host { selinux: has("/sys/fs/selinux/enforce"), apparmor: has("/sys/kernel/security/apparmor") }
+        HostSecurity { selinux: has("/sys/fs/selinux/enforce"), apparmor: has("/sys/kernel/security/apparmor") }
     }
 }
 
-/// How a pod ends that this node will not run; `None` for one that it runs. `allowed`: names or `prefix*` of sysctls
-/// beyond the safe ones.
-pub fn refusal(pod: &Pod, allowed: &[String], host: Host) -> Option<End> {
+/// The rejection for a pod that this node cannot run, or `None`. `allowed` lists unsafe sysctls by name or `prefix*`.
+pub fn rejection(pod: &Pod, allowed: &[String], host: HostSecurity) -> Option<PodOutcome> {
     let spec = pod.spec.as_ref()?;
-    let end = |reason: &str, why: String| {
-        Some(End { failed: true, reason: reason.into(), message: format!("Pod was rejected: {why}") })
+    let end = |reason: &str, detail: String| {
+        Some(PodOutcome { failed: true, reason: reason.into(), message: format!("Pod was rejected: {detail}") })
     };
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         return end("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS".into());
     }
-    if let Err(why) = sysctls(spec, allowed) {
-        return end("SysctlForbidden", why);
+    if let Err(detail) = sysctls(spec, allowed) {
+        return end("SysctlForbidden", detail);
     }
-    if !host.apparmor && containers(spec).any(|container| matches!(apparmor::wish(pod, container), Wish::Profile(_))) {
-        let why = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use type Unconfined";
-        return end("AppArmor", why.into());
+    if !host.apparmor
+        && containers(spec)
+            .any(|container| matches!(apparmor::requested_profile(pod, container), ProfileRequest::Profile(_)))
+    {
+        let detail = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use type Unconfined";
+        return end("AppArmor", detail.into());
     }
     if host.selinux && has_selinux(spec) {
-        let why = "Cannot enforce SELinux: this node's runtime sets no SELinux labels; take seLinuxOptions away";
-        return end("SELinux", why.into());
+        let detail = "Cannot enforce SELinux: this node's runtime sets no SELinux labels; remove seLinuxOptions";
+        return end("SELinux", detail.into());
     }
     None
 }
 
-/// Why a container cannot be made as it is asked for.
+/// Returns an error if the container uses an unsupported setting.
 pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
     let own = container.security_context.as_ref();
     if own.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked")
-        && !has_own_users(pod)
+        && !has_user_namespace(pod)
     {
         return Err("procMount: Unmasked needs hostUsers: false".into());
     }
     Ok(())
 }
 
-/// Whether it asks for a user namespace.
-pub fn has_own_users(pod: &Pod) -> bool {
+/// Whether the pod requests a user namespace.
+pub fn has_user_namespace(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false))
 }
 
-/// What is asked for and, as elsewhere on a node like this, has no effect.
-pub fn ignored(pod: &Pod, host: Host) -> Vec<&'static str> {
+/// Warnings for fields that have no effect on this node.
+pub fn ignored(pod: &Pod, host: HostSecurity) -> Vec<&'static str> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let mut ignored = Vec::new();
     if !host.selinux && has_selinux(spec) {
@@ -115,8 +117,8 @@ fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
     let wanted = spec.security_context.as_ref().and_then(|context| context.sysctls.as_ref());
     for sysctl in wanted.into_iter().flatten() {
         let name = skiff_runtime::sysctl::dotted(&sysctl.name);
-        let forbidden = |why: &str| Err(format!("forbidden sysctl: {:?} {why}", sysctl.name));
-        let known = SAFE.contains(&name.as_str())
+        let forbidden = |detail: &str| Err(format!("forbidden sysctl: {:?} {detail}", sysctl.name));
+        let known = SAFE_SYSCTLS.contains(&name.as_str())
             || allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
                 None => name == *pattern,
@@ -132,7 +134,7 @@ fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
                 return forbidden("not allowed with host ipc enabled");
             }
             Some(_) => {}
-            None => return forbidden("is not of a pod's own namespaces"),
+            None => return forbidden("is not namespaced"),
         }
     }
     Ok(())
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    const PLAIN: Host = Host { selinux: false, apparmor: false };
+    const PLAIN: HostSecurity = HostSecurity { selinux: false, apparmor: false };
 
     fn pod(spec: Value) -> Pod {
         let mut spec = spec;
@@ -154,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn sysctls_of_the_pods_own_namespaces_only() {
+    fn allows_only_namespaced_sysctls() {
         let allowed: Vec<String> = ["kernel.msg*", "net.core.somaxconn", "kernel.*"].map(str::to_owned).to_vec();
         let check = |name: &str, more: Value, allowed: &[String], expect: &str| {
             let mut spec = more;
             spec["securityContext"] = json!({"sysctls": [{"name": name, "value": "1"}]});
-            let end = refusal(&pod(spec), allowed, PLAIN);
+            let end = rejection(&pod(spec), allowed, PLAIN);
             match expect {
                 "" => assert_eq!(end, None, "{name}"),
                 part => {
@@ -177,18 +179,18 @@ mod tests {
         check("kernel.msgmax", json!({}), &allowed, "");
         check("net.core.somaxconn", json!({}), &allowed, "");
         check("net.core.somaxconn2", json!({}), &allowed, "not allowlisted");
-        // Also what the administrator allows must not be the host's own.
-        check("kernel.printk_ratelimit_burst", json!({}), &allowed, "not of a pod's own namespaces");
-        check("kernel/core_pattern", json!({}), &allowed, "not of a pod's own namespaces");
+        // Even allowlisted sysctls must be namespaced.
+        check("kernel.printk_ratelimit_burst", json!({}), &allowed, "is not namespaced");
+        check("kernel/core_pattern", json!({}), &allowed, "is not namespaced");
         check("net.ipv4.tcp_syncookies", json!({"hostNetwork": true}), &[], "host net enabled");
         check("kernel.shm_rmid_forced", json!({"hostIPC": true}), &[], "host ipc enabled");
         check("kernel.shm_rmid_forced", json!({"hostNetwork": true}), &[], "");
     }
 
     #[test]
-    fn protection_that_nobody_gives_is_refused() {
-        let check = |spec: Value, host: Host, expect: Option<&str>| {
-            let end = refusal(&pod(spec.clone()), &[], host);
+    fn rejects_unenforceable_security_settings() {
+        let check = |spec: Value, host: HostSecurity, expect: Option<&str>| {
+            let end = rejection(&pod(spec.clone()), &[], host);
             assert_eq!(end.as_ref().map(|end| end.reason.as_str()), expect, "{spec}");
         };
         let own = |context: Value| json!({"containers": [{"name": "c", "securityContext": context}]});
@@ -203,11 +205,15 @@ mod tests {
             Some("AppArmor"),
         );
         check(own(json!({"seLinuxOptions": {"level": "s0"}})), PLAIN, None);
-        check(own(json!({"seLinuxOptions": {"level": "s0"}})), Host { selinux: true, ..PLAIN }, Some("SELinux"));
+        check(
+            own(json!({"seLinuxOptions": {"level": "s0"}})),
+            HostSecurity { selinux: true, ..PLAIN },
+            Some("SELinux"),
+        );
         let mut annotated = pod(json!({}));
         let key = "container.apparmor.security.beta.kubernetes.io/c".to_owned();
         annotated.metadata.annotations = Some([(key, "runtime/default".to_owned())].into());
-        assert_eq!(refusal(&annotated, &[], PLAIN).map(|end| end.reason), Some("AppArmor".to_owned()));
+        assert_eq!(rejection(&annotated, &[], PLAIN).map(|end| end.reason), Some("AppArmor".to_owned()));
         assert_eq!(
             ignored(&pod(own(json!({"seLinuxOptions": {"level": "s0"}, "windowsOptions": {}}))), PLAIN).len(),
             2
@@ -216,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_runtime_lacks() {
+    fn reports_unsupported_container_settings() {
         let container = |container: Value, part: &str| {
             let mut container = container;
             container["name"] = json!("c");

@@ -1,58 +1,67 @@
-//! Which AppArmor profile a container gets. Profiles are loaded by the machine's own tools, ours too (`docs/apparmor/skiff-default`): only their parser compiles them.
+//! Selects a container's AppArmor profile. Profiles, including `docs/apparmor/skiff-default`, must be loaded with the
+//! host's `apparmor_parser`.
 //!
 //! Source: Kubernetes documentation, "Restrict a Container's Access to Resources with AppArmor".
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
 
-/// What `RuntimeDefault` stands for, and who says nothing gets where it is loaded.
+/// The `RuntimeDefault` profile. If loaded, it also applies to containers that specify none.
 const DEFAULT: &str = "skiff-default";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish<'a> {
-    Unsaid,
+pub enum ProfileRequest<'a> {
+    Unspecified,
     Unconfined,
     Profile(&'a str),
 }
 
-/// The kernel's list of profiles, `NAME (MODE)` on each line; none where it has no AppArmor.
+/// The kernel's profile list, one `NAME (MODE)` per line. `None` without AppArmor.
 pub fn loaded() -> Option<String> {
     std::fs::read_to_string("/sys/kernel/security/apparmor/profiles").ok()
 }
 
-/// The container's field counts, then the annotation that came before it, then the pod's field.
-pub fn wish<'a>(pod: &'a Pod, container: &'a Container) -> Wish<'a> {
+/// The requested profile: the container's field, then the legacy annotation, then the pod's field.
+pub fn requested_profile<'a>(pod: &'a Pod, container: &'a Container) -> ProfileRequest<'a> {
     let of_field = |profile: &'a AppArmorProfile| match profile.type_.as_str() {
-        "Unconfined" => Wish::Unconfined,
-        "RuntimeDefault" => Wish::Profile(DEFAULT),
-        _ => Wish::Profile(profile.localhost_profile.as_deref().unwrap_or_default()),
+        "Unconfined" => ProfileRequest::Unconfined,
+        "RuntimeDefault" => ProfileRequest::Profile(DEFAULT),
+        _ => ProfileRequest::Profile(profile.localhost_profile.as_deref().unwrap_or_default()),
     };
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
     let noted = pod.metadata.annotations.as_ref().and_then(|notes| notes.get(&key)).filter(|note| !note.is_empty());
     let noted = noted.map(|note| match note.as_str() {
-        "unconfined" => Wish::Unconfined,
-        "runtime/default" => Wish::Profile(DEFAULT),
-        other => Wish::Profile(other.strip_prefix("localhost/").unwrap_or(other)),
+        "unconfined" => ProfileRequest::Unconfined,
+        "runtime/default" => ProfileRequest::Profile(DEFAULT),
+        other => ProfileRequest::Profile(other.strip_prefix("localhost/").unwrap_or(other)),
     });
     let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
-    own.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(Wish::Unsaid)
+    own.map(of_field).or(noted).or(shared.map(of_field)).unwrap_or(ProfileRequest::Unspecified)
 }
 
-/// The profile to take, among those that are [`loaded`].
-pub fn profile(wish: Wish<'_>, privileged: bool, loaded: Option<&str>) -> Result<Option<String>, String> {
+/// Resolves a request against the [`loaded`] profiles.
+pub fn profile(
+    requested_profile: ProfileRequest<'_>,
+    privileged: bool,
+    loaded: Option<&str>,
+) -> Result<Option<String>, String> {
     let has = |name: &str| {
         loaded.unwrap_or_default().lines().any(|line| line.rsplit_once(" (").is_some_and(|(its, _)| its == name))
     };
-    match wish {
-        Wish::Unconfined => Ok(None),
-        Wish::Unsaid | Wish::Profile(DEFAULT) if privileged => Ok(None),
-        Wish::Unsaid => Ok(has(DEFAULT).then(|| DEFAULT.into())),
-        Wish::Profile(name) if has(name) => Ok(Some(name.into())),
-        Wish::Profile(_) if loaded.is_none() => Err("AppArmor is not enabled on the host; use type Unconfined".into()),
-        Wish::Profile(DEFAULT) => {
+    match requested_profile {
+        ProfileRequest::Unconfined => Ok(None),
+        ProfileRequest::Unspecified | ProfileRequest::Profile(DEFAULT) if privileged => Ok(None),
+        ProfileRequest::Unspecified => Ok(has(DEFAULT).then(|| DEFAULT.into())),
+        ProfileRequest::Profile(name) if has(name) => Ok(Some(name.into())),
+        ProfileRequest::Profile(_) if loaded.is_none() => {
+            Err("AppArmor is not enabled on the host; use type Unconfined".into())
+        }
+        ProfileRequest::Profile(DEFAULT) => {
             Err(format!("apparmor profile not found {DEFAULT}: load Skiff's docs/apparmor/{DEFAULT} on the node"))
         }
-        Wish::Profile(name) => Err(format!("apparmor profile not found {name}: load it on the node (apparmor_parser)")),
+        ProfileRequest::Profile(name) => {
+            Err(format!("apparmor profile not found {name}: load it on the node (apparmor_parser)"))
+        }
     }
 }
 
@@ -61,19 +70,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_asked_for_is_given_or_refused() {
-        let check = |wish, privileged, loaded, expect: &str| {
-            let got = profile(wish, privileged, loaded).unwrap_or(Some("refused".into()));
-            assert_eq!(got.unwrap_or_default(), expect, "{wish:?} of {loaded:?}");
+    fn requested_profile_is_applied_or_rejected() {
+        let check = |requested_profile, privileged, loaded, expect: &str| {
+            let got = profile(requested_profile, privileged, loaded).unwrap_or(Some("refused".into()));
+            assert_eq!(got.unwrap_or_default(), expect, "{requested_profile:?} of {loaded:?}");
         };
         let (own, both) = (Some("own (enforce)\n"), Some("own (enforce)\nskiff-default (enforce)\n"));
-        check(Wish::Unsaid, false, own, "");
-        check(Wish::Unsaid, false, both, DEFAULT);
-        check(Wish::Unsaid, true, both, "");
-        check(Wish::Unconfined, false, both, "");
-        check(Wish::Profile(DEFAULT), false, own, "refused");
-        check(Wish::Profile("own"), true, own, "own");
-        check(Wish::Profile("ow"), false, own, "refused");
-        check(Wish::Profile("own"), false, None, "refused");
+        check(ProfileRequest::Unspecified, false, own, "");
+        check(ProfileRequest::Unspecified, false, both, DEFAULT);
+        check(ProfileRequest::Unspecified, true, both, "");
+        check(ProfileRequest::Unconfined, false, both, "");
+        check(ProfileRequest::Profile(DEFAULT), false, own, "refused");
+        check(ProfileRequest::Profile("own"), true, own, "own");
+        check(ProfileRequest::Profile("ow"), false, own, "refused");
+        check(ProfileRequest::Profile("own"), false, None, "refused");
     }
 }

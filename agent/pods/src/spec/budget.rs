@@ -1,19 +1,21 @@
-//! Limits on what the agent builds from a pod's spec.
+//! Byte limits on the environment variables, command lines and volume files that the agent generates from a pod spec.
 //!
-//! References multiply: a small spec can name one large value many times. Each budget is charged before the bytes are copied.
+//! References multiply: a small spec can name one large value many times. Each budget is charged before the bytes are
+//! copied.
 
 use std::cell::Cell;
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// A container's environment, and again its command line. Linux starts no program with more than 2 MiB of both by default.
+/// Limit for a container's environment, and separately its command line. By default Linux allows 2 MiB for both
+/// together.
 const CONTAINER_BYTES_MAX: usize = 4 << 20;
 /// The same for all containers of a pod together.
 const POD_BYTES_MAX: usize = 64 << 20;
 /// The files of a pod's configMap, secret, downwardAPI and projected volumes.
 pub const FILES_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes that may still be built.
+/// The remaining bytes that may be generated.
 #[derive(Debug, Clone)]
 pub struct Budget {
     what: &'static str,
@@ -46,7 +48,7 @@ impl Budget {
 
     /// Expands `$(NAME)` in `text`, and charges each value that is inserted.
     pub fn expand<'a>(&self, text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Result<String, String> {
-        // No reference ends in the tail, and a search for the end of each `$(` there would take quadratic time.
+        // The tail has no closing parenthesis, and searching it for each `$(` would take quadratic time.
         let (head, tail) = text.split_at(text.rfind(')').map_or(0, |at| at + 1));
         let error = Cell::new(None);
         let expanded = skiff_types::expand::expand(head, |name| {

@@ -1,17 +1,18 @@
-//! Pods without which a node is none: they are not evicted, whatever they use.
+//! Identifies critical and static pods, which are never evicted.
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// `system-cluster-critical`, the lower of the two priorities that the system keeps for itself.
+/// `system-cluster-critical`, the lower of the two system priorities.
 const CRITICAL: i32 = 2_000_000_000;
 
-/// By their priority, or because they come from the node itself (static pods): the kubelet's rule.
+/// As in the kubelet, a pod is critical if it has a system priority or is static.
 pub fn is_critical(pod: &Pod) -> bool {
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
     is_static(pod) || priority >= CRITICAL
 }
 
-/// Whether it comes from a file of the node. Anybody can write the annotation, but the API gives all its pods a time of creation.
+/// Whether the pod comes from a manifest file. The annotation can be forged, but API pods always have a creation
+/// timestamp.
 pub fn is_static(pod: &Pod) -> bool {
     let source = pod.metadata.annotations.as_ref().and_then(|notes| notes.get("kubernetes.io/config.source"));
     source.is_some_and(|source| source == "file") && pod.metadata.creation_timestamp.is_none()

@@ -1,28 +1,31 @@
-//! A container's environment: services, whole ConfigMaps and Secrets, single values, references between them.
+//! Builds a container's environment from Services, ConfigMaps, Secrets and literal values.
 //!
-//! Later ones win over earlier ones: service variables, then `envFrom` in order, then `env` in order; `$(NAME)` in a value refers to
-//! what came before. What is missing and not optional stops the container with a reason that names it.
+//! Later entries win: Service variables, then `envFrom` in order, then `env` in order. `$(NAME)` refers to earlier
+//! entries. A missing required source fails the container with an error that names it.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, Service};
 
-use crate::desired::Desired;
-use crate::objects::Objects;
+use crate::desired::DesiredState;
+use crate::objects::ObjectMap;
 use crate::spec::budget::Budget;
-use crate::spec::fields::{Situation, field};
+use crate::spec::fields::{DownwardContext, field};
 use crate::spec::resources::{NodeCapacity, inherit_limits, resource_field};
 
-/// The variables of a container, in the order in which they were first named.
+/// A container's variables, in order of first definition.
 pub fn environment(
     pod: &Pod,
     container: &Container,
-    desired: &Desired,
-    situation: &Situation,
+    desired: &DesiredState,
+    situation: &DownwardContext,
     node: NodeCapacity,
 ) -> Result<Vec<(String, String)>, String> {
-    let mut env =
-        Environment { list: Vec::new(), places: BTreeMap::new(), budget: Budget::of_container("the environment", pod) };
+    let mut env = Environment {
+        list: Vec::new(),
+        positions: BTreeMap::new(),
+        budget: Budget::of_container("the environment", pod),
+    };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
     for service in linked_services(&desired.services, namespace, links) {
@@ -70,22 +73,22 @@ pub fn environment(
     Ok(env.list)
 }
 
-/// What a variable takes beside its name and value: its pointer and terminators, and the entries here.
+/// Overhead per variable: its pointer, terminators and the entries here.
 const VARIABLE_BYTES: usize = 32;
 
 struct Environment {
     budget: Budget,
     list: Vec<(String, String)>,
-    places: BTreeMap<String, usize>,
+    positions: BTreeMap<String, usize>,
 }
 
 impl Environment {
     fn set(&mut self, name: String, value: String) -> Result<(), String> {
         self.budget.charge(name.len() + value.len() + VARIABLE_BYTES)?;
-        match self.places.get(&name) {
-            Some(place) => self.list[*place].1 = value,
+        match self.positions.get(&name) {
+            Some(position) => self.list[*position].1 = value,
             None => {
-                self.places.insert(name.clone(), self.list.len());
+                self.positions.insert(name.clone(), self.list.len());
                 self.list.push((name, value));
             }
         }
@@ -93,7 +96,7 @@ impl Environment {
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        self.places.get(name).map(|place| self.list[*place].1.as_str())
+        self.positions.get(name).map(|position| self.list[*position].1.as_str())
     }
 }
 
@@ -101,8 +104,8 @@ fn referenced(
     pod: &Pod,
     container: &Container,
     source: &EnvVarSource,
-    desired: &Desired,
-    situation: &Situation,
+    desired: &DesiredState,
+    situation: &DownwardContext,
     node: NodeCapacity,
 ) -> Result<Option<String>, String> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
@@ -145,12 +148,12 @@ fn referenced(
         };
     }
     let empty = *source == EnvVarSource::default();
-    if empty { Ok(Some(String::new())) } else { Err("an env source of a kind that this node cannot provide".into()) }
+    if empty { Ok(Some(String::new())) } else { Err("unsupported env source".into()) }
 }
 
-/// The services that a pod gets variables for: the API server's, and with `links` those of its namespace.
+/// The Services that a pod gets variables for: the API server's, and those of its namespace if `links` is set.
 fn linked_services<'a>(
-    services: &'a Objects<Service>,
+    services: &'a ObjectMap<Service>,
     namespace: &'a str,
     links: bool,
 ) -> impl Iterator<Item = &'a Service> {
@@ -158,7 +161,7 @@ fn linked_services<'a>(
     master.into_iter().chain(services.namespace(namespace).filter(move |_| links)).map(|service| &**service)
 }
 
-/// `WEB_SERVICE_HOST` and its relatives.
+/// `WEB_SERVICE_HOST` and the related variables.
 fn service_variables(service: &Service) -> Vec<(String, String)> {
     let mut variables = Vec::new();
     let name = service.metadata.name.as_deref().unwrap_or_default();
@@ -198,12 +201,12 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    fn desired() -> Desired {
+    fn desired() -> DesiredState {
         let map = json!({"metadata": {"name": "cm"}, "data": {"a": "1", "b": "2"}});
         let secret = json!({"metadata": {"name": "s"}, "data": {"pw": "c2VjcmV0"}});
         let service = json!({"metadata": {"name": "my-web", "namespace": "n"},
             "spec": {"clusterIP": "10.43.0.7", "ports": [{"port": 80, "name": "http"}]}});
-        let mut desired = Desired::default();
+        let mut desired = DesiredState::default();
         desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
         desired.secrets.insert(("n".into(), "s".into()), Arc::new(serde_json::from_value(secret).unwrap()));
         desired.services.insert(("n".into(), "my-web".into()), Arc::new(serde_json::from_value(service).unwrap()));
@@ -217,7 +220,7 @@ mod tests {
                 "spec": {"containers": [container], "enableServiceLinks": false}}))
             .unwrap();
             let own = &pod.spec.as_ref().unwrap().containers[0];
-            let got = environment(&pod, own, &desired(), &Situation::default(), NodeCapacity::default());
+            let got = environment(&pod, own, &desired(), &DownwardContext::default(), NodeCapacity::default());
             match expect {
                 Ok(pairs) => {
                     let pairs: Vec<_> =

@@ -1,8 +1,8 @@
-//! Containers that people add to a running pod to look into it (`kubectl debug`): they start at once, whatever the others do, and never again.
+//! Ephemeral containers (`kubectl debug`). They start immediately, regardless of other containers, and never restart.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, PodSpec};
 
-/// Its name and target aside, one is made as any other container.
+/// Converts an ephemeral container to a regular one, without its target.
 pub fn container(one: &EphemeralContainer) -> Container {
     let one = one.clone();
     Container {
@@ -25,12 +25,12 @@ pub fn container(one: &EphemeralContainer) -> Container {
     }
 }
 
-/// The one of that name.
+/// Finds an ephemeral container by name.
 pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a EphemeralContainer> {
     spec.ephemeral_containers.iter().flatten().find(|one| one.name == name)
 }
 
-/// The container whose processes it is to see.
+/// The container whose PID namespace it joins.
 pub fn target<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a str> {
     find(spec, name)?.target_container_name.as_deref().filter(|target| !target.is_empty())
 }

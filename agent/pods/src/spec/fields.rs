@@ -1,22 +1,22 @@
-//! The downward API: what a pod may ask about itself (`fieldRef`).
+//! The downward API's `fieldRef` values.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// What is known only on the node.
+/// Downward API values that only the node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Situation {
+pub struct DownwardContext {
     /// The node's name.
     pub node_name: String,
-    /// The node's addresses, the first one preferred.
+    /// The node's addresses, primary first.
     pub host_ips: Vec<String>,
     /// The pod's addresses; empty before there are any.
     pub pod_ips: Vec<String>,
 }
 
-/// The value of a field path. `volume` permits the paths that only files may ask for.
-pub fn field(pod: &Pod, path: &str, situation: &Situation, volume: bool) -> Result<String, String> {
+/// The value of a field path. `volume` also permits the paths that are valid only in volumes.
+pub fn field(pod: &Pod, path: &str, situation: &DownwardContext, volume: bool) -> Result<String, String> {
     let (base, subscript) = match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         Some((base, key)) => (base, Some(key)),
         None => (path, None),
@@ -50,7 +50,7 @@ pub fn field(pod: &Pod, path: &str, situation: &Situation, volume: bool) -> Resu
     Ok(text.unwrap_or_default())
 }
 
-/// `key="value"` a line, the value escaped, in the order of keys.
+/// One escaped `key="value"` per line, sorted by key.
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     let lines: Vec<String> = map.into_iter().flatten().map(|(key, value)| format!("{key}={value:?}")).collect();
     lines.join("\n")
@@ -68,8 +68,11 @@ mod tests {
             "spec": {"containers": [], "serviceAccountName": "sa"}
         }))
         .unwrap();
-        let situation =
-            Situation { node_name: "node".into(), host_ips: vec!["1.1.1.1".into()], pod_ips: vec!["2.2.2.2".into()] };
+        let situation = DownwardContext {
+            node_name: "node".into(),
+            host_ips: vec!["1.1.1.1".into()],
+            pod_ips: vec!["2.2.2.2".into()],
+        };
         let check = |path: &str, volume: bool, expect: Option<&str>| {
             assert_eq!(field(&pod, path, &situation, volume).ok().as_deref(), expect, "{path}");
         };

@@ -1,4 +1,4 @@
-//! What a pod's object asks for, as the runtime takes it.
+//! Translates pod specs to runtime configuration.
 
 pub mod admit;
 pub mod apparmor;

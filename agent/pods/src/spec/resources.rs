@@ -1,4 +1,4 @@
-//! Requests and limits: from quantities to what the kernel takes, and the class that they put a pod in.
+//! Converts requests and limits to cgroup settings, QoS classes and OOM scores.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +9,34 @@ use skiff_api::admission::limits::pod_total;
 use skiff_runtime::Resources;
 use skiff_types::quantity::Quantity as Parsed;
 
-/// What this node can give, for limits that a container does not set and for OOM scores.
+/// The node's capacity, used for unset limits and OOM scores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeCapacity {
-    /// Thousandths of a CPU.
     pub cpu_millis: i64,
-    /// Bytes.
     pub memory_bytes: i64,
-    /// Bytes.
     pub ephemeral_storage_bytes: i64,
 }
 
 type List = BTreeMap<String, Quantity>;
 
-/// A quantity of a list, in units (thousandths for `cpu`).
+/// A quantity from a resource list, in millicores for `cpu` and plain units otherwise.
 pub fn amount(list: Option<&List>, name: &str) -> Option<i64> {
     let parsed = Parsed::parse(&list?.get(name)?.0).ok()?;
     Some(if name == "cpu" { parsed.milli_value() } else { parsed.value() })
 }
 
-/// Limits and requests of one container; a request that is not set is its limit.
+/// A container's request and limit. An unset request defaults to the limit.
 fn of(container: &ResourceRequirements, name: &str) -> (Option<i64>, Option<i64>) {
     let limit = amount(container.limits.as_ref(), name);
     (amount(container.requests.as_ref(), name).or(limit), limit)
 }
 
-/// What the kernel is told for a container.
+/// The cgroup settings for a container.
 pub fn container_resources(container: &Container) -> Resources {
     kernel_resources(container.resources.as_ref().unwrap_or(&ResourceRequirements::default()))
 }
 
-/// The same, of what a container is given.
+/// The cgroup settings for these requests and limits.
 pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
     let (cpu_request, cpu_limit) = of(wanted, "cpu");
     let memory = amount(wanted.limits.as_ref(), "memory").unwrap_or(0);
@@ -83,7 +80,7 @@ pub fn pod_requests(pod: &Pod) -> List {
     total.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
 }
 
-/// The limits that hold for the pod as a whole: its own, or the sum where every container has one.
+/// The pod's limits: the pod-level ones, or the sum if every container has one.
 pub fn pod_limits(pod: &Pod) -> List {
     let has = |resources: Option<&ResourceRequirements>, name: &str| {
         resources.and_then(|resources| amount(resources.limits.as_ref(), name)).is_some_and(|limit| limit > 0)
@@ -98,7 +95,7 @@ pub fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
     amount(Some(&pod_limits(pod)), name)
 }
 
-/// A container's resources with the pod-level CPU and memory limits where it has none of its own.
+/// A container's resources, with unset CPU and memory limits inherited from the pod.
 pub fn with_pod_limits(own: &ResourceRequirements, pod: Option<&ResourceRequirements>) -> ResourceRequirements {
     let mut resources = own.clone();
     for name in ["cpu", "memory"] {
@@ -132,12 +129,12 @@ pub fn pod_resources(pod: &Pod) -> Resources {
     }
 }
 
-/// What a pod's RuntimeClass sets aside for it beyond its containers.
+/// The RuntimeClass overhead for a resource.
 pub fn overhead(pod: &Pod, name: &str) -> i64 {
     amount(pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()), name).unwrap_or(0)
 }
 
-/// CPU time in a period of 100 ms; the kernel takes no less than 1 ms.
+/// The CPU quota per 100 ms period. The kernel's minimum is 1 ms.
 fn quota_us(millis: i64) -> i64 {
     millis.saturating_mul(100).max(1000)
 }
@@ -146,11 +143,11 @@ fn shares(millis: i64) -> u64 {
     ((millis.max(0) as u64).saturating_mul(1024) / 1000).clamp(2, 262_144)
 }
 
-/// `Guaranteed` (all limits set and equal to requests), `BestEffort` (nothing set) or `Burstable`: the Kubernetes
-/// documentation on quality of service for pods.
+/// The QoS class: `Guaranteed` (all limits set and equal to requests), `BestEffort` (nothing set) or `Burstable`.
+/// Source: Kubernetes documentation on pod quality of service.
 pub fn qos_class(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
-    // What the pod asks for as a whole counts in place of its containers.
+    // Pod-level resources take precedence over those of containers.
     let has_own = |own: &&ResourceRequirements| own.requests.is_some() || own.limits.is_some();
     let all: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(has_own) {
         Some(own) => vec![Some(own)],
@@ -178,16 +175,16 @@ pub fn qos_class(pod: &Pod) -> &'static str {
     if guaranteed { "Guaranteed" } else { "Burstable" }
 }
 
-/// Whom the kernel takes first when memory runs out: the less a container asked for, the sooner.
+/// The OOM score adjustment. Containers with smaller memory requests are killed first.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i32 {
     match qos_class(pod) {
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
             let own = |one: &Container| one.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
-            // What the pod requests beyond its containers is shared equally among them.
-            let whole = pod_level(pod).and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
-            let rest = containers(pod).map(own).fold(whole, i64::saturating_sub).max(0);
+            // Pod-level requests in excess of the containers' requests are shared equally among the containers.
+            let overall = pod_level(pod).and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
+            let rest = containers(pod).map(own).fold(overall, i64::saturating_sub).max(0);
             let request = own(container).saturating_add(rest / containers(pod).count().max(1) as i64);
             let part = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
             (1000 - part).clamp(3, 999) as i32
@@ -195,7 +192,8 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
     }
 }
 
-/// The value of a `resourceFieldRef`: divided by the divisor and rounded up; an unset limit is what the node has.
+/// The value of a `resourceFieldRef`, divided by the divisor and rounded up. An unset limit defaults to the node's
+/// amount.
 pub fn resource_field(
     container: &Container,
     resource: &str,
@@ -204,7 +202,7 @@ pub fn resource_field(
 ) -> Result<String, String> {
     let wanted = container.resources.as_ref();
     let (kind, name) = resource.split_once('.').unwrap_or(("", resource));
-    let whole = match name {
+    let overall = match name {
         "cpu" => node.cpu_millis,
         "memory" => node.memory_bytes,
         "ephemeral-storage" => node.ephemeral_storage_bytes,
@@ -212,7 +210,7 @@ pub fn resource_field(
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
     let value = match kind {
-        "limits" => wanted.and_then(|wanted| amount(wanted.limits.as_ref(), name)).unwrap_or(whole),
+        "limits" => wanted.and_then(|wanted| amount(wanted.limits.as_ref(), name)).unwrap_or(overall),
         "requests" => wanted.and_then(|wanted| of(wanted, name).0).unwrap_or(0),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
@@ -246,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_weighs_what_it_asked_for() {
+    fn pod_cpu_weight_follows_requests() {
         let check = |init: &str, policy: Option<&str>, expect: u64| {
             let init = json!({"restartPolicy": policy, "resources": {"requests": {"cpu": init}}});
             let pod =

@@ -1,11 +1,11 @@
-//! Seccomp profiles of type Localhost: files that the node's operator keeps in one directory, read whenever a container starts.
+//! Loads `Localhost` seccomp profiles from the node's profile directory at each container start.
 
 use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_runtime::SeccompProfile;
 
-/// The profile below `dir` that a container asks for, if it does.
+/// Loads the container's profile from `dir`, if it requests one.
 pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<SeccompProfile>, String> {
     let Some(name) = named(pod, container)? else { return Ok(None) };
     let file = dir.join(name);
@@ -14,7 +14,7 @@ pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<Secco
     profile.map(Some).map_err(|why| format!("cannot load seccomp profile {file:?}: {why}"))
 }
 
-/// The container's word counts before the pod's; a privileged one has no filter, whatever either says.
+/// The container's profile overrides the pod's. Privileged containers have no filter.
 fn named<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a str>, String> {
     let own = container.security_context.as_ref();
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.seccomp_profile.as_ref());
@@ -34,7 +34,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn whose_profile_counts() {
+    fn container_profile_overrides_pod() {
         let local = |name: &str| json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}});
         let pod = serde_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
         let check = |own: Value, expect: Result<Option<&str>, ()>| {

@@ -1,4 +1,4 @@
-//! From a pod's object to what the runtime takes.
+//! Translates a pod object to the runtime's pod and container specs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,23 +8,23 @@ use skiff_runtime::spec::merge_env;
 use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
 use crate::life::observed::container_id;
-use crate::spec::admit::has_own_users;
+use crate::spec::admit::has_user_namespace;
 use crate::spec::budget::Budget;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
 use crate::storage::mount_options;
-use crate::storage::volumes::{Content, Place};
+use crate::storage::volumes::{ResolvedVolume, VolumeContent};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 
-/// Who a pod is.
+/// The pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> PodIdentity {
     let own = |text: &Option<String>| text.clone().unwrap_or_default();
     PodIdentity { namespace: own(&pod.metadata.namespace), name: own(&pod.metadata.name), uid: own(&pod.metadata.uid) }
 }
 
-/// The runtime's pod.
+/// Builds the runtime's pod spec.
 ///
-/// `pids_max`: most processes and threads in all of its containers; 0 for no limit.
-pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64) -> PodSpec {
+/// `pids_max` limits the processes and threads of all containers; 0 for no limit.
+pub fn pod_spec(pod: &Pod, hostname: &str, places: &[ResolvedVolume], pids_max: u64) -> PodSpec {
     let id = identity(pod);
     let spec = pod.spec.as_ref();
     let flag = |flag: Option<bool>| flag.unwrap_or(false);
@@ -43,7 +43,7 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64) -> P
         sysctls: sysctls.into_iter().map(|sysctl| (sysctl.name, sysctl.value)).collect(),
         tmpfs: places.iter().filter_map(|place| place.tmpfs.clone()).collect(),
         shared: places.iter().filter(|place| is_shared(pod, place)).map(|place| place.path.clone()).collect(),
-        // Guaranteed pods stand beside the two other classes, as under a kubelet.
+        // As with the kubelet, Guaranteed pods are siblings of the other two QoS cgroups.
         class: Some(qos_class(pod)).filter(|class| *class != "Guaranteed").unwrap_or_default().to_lowercase(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
         leased: false,
@@ -51,17 +51,17 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64) -> P
     }
 }
 
-/// Whether containers pass mounts to each other in a volume that ends with their pod. On the host, such a mount would outlive the pod, and its files would be
-/// removed with the volume's.
-fn is_shared(pod: &Pod, place: &Place) -> bool {
+/// Whether containers propagate mounts to each other in an ephemeral volume. On the host, such a mount would outlive
+/// the pod, and its files would be deleted with the volume.
+fn is_shared(pod: &Pod, place: &ResolvedVolume) -> bool {
     let containers =
         pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-    place.is_own()
+    place.is_ephemeral()
         && mounts.any(|mount| mount.name == place.name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
 }
 
-/// The ports of the node that lead to a pod.
+/// The pod's host ports.
 pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers =
         pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
@@ -78,7 +78,7 @@ pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
         .collect()
 }
 
-/// Where the files of one pod are.
+/// A pod's directories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodPaths {
     /// Hosts, resolver, termination messages, volumes, the record.
@@ -88,7 +88,7 @@ pub struct PodPaths {
 }
 
 impl PodPaths {
-    /// Below the agent's directories.
+    /// Derives the paths from the agent's directories.
     pub fn new(root: &Path, logs: &Path, pod: &PodIdentity) -> PodPaths {
         PodPaths { dir: root.join(&pod.uid), logs: logs.join(format!("{}_{}_{}", pod.namespace, pod.name, pod.uid)) }
     }
@@ -103,27 +103,21 @@ impl PodPaths {
         self.dir.join("messages").join(container_id(container, attempt))
     }
 
-    /// Where volumes are.
+    /// The directory of the pod's volumes.
     pub fn volumes(&self) -> PathBuf {
         self.dir.join("volumes")
     }
 }
 
-/// What a container is made of, besides its object.
-pub struct Parts<'a> {
-    /// The pod.
+/// The inputs for a container spec.
+pub struct ContainerInputs<'a> {
     pub pod: &'a Pod,
-    /// The container.
     pub container: &'a Container,
-    /// Which instance.
+    /// The instance number.
     pub attempt: u32,
-    /// The image.
     pub image: &'a EnsuredImage,
-    /// Variables.
     pub env: &'a [(String, String)],
-    /// Volumes.
-    pub places: &'a [Place],
-    /// Files.
+    pub places: &'a [ResolvedVolume],
     pub paths: &'a PodPaths,
     /// For OOM scores.
     pub node: NodeCapacity,
@@ -131,23 +125,23 @@ pub struct Parts<'a> {
     pub seccomp_default: bool,
 }
 
-impl Parts<'_> {
-    /// The runtime's container, or why it cannot be.
+impl ContainerInputs<'_> {
+    /// Builds the runtime's container spec.
     pub fn spec(&self) -> Result<ContainerSpec, String> {
         let (container, image) = (self.container, &self.image.config);
         let own: BTreeMap<&str, &str> = self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let budget = Budget::of_container("the command, arguments and subPathExpr", self.pod);
-        let expanded = |words: &[String]| -> Result<Vec<String>, String> {
-            words.iter().map(|word| budget.expand(word, |name| own.get(name).copied())).collect()
+        let expanded = |argv: &[String]| -> Result<Vec<String>, String> {
+            argv.iter().map(|word| budget.expand(word, |name| own.get(name).copied())).collect()
         };
-        let command = container.command.as_deref().filter(|words| !words.is_empty());
-        let args = container.args.as_deref().filter(|words| !words.is_empty());
-        let words = match (command, args) {
+        let command = container.command.as_deref().filter(|argv| !argv.is_empty());
+        let args = container.args.as_deref().filter(|argv| !argv.is_empty());
+        let argv = match (command, args) {
             (Some(command), args) => [expanded(command)?, expanded(args.unwrap_or_default())?].concat(),
             (None, Some(args)) => [image.entrypoint.clone(), expanded(args)?].concat(),
             (None, None) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
         };
-        if words.is_empty() {
+        if argv.is_empty() {
             return Err("no command specified".into());
         }
         let env = merge_env(image.env_pairs().into_iter().chain(self.env.iter().cloned()));
@@ -156,7 +150,7 @@ impl Parts<'_> {
             name: container.name.clone(),
             image: self.image.id.clone(),
             layers: Vec::new(),
-            args: words,
+            args: argv,
             env,
             cwd: container
                 .working_dir
@@ -188,7 +182,7 @@ impl Parts<'_> {
                 .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
             if privileged && target.starts_with("/dev/") {
                 return Err(format!(
-                    "a privileged container has the node's own /dev: give {name} a devicePath elsewhere"
+                    "a privileged container uses the node's /dev: give {name} a devicePath outside it"
                 ));
             }
             Ok(Device { source: place.path.clone(), target, read: true, write: !place.read_only })
@@ -215,14 +209,14 @@ impl Parts<'_> {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
             let bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if bidirectional && (!privileged || (place.is_own() && !is_shared(self.pod, place))) {
+            if bidirectional && (!privileged || (place.is_ephemeral() && !is_shared(self.pod, place))) {
                 return Err(format!(
                     "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
                     wanted.name
                 ));
             }
             let image = match &place.content {
-                Content::Image(id) => id.clone(),
+                VolumeContent::Image(id) => id.clone(),
                 _ => String::new(),
             };
             let mut mount = Mount {
@@ -231,18 +225,20 @@ impl Parts<'_> {
                 image,
                 sub_path,
                 target: wanted.mount_path.clone(),
-                read_only: wanted.read_only.unwrap_or(false) || place.read_only || place.content == Content::Files,
+                read_only: wanted.read_only.unwrap_or(false)
+                    || place.read_only
+                    || place.content == VolumeContent::Files,
                 recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional,
-                devices: privileged && matches!(place.content, Content::Host(_) | Content::Local(_)),
-                default_devices: matches!(place.content, Content::Empty | Content::Kept),
+                devices: privileged && matches!(place.content, VolumeContent::Host(_) | VolumeContent::Local(_)),
+                default_devices: matches!(place.content, VolumeContent::Empty | VolumeContent::Persistent),
                 ..Mount::default()
             };
             mount_options::apply(&place.options, &mut mount);
             mounts.push(mount);
         }
-        // Outer ones before those inside them.
+        // Parent mounts must precede nested ones.
         mounts.sort_by_key(|mount| mount.target.split('/').filter(|part| !part.is_empty()).count());
         Ok(self.with_own_files(mounts))
     }
@@ -310,15 +306,15 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         seccomp_unconfined: seccomp.map_or(!seccomp_default, |profile| profile.type_ == "Unconfined"),
-        // A file, which whoever starts the container reads.
+        // The caller loads the profile from its file.
         seccomp_profile: None,
         apparmor_profile: None,
-        // Without a user namespace it would lay the host bare.
-        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_own_users(pod),
+        // Without a user namespace, this would expose the host.
+        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_user_namespace(pod),
     })
 }
 
-/// The signal that asks a container to end: the object's, else the image's.
+/// The stop signal from the container spec, or else from the image.
 pub fn stop_signal(container: &Container, image: &ImageConfig) -> i32 {
     let own = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.as_deref());
     signal_number(own.unwrap_or(&image.stop_signal))
@@ -359,18 +355,18 @@ mod tests {
         };
         let image =
             EnsuredImage { id: "sha256:0".into(), image_ref: String::new(), config, present: true, size_bytes: 0 };
-        let place = Place {
+        let place = ResolvedVolume {
             name: "v".into(),
             options: Vec::new(),
             path: "/v".into(),
             tmpfs: None,
-            content: Content::Empty,
+            content: VolumeContent::Empty,
             read_only: false,
         };
         let paths = PodPaths::new(Path::new("/r"), Path::new("/l"), &identity(&pod));
         let env = [("A".to_owned(), "own".to_owned())];
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        Parts {
+        ContainerInputs {
             pod: &pod,
             container,
             attempt: 2,

@@ -1,8 +1,8 @@
-//! Images from the runtime's store and, when they are not there, from their registry.
+//! Image source that uses the local store, and pulls missing images from their registry.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use skiff_runtime::image::{Credentials, ImageName, Progress};
+use skiff_runtime::image::{Credentials, ImageName, PullProgress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 
-/// The default source: store first, registry second. Ten pods of one image pull it once.
+/// The default image source. Concurrent requests for one image share a single pull.
 #[derive(Clone)]
 pub struct RegistryImages {
     store: ImageStore,
     pulls: ImageLocks,
 }
 
-/// One lock for each image that is being fetched. Cheap to clone.
+/// One lock per image being pulled. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct ImageLocks(Arc<Mutex<BTreeMap<String, Arc<Mutex<()>>>>>);
 
@@ -34,7 +34,7 @@ impl ImageLocks {
 }
 
 impl RegistryImages {
-    /// Over a runtime's store.
+    /// Creates a source backed by the runtime's store.
     pub fn new(store: ImageStore) -> RegistryImages {
         RegistryImages { store, pulls: ImageLocks::default() }
     }
@@ -44,7 +44,7 @@ impl RegistryImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
-        progress: watch::Sender<Progress>,
+        progress: watch::Sender<PullProgress>,
     ) -> Result<EnsuredImage, ImageError> {
         let name = ImageName::parse(&image)
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
@@ -53,25 +53,27 @@ impl RegistryImages {
         let present = self.store.resolve(&image);
         match (policy, present) {
             (PullPolicy::Never, None) => return Err(ImageError::NeverPull { image }),
-            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record)) if record.open_to(&name, &known) => {
+            (PullPolicy::Never | PullPolicy::IfNotPresent, Some(record)) if record.is_accessible_to(&name, &known) => {
                 return Ok(ensured(record, &name, true));
             }
-            // Another pod's credentials brought it here: only the registry can say whether this one may have it.
-            (PullPolicy::Never, Some(_)) => return Err(ImageError::NotYours { image }),
+            // The image was pulled with other credentials, and only the registry can authorize this pod.
+            (PullPolicy::Never, Some(_)) => return Err(ImageError::OtherCredentials { image }),
             (PullPolicy::IfNotPresent, _) | (PullPolicy::Always, _) => {}
         }
-        let _turn = self.pulls.lock(&image).await;
+        let _guard = self.pulls.lock(&image).await;
         if policy == PullPolicy::IfNotPresent
-            && let Some(record) = self.store.resolve(&image).filter(|record| record.open_to(&name, &known))
+            && let Some(record) = self.store.resolve(&image).filter(|record| record.is_accessible_to(&name, &known))
         {
             return Ok(ensured(record, &name, true));
         }
         let mut last = None;
-        let tell = |now| progress.send_modify(|told| *told = now);
+        let report = |now| progress.send_modify(|current| *current = now);
         for credentials in known.iter().map(Some).chain([None]) {
-            match self.store.pull_telling(&image, credentials, &tell).await {
+            match self.store.pull_with_progress(&image, credentials, &report).await {
                 Ok(record) => return Ok(ensured(record, &name, false)),
-                Err(error) if error.is_disk_full() => return Err(ImageError::NoRoom { image, why: error.to_string() }),
+                Err(error) if error.is_disk_full() => {
+                    return Err(ImageError::NoSpace { image, why: error.to_string() });
+                }
                 Err(error) => last = last.or(Some(error.to_string())),
             }
         }
@@ -98,7 +100,7 @@ impl ImageSource for RegistryImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
-        progress: watch::Sender<Progress>,
+        progress: watch::Sender<PullProgress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
         self.clone().find(image, policy, pull_configs, progress).boxed()
     }

@@ -1,10 +1,10 @@
-//! What is done for a pod, each in a task of its own: its sandbox, its images, its containers and their end.
+//! Pod operations, each run in a separate task: sandbox setup, image pulls, and container start and stop.
 
-pub mod equip;
 pub mod images;
 pub mod kill;
 pub mod linger;
 pub mod mounts;
+pub mod node_settings;
 pub mod prepare;
 pub mod pull;
 pub mod sizes;

@@ -1,22 +1,23 @@
-//! Volumes that are mounted on the node, and claims of devices that are prepared on it: before their pod's sandbox is made, until after it has gone.
+//! Mounts a pod's CSI and NFS volumes and prepares its DRA claims before the sandbox is created, and undoes both after
+//! it is removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_volumes::{Ownership, Wanted};
+use skiff_volumes::{MountSpec, Ownership};
 
 use crate::context::Context;
 use crate::spec::translate::identity;
-use crate::storage::fs_group::give;
+use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::storage::mount_options;
-use crate::storage::volumes::{Content, Place};
+use crate::storage::volumes::{ResolvedVolume, VolumeContent};
 
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Mounts what the pod has of drivers and servers. A pod that may be a driver finds the kubelet's directory shared.
-pub async fn set_up(ctx: &Context, pod: &Pod, places: &[Place]) -> Result<(), String> {
+/// Mounts the pod's CSI and network volumes. The kubelet directory is made a shared mount for pods that may be drivers.
+pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Result<(), String> {
     let dir = &ctx.deps.mounts.dir;
     if places.iter().any(|place| place.path.starts_with(&dir.0)) {
         dir.share()?;
@@ -25,37 +26,37 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[Place]) -> Result<(), St
         let ignored = mount_options::apply(&place.options, &mut Default::default()).join(",");
         if !ignored.is_empty() {
             let message = format!(
-                "The mountOptions {ignored} of the volume {:?} have no effect on a directory; give them to its file system on the node",
+                "The mountOptions {ignored} of the volume {:?} have no effect on a directory; set them on its file system on the node",
                 place.name
             );
             ctx.event(pod, None, true, "IgnoredMountOptions", message).await;
         }
-        let Content::Mounted(wanted) = &place.content else { continue };
-        let told = |why: &str| format!("MountVolume.SetUp failed for volume {:?} : {why}", wanted.name);
-        // A pod may name one claim twice.
+        let VolumeContent::Mounted(wanted) = &place.content else { continue };
+        let setup_error = |reason: &str| format!("MountVolume.SetUp failed for volume {:?} : {reason}", wanted.name);
+        // A pod may reference one PVC twice.
         let same: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
         if same.iter().any(|other| other.content != place.content) {
-            return Err(told("another volume of the pod has the same name; give that one another"));
+            return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
-        let place = Place { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
-        mount(ctx, pod, wanted, place).await.map_err(|why| told(&why))?;
+        let place = ResolvedVolume { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
+        mount(ctx, pod, wanted, place).await.map_err(|reason| setup_error(&reason))?;
     }
     Ok(())
 }
 
-async fn mount(ctx: &Context, pod: &Pod, wanted: &Wanted, place: Place) -> Result<(), String> {
+async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolume) -> Result<(), String> {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
     let policy = match ctx.deps.mounts.set_up(pod, wanted, place.read_only).await? {
-        Ownership::Leave => return Ok(()),
-        Ownership::Give => context.fs_group_change_policy,
-        Ownership::GiveOnce => Some("OnRootMismatch".into()),
+        Ownership::Unchanged => return Ok(()),
+        Ownership::Apply => context.fs_group_change_policy,
+        Ownership::ApplyOnMismatch => Some("OnRootMismatch".into()),
     };
     let Some(group) = context.fs_group.and_then(|group| u32::try_from(group).ok()) else { return Ok(()) };
-    let given = tokio::task::spawn_blocking(move || give(&place.path, group, policy.as_deref())).await;
-    given.map_err(std::io::Error::other).flatten().map_err(|error| format!("give it to the fsGroup: {error}"))
+    let given = tokio::task::spawn_blocking(move || apply_fs_group_to_dir(&place.path, group, policy.as_deref())).await;
+    given.map_err(std::io::Error::other).flatten().map_err(|error| format!("apply fsGroup: {error}"))
 }
 
-/// When nothing of the pod runs any more.
+/// Unmounts volumes and unprepares claims, once nothing in the pod runs.
 pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let uid = identity(pod).uid;
     let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
@@ -68,21 +69,24 @@ pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     unmounted.and(unprepared)
 }
 
-/// The uids of the pods for which something may be left to undo.
+/// The UIDs of pods that may still have mounts or prepared claims.
 pub fn pods(ctx: &Context) -> BTreeSet<String> {
     &ctx.deps.mounts.pods() | &ctx.deps.claims.pods()
 }
 
-/// Unmounts the volumes of pods whose own records were lost. One that is still wanted gets a task, which does that itself.
+/// Unmounts the volumes of pods whose records were lost. Pods that are still desired are left to their own tasks.
 pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) {
-    let Ok(level) = ctx.desired.clone().wait_for(|level| level.synced).await.map(|level| level.clone()) else { return };
-    uids.retain(|uid| level.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
+    let Ok(desired) = ctx.desired.clone().wait_for(|desired| desired.synced).await.map(|desired| desired.clone())
+    else {
+        return;
+    };
+    uids.retain(|uid| desired.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
     let (mounts, claims) = (&ctx.deps.mounts, &ctx.deps.claims);
     let each = uids.into_iter().map(|uid| async move {
-        while let Err(why) =
+        while let Err(reason) =
             mounts.tear_down(&uid).await.map_err(String::from).and(claims.unprepare(&uid).await.map_err(String::from))
         {
-            tracing::warn!(pod = uid, "{why}; trying again");
+            tracing::warn!(pod = uid, "{reason}; trying again");
             tokio::time::sleep(RETRY).await;
         }
     });

@@ -1,19 +1,21 @@
-//! The sizes of a pod's volumes of `local-path`: put in force before it starts and when one grows, or said not to be.
+//! Enforces the size of a pod's `local-path` volumes at start and after expansion, or reports that it cannot.
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_csi::terms::size_bytes;
-use skiff_types::local_volumes::Local;
+use skiff_csi::convert::size_bytes;
+use skiff_types::local_volumes::LocalVolume;
 
 use crate::context::Context;
 use crate::storage::quota;
 use crate::storage::volumes::claim;
 
-/// Their directories are there. `first`: the pod has not been told yet.
+/// The volume directories must exist. The event is emitted only if `first` is set.
 pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
-    let level = ctx.now();
+    let desired = ctx.now();
     for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
-        let bound = claim(pod, volume).and_then(|(key, _)| level.volumes.get(&key));
-        let Some((local, spec)) = bound.and_then(|bound| Local::of(bound).zip(bound.spec.as_ref())) else { continue };
+        let bound = claim(pod, volume).and_then(|(key, _)| desired.volumes.get(&key));
+        let Some((local, spec)) = bound.and_then(|bound| LocalVolume::of(bound).zip(bound.spec.as_ref())) else {
+            continue;
+        };
         let (path, size) = (ctx.config.volumes_dir.join(local.directory), size_bytes(spec).unsigned_abs());
         if let Ok(Err(why)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
             && first

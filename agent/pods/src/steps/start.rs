@@ -1,4 +1,4 @@
-//! Starting one container: image, environment, process, post-start hook.
+//! Starts one container: image, environment, process and post-start hook.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,78 +11,71 @@ use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::life::addresses::Addresses;
+use crate::life::addresses::PodIps;
 use crate::life::lease;
 use crate::life::observed::container_id;
-use crate::probes::check::Look;
-use crate::probes::http::Get;
-use crate::probes::target::Target;
+use crate::probes::check::ProbeCheck;
+use crate::probes::http::HttpGet;
+use crate::probes::target::ProbeTarget;
 use crate::spec::admit;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
-use crate::spec::translate::{Parts, PodPaths, identity};
-use crate::steps::equip;
-use crate::steps::pull::{Pull, of_peers};
-use crate::storage::volumes::{self, Content, Place};
+use crate::spec::translate::{ContainerInputs, PodPaths, identity};
+use crate::steps::node_settings;
+use crate::steps::pull::{ImagePull, peer_summary};
+use crate::storage::volumes::{self, ResolvedVolume, VolumeContent};
 use crate::traits::{EnsuredImage, PullPolicy};
 
 /// How long a pod waits for its fencing lease before an event reports it.
 const LEASE_LATE: Duration = Duration::from_secs(5);
 
-/// Everything that a start needs.
+/// The context for starting a container.
 #[derive(Clone)]
-pub struct Starter {
-    /// The node.
+pub struct ContainerStarter {
     pub ctx: Arc<Context>,
-    /// The pod.
     pub pod: Arc<Pod>,
-    /// Its files.
     pub paths: PodPaths,
-    /// Its sandbox.
-    pub made: RuntimePod,
-    /// Its address.
-    pub ip: Option<Addresses>,
-    /// The instance whose processes the container sees beside its own, empty for none; or why it cannot.
+    pub sandbox: RuntimePod,
+    pub ip: Option<PodIps>,
+    /// The instance whose PID namespace to join (empty for none), or an error.
     pub processes_of: Result<String, String>,
-    /// Stops waiting for an image.
+    /// Cancels the wait for an image.
     pub cancel: CancellationToken,
 }
 
-/// A container whose program runs.
+/// A successfully started container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Started {
-    /// What the status shows as image.
+    /// The image reference for the status.
     pub image_ref: String,
     /// The post-start hook failed: the container must be killed.
     pub hook_failure: Option<String>,
 }
 
-/// What went wrong.
+/// The reason that a container did not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartError {
-    /// The image is not here.
+    /// The image is unavailable.
     Image {
         /// `ErrImagePull` and so on.
         reason: &'static str,
-        /// A sentence.
         message: String,
     },
-    /// The object asks for something that is not there (yet) or not allowed.
+    /// The spec references something that is missing or not allowed.
     Config(String),
-    /// The object asks for something that this node's runtime does not have.
+    /// The spec requests a feature that the runtime lacks.
     Unsupported(String),
     /// The runtime could not run it.
     Run {
-        /// What the status shows as image.
+        /// The image reference for the status.
         image_ref: String,
-        /// A sentence.
         message: String,
     },
-    /// It was not wanted any more.
+    /// The start was cancelled.
     Cancelled,
 }
 
-impl Starter {
+impl ContainerStarter {
     /// Starts an instance.
     pub async fn start(&self, container: &Container, attempt: u32) -> Result<Started, StartError> {
         let image = container.image.clone().unwrap_or_default();
@@ -96,7 +89,7 @@ impl Starter {
         started
     }
 
-    /// Gets an image that a container is made of or mounts.
+    /// Ensures that a container or volume image is present.
     async fn image(
         &self,
         container: &Container,
@@ -105,14 +98,15 @@ impl Starter {
     ) -> Result<EnsuredImage, StartError> {
         let policy = pull_policy(policy, &image);
         let present = self.ctx.deps.runtime.images().resolve(&image).is_some();
-        let asks = policy == PullPolicy::Always || (policy == PullPolicy::IfNotPresent && !present);
-        // Nobody is asked for what is no name.
-        if asks && ImageName::parse(&image).is_ok() {
+        let will_pull = policy == PullPolicy::Always || (policy == PullPolicy::IfNotPresent && !present);
+        // No pull is attempted for an invalid name.
+        if will_pull && ImageName::parse(&image).is_ok() {
             self.event(container, false, "Pulling", format!("Pulling image {image:?}")).await;
         }
-        let begin = Instant::now();
+        let pull_start = Instant::now();
         let configs = self.pull_configs();
-        let pull = Pull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
+        let pull =
+            ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
         let ensured = tokio::select! {
             ensured = pull.run() => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
@@ -124,9 +118,9 @@ impl Starter {
                 } else {
                     format!(
                         "Successfully pulled image {image:?} in {:.0?}. Image size: {} bytes.{}",
-                        begin.elapsed(),
+                        pull_start.elapsed(),
                         found.size_bytes,
-                        of_peers(progress)
+                        peer_summary(progress)
                     )
                 };
                 self.event(container, false, "Pulled", message).await;
@@ -140,10 +134,10 @@ impl Starter {
         }
     }
 
-    /// Gets the images whose files the container mounts.
-    async fn volume_images(&self, container: &Container, places: &mut [Place]) -> Result<(), StartError> {
+    /// Ensures that the container's image volumes are present.
+    async fn volume_images(&self, container: &Container, places: &mut [ResolvedVolume]) -> Result<(), StartError> {
         for place in places {
-            let Content::Image(image) = &mut place.content else { continue };
+            let VolumeContent::Image(image) = &mut place.content else { continue };
             if !container.volume_mounts.iter().flatten().any(|mount| mount.name == place.name) {
                 continue;
             }
@@ -175,9 +169,9 @@ impl Starter {
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
         let (own, now) = (self.paths.volumes(), self.ctx.now());
-        let mut places = volumes::places(&self.pod, self.ctx.places(&own, &now)).map_err(StartError::Config)?;
+        let mut places = volumes::resolve_all(&self.pod, self.ctx.places(&own, &now)).map_err(StartError::Config)?;
         self.volume_images(container, &mut places).await?;
-        let parts = Parts {
+        let parts = ContainerInputs {
             pod: &self.pod,
             container,
             attempt,
@@ -189,17 +183,17 @@ impl Starter {
             seccomp_default: config.bounds.seccomp_default,
         };
         let mut spec = parts.spec().map_err(StartError::Config)?;
-        self.equip(container, &mut spec).await?;
+        self.add_node_settings(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
         self.wait_for_lease().await?;
-        if let Err(error) = self.made.start_container(spec).await {
-            let _ = self.made.remove_container(&id).await;
+        if let Err(error) = self.sandbox.start_container(spec).await {
+            let _ = self.sandbox.remove_container(&id).await;
             return Err(match error {
-                // It went after it was found: it is got again.
+                // The image was removed after the check, so it is pulled again.
                 skiff_runtime::Error::NotFound { kind: "image", .. } => {
                     StartError::Image { reason: "ErrImagePull", message: error.to_string() }
                 }
@@ -210,21 +204,23 @@ impl Starter {
         let mut started = Started { image_ref: image.image_ref.clone(), hook_failure: None };
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         if let Some(hook) = hook
-            && let Err(why) =
+            && let Err(reason) =
                 run_hook(hook, container, &self.target(container, attempt), Duration::from_secs(3600)).await
         {
-            self.event(container, true, "FailedPostStartHook", format!("PostStartHook failed: {why}")).await;
-            started.hook_failure = Some(why);
+            self.event(container, true, "FailedPostStartHook", format!("PostStartHook failed: {reason}")).await;
+            started.hook_failure = Some(reason);
         }
         Ok(started)
     }
 
-    /// Adds what comes from the node.
-    async fn equip(&self, container: &Container, spec: &mut ContainerSpec) -> Result<(), StartError> {
+    /// Adds node-specific settings.
+    async fn add_node_settings(&self, container: &Container, spec: &mut ContainerSpec) -> Result<(), StartError> {
         spec.security.seccomp_profile =
             seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
-        equip::confine(&self.ctx, &self.pod, &self.made, container, spec).map_err(StartError::Unsupported)?;
-        let given = self.cancel.run_until_cancelled(equip::devices(&self.ctx, &self.pod, container, spec)).await;
+        node_settings::confine(&self.ctx, &self.pod, &self.sandbox, container, spec)
+            .map_err(StartError::Unsupported)?;
+        let given =
+            self.cancel.run_until_cancelled(node_settings::devices(&self.ctx, &self.pod, container, spec)).await;
         given.ok_or(StartError::Cancelled)?.map_err(StartError::Config)
     }
 
@@ -235,22 +231,22 @@ impl Starter {
         if listed.iter().chain([&self.pod]).all(|pod| lease::request(pod).is_none()) {
             return Ok(());
         }
-        let armed = self.ctx.keeper(&self.pod).may_start(&self.made);
+        let armed = self.ctx.lease_holder(&self.pod).may_start(&self.sandbox);
         let mut armed = std::pin::pin!(self.cancel.run_until_cancelled(armed));
         let Ok(in_time) = tokio::time::timeout(LEASE_LATE, &mut armed).await else {
-            let why = "The pod is fenced, and the leader has not granted this node a lease yet";
-            self.ctx.event(&self.pod, None, true, "WaitingForLease", why.into()).await;
+            let reason = "The pod is fenced, and the leader has not granted this node a lease yet";
+            self.ctx.event(&self.pod, None, true, "WaitingForLease", reason.into()).await;
             return armed.await.ok_or(StartError::Cancelled);
         };
         in_time.ok_or(StartError::Cancelled)
     }
 
-    /// Where probes and hooks find the container.
-    pub fn target(&self, container: &Container, attempt: u32) -> Target {
-        target(&self.ctx, &self.made, &container.name, attempt, self.ip.as_ref())
+    /// The probe and hook target for the container.
+    pub fn target(&self, container: &Container, attempt: u32) -> ProbeTarget {
+        target(&self.ctx, &self.sandbox, &container.name, attempt, self.ip.as_ref())
     }
 
-    /// The file for the termination message; and old logs go: the last instance's and the one before are enough.
+    /// Creates the termination message file, and removes logs older than the previous instance.
     fn prepare_files(&self, container: &Container, attempt: u32) -> std::io::Result<()> {
         let message = self.paths.termination(&container.name, attempt);
         if let Some(dir) = message.parent() {
@@ -276,36 +272,36 @@ impl Starter {
     }
 }
 
-/// Where probes and hooks find a container.
-pub fn target(ctx: &Context, made: &RuntimePod, name: &str, attempt: u32, ip: Option<&Addresses>) -> Target {
+/// The probe and hook target for a container.
+pub fn target(ctx: &Context, sandbox: &RuntimePod, name: &str, attempt: u32, ip: Option<&PodIps>) -> ProbeTarget {
     let address = ip
         .or(ctx.host_ips().as_ref())
         .and_then(|all| all.0.first().copied())
         .unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
-    let netns = ip.and_then(|_| made.netns_path().ok());
-    Target { pod: made.clone(), container_id: container_id(name, attempt), ip: address, netns }
+    let netns = ip.and_then(|_| sandbox.netns_path().ok());
+    ProbeTarget { pod: sandbox.clone(), container_id: container_id(name, attempt), ip: address, netns }
 }
 
 /// Runs a lifecycle hook.
 pub async fn run_hook(
     hook: &LifecycleHandler,
     container: &Container,
-    target: &Target,
+    target: &ProbeTarget,
     timeout: Duration,
 ) -> Result<(), String> {
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0) as u64).min(timeout)).await;
         return Ok(());
     }
-    let look = match (&hook.exec, &hook.http_get) {
-        (Some(exec), _) => Look::Exec(exec.command.clone().unwrap_or_default()),
-        (None, Some(get)) => return Get::of(get, container)?.run_as_hook(target, timeout).await,
+    let check = match (&hook.exec, &hook.http_get) {
+        (Some(exec), _) => ProbeCheck::Exec(exec.command.clone().unwrap_or_default()),
+        (None, Some(get)) => return HttpGet::of(get, container)?.run_as_hook(target, timeout).await,
         (None, None) => return Err("the hook has no handler that can run (use exec, httpGet or sleep)".into()),
     };
-    look.look(target, timeout).await.map(drop)
+    check.run(target, timeout).await.map(drop)
 }
 
-/// The policy that is set; without one `Always` for `latest`.
+/// The explicit pull policy, or else `Always` for the `latest` tag.
 fn pull_policy(policy: Option<&str>, image: &str) -> PullPolicy {
     match policy {
         Some("Always") => PullPolicy::Always,

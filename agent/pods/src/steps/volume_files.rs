@@ -3,47 +3,48 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use skiff_runtime::{Make, Pod as RuntimePod};
+use skiff_runtime::{EntryKind, Pod as RuntimePod};
 
 use crate::spec::budget::{Budget, FILES_BYTES_MAX};
 use crate::spec::resources::pod_limit;
 use crate::storage::atomic::{self, Files};
 use crate::storage::mount_points::{self, MountPoint};
 use crate::storage::projection::{Sources, fs_group};
-use crate::storage::volumes::{self, Content, Place, Places};
+use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
 
-/// The files of each projected volume by its name, or why it has none.
+/// The files of each projected volume by name, or its error.
 type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
 
-/// Writes each volume even if another fails, so that a running pod still gets a new token when one of its ConfigMaps is gone. Returns the first error.
+/// Writes each volume even if another fails, so that a running pod still gets a new token when one of its ConfigMaps is
+/// gone. Returns the first error.
 ///
 /// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
-pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: Places<'_>, first: bool) -> Result<(), String> {
-    let places = volumes::places(sources.pod, at)?;
+pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, first: bool) -> Result<(), String> {
+    let places = volumes::resolve_all(sources.pod, at)?;
     let (rendered, points) = (render(sources, &places), mount_points::by_volume(sources.pod));
     let group = fs_group(sources.pod);
-    let write = |place: &Place| {
+    let write = |place: &ResolvedVolume| {
         if first {
-            volumes::make(place, group)?;
+            volumes::create(place, group)?;
         }
         let dir = reachable(place, made)?;
-        if first && place.content == Content::Empty && place.tmpfs.is_some() && group.is_some() {
-            volumes::share(&dir, group, 0o1777).map_err(|error| error.to_string())?;
+        if first && place.content == VolumeContent::Empty && place.tmpfs.is_some() && group.is_some() {
+            volumes::set_group_and_mode(&dir, group, 0o1777).map_err(|error| error.to_string())?;
         }
         let Some(files) = rendered.get(place.name.as_str()) else { return Ok(()) };
         atomic::write(&dir, files.as_ref()?, group).map_err(|error| error.to_string())?;
         make_mount_points(&dir, points.get(place.name.as_str()), &rendered)
     };
-    let named = |place: &Place| {
+    let named = |place: &ResolvedVolume| {
         write(place).map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
     };
     places.iter().map(named).fold(Ok(()), Result::and)
 }
 
-/// Renders all volumes within the pod's budget. Those in memory must also fit into its memory limit.
-pub fn render<'a>(sources: &Sources<'a>, places: &[Place]) -> Rendered<'a> {
+/// Renders all volumes within the pod's budget. In-memory volumes must also fit its memory limit.
+pub fn render<'a>(sources: &Sources<'a>, places: &[ResolvedVolume]) -> Rendered<'a> {
     let volumes = sources.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == Content::Files).collect();
+    let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == VolumeContent::Files).collect();
     // Tokens expire, so they come before anything that could use up the budget.
     volumes.sort_by_key(|(volume, _)| {
         !volume
@@ -76,13 +77,13 @@ fn make_mount_points(
     points.into_iter().flatten().try_for_each(|point| {
         let files = rendered.get(point.volume.as_str()).and_then(|files| files.as_ref().ok());
         let is_file = files.zip(point.part.as_deref()).is_some_and(|(files, part)| files.contains_key(part));
-        let made = mount_points::make(dir, &point.path, if is_file { Make::File } else { Make::Dir });
-        made.map_err(|error| format!("make the mount point {}: {error}", point.path.display()))
+        let made = mount_points::create(dir, &point.path, if is_file { EntryKind::File } else { EntryKind::Dir });
+        made.map_err(|error| format!("create the mount point {}: {error}", point.path.display()))
     })
 }
 
-/// Volumes in memory are in the helper's mount namespace.
-fn reachable(place: &Place, made: &RuntimePod) -> Result<PathBuf, String> {
+/// The path through which the agent reaches a volume. In-memory volumes are in the helper's mount namespace.
+fn reachable(place: &ResolvedVolume, made: &RuntimePod) -> Result<PathBuf, String> {
     match place.tmpfs {
         Some(_) => made.through_helper(&place.path).map_err(|error| error.to_string()),
         None => Ok(place.path.clone()),

@@ -1,7 +1,8 @@
-//! A directory whose files change all at once, or not at all.
+//! Atomic updates of the files in configMap, secret, downwardAPI and projected volumes, like the kubelet's atomic
+//! writer.
 //!
-//! The files are in a directory with a hidden name; `..data` is a link to it, and every visible name is a link through
-//! `..data`. Exchanging that one link by rename exchanges all files. Programs that watch ConfigMaps rely on these names.
+//! The files are in a hidden directory. `..data` links to it, and every visible name links through `..data`, so
+//! renaming that one link swaps all files. Programs that watch ConfigMaps rely on these names.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 const DATA: &str = "..data";
 
-/// One file. Its content is borrowed from its ConfigMap or Secret where it has one.
+/// One file. Its content is borrowed from its ConfigMap or Secret if possible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File<'a> {
     pub bytes: Cow<'a, [u8]>,
@@ -28,14 +29,14 @@ impl File<'_> {
     }
 }
 
-/// By path below the volume.
+/// Files by path, relative to the volume.
 pub type Files<'a> = BTreeMap<&'a str, File<'a>>;
 
-/// Makes the directory hold exactly these files, owned by the `fsGroup` if there is one. True when something changed.
+/// Replaces the directory's content with these files, owned by the `fsGroup` if set. Returns true if anything changed.
 pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
     let old = fs::read_link(dir.join(DATA)).ok();
-    // Not canonicalized: the path to a volume in memory leads through a link of /proc, which only the kernel can follow.
-    if old.as_ref().is_some_and(|old| holds(&dir.join(old), files, group).unwrap_or(false)) {
+    // Not canonicalized, because an in-memory volume is reached through a `/proc` link that only the kernel can follow.
+    if old.as_ref().is_some_and(|old| has_files(&dir.join(old), files, group).unwrap_or(false)) {
         return Ok(false);
     }
     let name = fresh(dir);
@@ -49,7 +50,7 @@ pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bo
     let _ = fs::remove_file(&link);
     symlink(&name, &link)?;
     fs::rename(&link, dir.join(DATA))?;
-    names(dir, files)?;
+    update_links(dir, files)?;
     if let Some(old) = old {
         let _ = fs::remove_dir_all(dir.join(old));
     }
@@ -81,8 +82,8 @@ fn own_dir(dir: &Path, group: Option<u32>) -> io::Result<()> {
     fs::set_permissions(dir, PermissionsExt::from_mode(0o755 | group.map_or(0, |_| libc::S_ISGID)))
 }
 
-/// The visible names: links for first path parts that exist, none for those that do not any more.
-fn names(dir: &Path, files: &Files<'_>) -> io::Result<()> {
+/// Creates the visible links for top-level names, and removes stale ones.
+fn update_links(dir: &Path, files: &Files<'_>) -> io::Result<()> {
     let wanted: std::collections::BTreeSet<PathBuf> = files
         .keys()
         .filter_map(|path| clean(path).components().next().map(|part| PathBuf::from(part.as_os_str())))
@@ -95,7 +96,7 @@ fn names(dir: &Path, files: &Files<'_>) -> io::Result<()> {
     }
     for entry in fs::read_dir(dir)?.flatten() {
         let name = PathBuf::from(entry.file_name());
-        // What is no link is a place for other mounts (`mount_points`).
+        // Entries that are not links are mount points (`mount_points`).
         let ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
         if ours && !wanted.contains(&name) {
             fs::remove_file(entry.path())?;
@@ -116,7 +117,7 @@ fn clean(path: &str) -> PathBuf {
 }
 
 /// Whether `base` has exactly these files. It reads one at a time.
-fn holds(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
+fn has_files(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
     let mut wanted: BTreeMap<PathBuf, &File<'_>> =
         files.iter().map(|(path, file)| (base.join(clean(path)), file)).collect();
     let mut todo = vec![base.to_owned()];
@@ -136,7 +137,7 @@ fn holds(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool>
     Ok(wanted.is_empty())
 }
 
-/// Whether a file has this content. It reads no more than that, however large a container has made the file.
+/// Whether a file has this content. The read is bounded, even if a container has enlarged the file.
 pub fn has_content(path: &Path, content: &[u8]) -> bool {
     let mut found = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(content.len() as u64 + 1).read_to_end(&mut found));
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_at_once() {
+    fn replaces_files_atomically() {
         let dir = std::env::temp_dir().join(format!("skiff-atomic-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let files = |pairs: &[(&'static str, &'static str)]| -> Files<'static> {
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_file_is_not_read_whole() {
+    fn huge_file_is_not_fully_read() {
         let path = std::env::temp_dir().join(format!("skiff-atomic-sparse-{}", std::process::id()));
         fs::write(&path, "text").unwrap();
         assert!(has_content(&path, b"text"));

@@ -1,4 +1,4 @@
-//! How much disk a directory takes, measured from outside while whoever owns it may do anything to it.
+//! Measures a directory's disk usage, tolerating concurrent and hostile changes.
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
@@ -9,10 +9,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// The kernel takes no path of more than 4096 bytes, but a tree may be deeper: from here on it is measured from within.
+/// Paths are limited to 4096 bytes, so deeper trees are walked relative to a new base directory.
 const PATH_BYTES_MAX: usize = 2048;
 
-/// What files take of their file system.
+/// Bytes and inodes used on a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskUsage {
     pub bytes: u64,
@@ -26,7 +26,7 @@ impl AddAssign for DiskUsage {
     }
 }
 
-/// What is below a directory. Holes count nothing, a file with several names counts once, and what cannot be read is left out.
+/// The usage below a directory. Holes are not counted, hard links count once and unreadable entries are skipped.
 pub fn disk_usage(dir: &Path) -> DiskUsage {
     let Some(root) = open(dir) else { return DiskUsage::default() };
     let device = root.metadata().map_or(0, |metadata| metadata.dev());
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_counts_once() {
+    fn counts_allocated_data_once() {
         let dir = std::env::temp_dir().join(format!("skiff-usage-{}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(dir.join("a")).unwrap();
@@ -89,7 +89,7 @@ mod tests {
             deep = open(&next).unwrap();
         }
         fs::write(reach(&deep, Path::new("file")), vec![1; 1 << 20]).unwrap();
-        check("a file below more than a path can say", 2 << 20, 34);
+        check("a file nested deeper than the path length limit", 2 << 20, 34);
         fs::remove_dir_all(dir).unwrap();
     }
 }

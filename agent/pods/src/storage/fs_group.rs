@@ -1,7 +1,7 @@
-//! What earlier pods left in a volume is given to the `fsGroup` of the one that comes.
+//! Applies a pod's `fsGroup` ownership to a volume's existing files.
 //!
-//! Another pod may be at work in the volume meanwhile, so each name is looked up once, follows no link, and leads to no other mount. The root is changed
-//! last: `OnRootMismatch` takes it for the sign that all below is done.
+//! Another pod may be using the volume, so each name is resolved once, without following links or crossing mounts. The
+//! root is changed last, because `OnRootMismatch` treats it as the sign of completion.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,11 +11,11 @@ use std::path::Path;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use skiff_runtime::fd_path;
 
-/// Each level holds two descriptors, which all pods of the node need.
+/// Each level holds two file descriptors, a resource that all pods on the node share.
 const DEPTH_MAX: usize = 200;
 
-/// Gives a directory and all in it to a group. `policy`: the pod's `fsGroupChangePolicy`.
-pub fn give(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {
+/// Recursively changes a directory's group. `policy` is the pod's `fsGroupChangePolicy`.
+pub fn apply_fs_group_to_dir(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {
     let root = File::open(dir)?;
     let found = root.metadata()?;
     if policy == Some("OnRootMismatch") && change(found.gid(), found.mode(), group).is_none() {
@@ -24,7 +24,8 @@ pub fn give(dir: &Path, group: u32, policy: Option<&str>) -> io::Result<()> {
     walk(&root, group, 0)
 }
 
-/// The permissions that a file gets with the group; none where it stays as it is. The group would gain a device, and a link has no rights of its own.
+/// The new mode for a file, or `None` if it needs no change. Devices are skipped so that the group gains no access, and
+/// links have no mode.
 fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
     let more = match mode & libc::S_IFMT {
         libc::S_IFLNK | libc::S_IFBLK | libc::S_IFCHR => return None,
@@ -36,8 +37,8 @@ fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
 
 fn walk(file: &File, group: u32, depth: usize) -> io::Result<()> {
     if depth > DEPTH_MAX {
-        // Whoever can put an archive there would otherwise keep every later pod from starting.
-        tracing::warn!("files more than {DEPTH_MAX} directories deep in a volume are not given to the fsGroup");
+        // Not an error, or a deeply nested archive could block every later pod from starting.
+        tracing::warn!("fsGroup is not applied to files more than {DEPTH_MAX} directories deep in a volume");
         return Ok(());
     }
     let (found, path) = (file.metadata()?, fd_path(file));
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_reads_and_writes() {
+    fn grants_group_read_and_write() {
         let check =
             |gid: u32, mode: u32, expect: Option<u32>| assert_eq!(change(gid, mode, 7), expect, "{gid} {mode:o}");
         check(0, libc::S_IFREG | 0o404, Some(0o664));

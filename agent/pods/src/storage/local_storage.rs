@@ -1,7 +1,7 @@
-//! Limits of local storage: what a pod may write to its emptyDirs, to its containers' own layers and to their logs.
+//! Ephemeral storage limits for emptyDirs, container writable layers and logs.
 //!
-//! To measure is to walk through files, so it is done only when something may have been written: nobody writes without using the processor, and how much of
-//! that a pod has used is one number. Volumes in memory need none of this, since the kernel gives them no more than their size.
+//! Measuring requires a file walk, so it is skipped while the pod's CPU time is unchanged. In-memory volumes are not
+//! measured, because the kernel enforces their size.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -18,45 +18,45 @@ use crate::spec::critical::is_critical;
 use crate::spec::translate::PodPaths;
 use crate::storage::disk_usage::{DiskUsage, disk_usage};
 
-/// Between two looks at a pod.
-const LOOK: Duration = Duration::from_secs(2);
-/// A walk through many files is followed by a pause of so many times its length.
-const PAUSE_TIMES: u32 = 50;
+/// Minimum interval between measurements.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a walk is at least this multiple of its duration.
+const PAUSE_FACTOR: u32 = 50;
 
-/// What a pod is held to.
+/// A pod's ephemeral storage limits.
 #[derive(Debug, Clone, Default)]
-pub struct Limits {
-    /// emptyDirs on disk, also those without a limit of their own.
+pub struct StorageLimits {
+    /// All disk-backed emptyDirs, including those without a limit.
     volumes: Vec<(String, Option<Quantity>)>,
     containers: Vec<(String, Quantity)>,
-    /// All together.
+    /// The limit for the entire pod.
     pod: Option<Quantity>,
 }
 
-/// What a pod has written to its node's disk, by volume and by container.
+/// A pod's disk usage, by volume and by container.
 #[derive(Debug, Clone, Default)]
-pub struct Usage {
+pub struct StorageUsage {
     pub volumes: BTreeMap<String, DiskUsage>,
-    /// Their own layers, their logs and their termination messages.
+    /// Writable layers, logs and termination messages.
     pub containers: BTreeMap<String, DiskUsage>,
-    /// Their logs alone.
+    /// Logs only.
     pub logs: BTreeMap<String, DiskUsage>,
     /// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, which containers can write to.
     pub etc_files: DiskUsage,
 }
 
-impl Usage {
-    /// Walks through the pod's files. `volumes`: those that count, by name.
-    pub fn measure<'a>(volumes: impl Iterator<Item = &'a str>, made: &RuntimePod, paths: &PodPaths) -> Usage {
+impl StorageUsage {
+    /// Walks the pod's files. `volumes` names the volumes to count.
+    pub fn measure<'a>(volumes: impl Iterator<Item = &'a str>, sandbox: &RuntimePod, paths: &PodPaths) -> StorageUsage {
         let volumes = volumes.map(|name| (name.to_owned(), disk_usage(&paths.volumes().join(name))));
-        let mut usage = Usage { volumes: volumes.collect(), ..Usage::default() };
+        let mut usage = StorageUsage { volumes: volumes.collect(), ..StorageUsage::default() };
         for log in std::fs::read_dir(&paths.logs).into_iter().flatten().flatten() {
             usage.containers.insert(log.file_name().to_string_lossy().into_owned(), disk_usage(&log.path()));
         }
         usage.logs = usage.containers.clone();
-        for container in made.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
+        for container in sandbox.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);
-            *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&made.written(&container.id));
+            *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&sandbox.upper_dir(&container.id));
         }
         let size =
             |path: PathBuf| DiskUsage { bytes: path.metadata().map_or(0, |file| file.blocks() * 512), inodes: 1 };
@@ -78,9 +78,9 @@ impl Usage {
     }
 }
 
-impl Limits {
-    /// None for a pod that is held to nothing.
-    pub fn of(pod: &Pod) -> Option<Limits> {
+impl StorageLimits {
+    /// `None` if the pod has no limits.
+    pub fn of(pod: &Pod) -> Option<StorageLimits> {
         let spec = pod.spec.as_ref().filter(|_| !is_critical(pod))?;
         let limit = |volume: &Volume| {
             let dir = volume.empty_dir.as_ref().filter(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())?;
@@ -93,7 +93,7 @@ impl Limits {
             let limit = Quantity::parse(&limit.0).ok().filter(|limit| !limit.is_zero())?;
             Some((container.name.clone(), limit))
         });
-        let limits = Limits {
+        let limits = StorageLimits {
             volumes: spec.volumes.iter().flatten().filter_map(limit).collect(),
             containers: containers.collect(),
             pod: pod_total(&json!(pod), "limits").remove(name),
@@ -101,8 +101,8 @@ impl Limits {
         (limits.pod.is_some() || limits.volumes.iter().any(|(_, limit)| limit.is_some())).then_some(limits)
     }
 
-    /// Which limit was passed, in the kubelet's words.
-    fn passed(&self, usage: &Usage) -> Option<String> {
+    /// The eviction message for the first exceeded limit, in the kubelet's wording.
+    fn exceeded(&self, usage: &StorageUsage) -> Option<String> {
         let over = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
         let used = |of: &BTreeMap<String, DiskUsage>, name: &str| of.get(name).map_or(0, |usage| usage.bytes);
         for (name, limit) in &self.volumes {
@@ -117,22 +117,23 @@ impl Limits {
         Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "))
     }
 
-    /// Waits until the pod has written more than it may; which limit that was.
-    pub async fn wait_until_passed(self, made: RuntimePod, paths: PodPaths) -> String {
-        let (mut measured_us, mut pause) = (0, LOOK);
+    /// Waits until the pod exceeds a limit, and returns the eviction message.
+    pub async fn wait_until_exceeded(self, sandbox: RuntimePod, paths: PodPaths) -> String {
+        let (mut measured_us, mut pause) = (0, POLL_INTERVAL);
         loop {
             tokio::time::sleep(pause).await;
-            let used_us = made.cpu_usage_us();
+            let used_us = sandbox.cpu_usage_us();
             if used_us > 0 && used_us == measured_us {
                 continue;
             }
-            let (limits, made, paths, begun) = (self.clone(), made.clone(), paths.clone(), Instant::now());
-            let measure = move || Usage::measure(limits.volumes.iter().map(|(name, _)| name.as_str()), &made, &paths);
+            let (limits, sandbox, paths, started) = (self.clone(), sandbox.clone(), paths.clone(), Instant::now());
+            let measure =
+                move || StorageUsage::measure(limits.volumes.iter().map(|(name, _)| name.as_str()), &sandbox, &paths);
             let usage = tokio::task::spawn_blocking(measure).await;
-            if let Some(why) = self.passed(&usage.unwrap_or_default()) {
-                return why;
+            if let Some(message) = self.exceeded(&usage.unwrap_or_default()) {
+                return message;
             }
-            (measured_us, pause) = (used_us, LOOK.max(begun.elapsed() * PAUSE_TIMES));
+            (measured_us, pause) = (used_us, POLL_INTERVAL.max(started.elapsed() * PAUSE_FACTOR));
         }
     }
 }
@@ -154,16 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn the_first_limit_that_is_passed_is_named() {
+    fn reports_first_exceeded_limit() {
         let check = |limits: [&str; 2], size_limit: Value, used: [u64; 3], expect: &str| {
-            let limits = Limits::of(&pod(limits, size_limit)).unwrap();
+            let limits = StorageLimits::of(&pod(limits, size_limit)).unwrap();
             let [volume, a, b] = used.map(|mib| DiskUsage { bytes: mib << 20, inodes: 1 });
-            let usage = Usage {
+            let usage = StorageUsage {
                 volumes: [("v".into(), volume)].into(),
                 containers: [("a".into(), a), ("b".into(), b)].into(),
-                ..Usage::default()
+                ..StorageUsage::default()
             };
-            assert_eq!(limits.passed(&usage).unwrap_or_default(), expect);
+            assert_eq!(limits.exceeded(&usage).unwrap_or_default(), expect);
         };
         check(["", ""], json!("1Mi"), [1, 9, 9], "");
         check(["", ""], json!("1Mi"), [2, 9, 9], "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ");
@@ -175,10 +176,10 @@ mod tests {
     }
 
     #[test]
-    fn most_pods_are_held_to_nothing() {
-        assert!(Limits::of(&pod(["", ""], Value::Null)).is_none());
+    fn unlimited_and_critical_pods_are_not_monitored() {
+        assert!(StorageLimits::of(&pod(["", ""], Value::Null)).is_none());
         let mut critical = pod(["1Mi", ""], Value::Null);
         critical.spec.as_mut().unwrap().priority = Some(2_000_000_000);
-        assert!(Limits::of(&critical).is_none());
+        assert!(StorageLimits::of(&critical).is_none());
     }
 }

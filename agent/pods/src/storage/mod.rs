@@ -1,8 +1,8 @@
-//! Files that pods have beside their images: volumes, what Skiff writes into them, and how much they may take.
+//! Pod storage: volumes, projected files and usage limits.
 
 pub mod atomic;
 pub mod disk_usage;
-pub mod files;
+pub mod etc_files;
 pub mod fs_group;
 pub mod local_storage;
 pub mod mount_options;

@@ -1,8 +1,8 @@
-//! Options for a directory that is mounted already: a container's mount of it can forbid more, but not change the file system. Source of the words: mount(8).
+//! Mount options for bind mounts, which can add restrictions but cannot change the file system. Source: mount(8).
 
 use skiff_runtime::Mount;
 
-/// Puts options in force; gives those that mean nothing here.
+/// Applies the options, and returns those that have no effect.
 pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
     let mut others = Vec::new();
     for option in options.iter().flat_map(|several| several.split(',')) {
@@ -14,7 +14,7 @@ pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
             "noatime" => mount.no_atime = true,
             "nodiratime" => mount.no_dir_atime = true,
             "slave" | "rslave" => mount.host_to_container = true,
-            // As it is anyway.
+            // These are the defaults.
             "defaults" | "rw" | "exec" | "suid" | "bind" | "rbind" | "private" | "rprivate" => {}
             other => others.push(other),
         }

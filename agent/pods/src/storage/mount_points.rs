@@ -1,6 +1,7 @@
-//! Places inside a volume whose files Skiff writes, on which the same container mounts other volumes.
+//! Mount points for volumes that are nested inside a projected volume.
 //!
-//! The container has such a volume read-only, so whoever mounts below it finds no place and cannot make one: they are made with the files.
+//! Projected volumes are read-only in the container, so the runtime cannot create mount points in them. They are
+//! created together with the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -9,29 +10,29 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
-use skiff_runtime::{Make, clean, make_in_root};
+use skiff_runtime::{EntryKind, clean, create_in_root};
 
 use crate::spec::resources::containers;
 
-/// A place below a volume, and what is mounted there.
+/// A nested mount inside a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MountPoint {
     /// Relative to the volume.
     pub path: PathBuf,
     /// The volume that is mounted there.
     pub volume: String,
-    /// The part of that volume, which may be a file.
+    /// The `subPath`, which may be a file.
     pub part: Option<String>,
 }
 
-/// By volume, everything that the pod's containers mount directly below it.
+/// The mounts nested directly inside each volume.
 pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
     let mut points = BTreeMap::<_, BTreeSet<_>>::new();
     for container in containers(pod) {
-        // Cleaned as the runtime does, so `..` leads nowhere else.
+        // Normalized as in the runtime, so `..` resolves identically.
         let mounts = container.volume_mounts.iter().flatten().map(|mount| (clean(Path::new(&mount.mount_path)), mount));
         let mounts: BTreeMap<_, _> = mounts.collect();
-        // In this order a mount comes after the mounts around it.
+        // In this order, parents precede nested mounts.
         let mut around: Vec<(&PathBuf, &VolumeMount)> = Vec::new();
         for (path, mount) in &mounts {
             while around.pop_if(|(outer, _)| !path.starts_with(outer)).is_some() {}
@@ -47,14 +48,15 @@ pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
     points
 }
 
-/// Makes one, unless something is there. What lies among the volume's own files is left to them: they are exchanged as a whole, and it would go with them.
-pub fn make(volume: &Path, path: &Path, what: Make) -> io::Result<()> {
+/// Creates a mount point unless it exists. Paths below the volume's own files are skipped, because an atomic update
+/// would remove them.
+pub fn create(volume: &Path, path: &Path, what: EntryKind) -> io::Result<()> {
     let first = path.components().next().map(|part| volume.join(part));
     if first.is_some_and(|first| first.is_symlink()) {
         return Ok(());
     }
     let volume = File::open(volume)?;
-    make_in_root(volume.as_raw_fd(), path, what).map(drop)
+    create_in_root(volume.as_raw_fd(), path, what).map(drop)
 }
 
 #[cfg(test)]
@@ -64,7 +66,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn what_is_mounted_below_a_volume() {
+    fn finds_nested_mounts() {
         let check = |mounts: &[(&str, &str)], expect: &[(&str, &str)]| {
             let mounts: Vec<_> = mounts.iter().map(|(name, at)| json!({"name": name, "mountPath": at})).collect();
             let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
@@ -85,23 +87,23 @@ mod tests {
     }
 
     #[test]
-    fn made_in_the_volume_and_nowhere_else() {
+    fn creates_mount_points_only_inside_volume() {
         let dir = std::env::temp_dir().join(format!("skiff-mount-points-{}", std::process::id()));
         let volume = dir.join("volume");
         fs::create_dir_all(volume.join("..data/own")).unwrap();
         std::os::unix::fs::symlink("..data/own", volume.join("own")).unwrap();
         std::os::unix::fs::symlink("../..", volume.join("..data/out")).unwrap();
-        let check = |path: &str, what: Make, expect: Option<&str>| {
-            make(&volume, Path::new(path), what).unwrap();
+        let check = |path: &str, what: EntryKind, expect: Option<&str>| {
+            create(&volume, Path::new(path), what).unwrap();
             assert!(expect.is_none_or(|made| volume.join(made).exists()), "{path}");
         };
-        check("a/b", Make::Dir, Some("a/b"));
-        check("a/file", Make::File, Some("a/file"));
-        // Again, also where it is to be something else now: whoever mounts there says so.
-        check("a/file", Make::Dir, Some("a/file"));
-        check("own/b", Make::Dir, None);
-        check("../../escaped", Make::Dir, Some("escaped"));
-        check("..data/out/escaped", Make::File, Some("escaped"));
+        check("a/b", EntryKind::Dir, Some("a/b"));
+        check("a/file", EntryKind::File, Some("a/file"));
+        // A repeated call succeeds even with a different type. The mount reports any mismatch.
+        check("a/file", EntryKind::Dir, Some("a/file"));
+        check("own/b", EntryKind::Dir, None);
+        check("../../escaped", EntryKind::Dir, Some("escaped"));
+        check("..data/out/escaped", EntryKind::File, Some("escaped"));
         assert!(!volume.join("own/b").exists());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing beside the volume");
         fs::remove_dir_all(dir).unwrap();

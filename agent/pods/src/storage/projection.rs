@@ -1,4 +1,4 @@
-//! The content of configMap, secret, downwardAPI and projected volumes.
+//! Renders the content of configMap, secret, downwardAPI and projected volumes.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,18 +7,18 @@ use k8s_openapi::api::core::v1::{
     Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume,
 };
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::objects::Key;
 use crate::spec::budget::Budget;
-use crate::spec::fields::{Situation, field};
+use crate::spec::fields::{DownwardContext, field};
 use crate::spec::resources::{NodeCapacity, containers, inherit_limits, resource_field};
 use crate::storage::atomic::{File, Files};
 use crate::traits::TokenRequest;
 
-/// Files and directories take whole pages, in memory and on disk.
+/// Files and directories occupy entire pages, in memory and on disk.
 const PAGE_BYTES: usize = 4096;
 
-/// The tokens that a pod's volumes hold.
+/// The token requests for a pod's projected volumes.
 pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let sources = spec
@@ -41,14 +41,11 @@ pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {
         .collect()
 }
 
-/// What rendering looks at.
+/// The inputs for rendering.
 pub struct Sources<'a> {
-    /// The pod.
     pub pod: &'a Pod,
-    /// Objects.
-    pub desired: &'a Desired,
-    /// Addresses and names.
-    pub situation: &'a Situation,
+    pub desired: &'a DesiredState,
+    pub situation: &'a DownwardContext,
     /// For resource fields.
     pub node: NodeCapacity,
     /// Tokens by audience and expiration.
@@ -62,7 +59,7 @@ struct Output<'a, 'b> {
     budget: &'b Budget,
 }
 
-/// Which keys of which ConfigMap or Secret.
+/// The selected keys of a ConfigMap or Secret.
 struct Selection<'a> {
     name: &'a str,
     items: &'a [KeyToPath],
@@ -113,7 +110,7 @@ impl<'a> Output<'a, '_> {
 }
 
 impl<'a> Sources<'a> {
-    /// The files of a volume whose content follows objects. Each is charged to `budget`.
+    /// Renders a volume's files, charging each to `budget`.
     pub fn render(&self, volume: &'a Volume, budget: &Budget) -> Result<Files<'a>, String> {
         let mut out = Output { files: Files::new(), default_mode: 0o644, budget };
         if let Some(source) = &volume.config_map {
@@ -191,7 +188,7 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// As with a kubelet, a token is private where the pod names a user or group that can own it.
+    /// As in the kubelet, the token has mode 0600 if the pod specifies a user or group to own it.
     fn token(&self, out: &mut Output<'a, '_>, part: &'a ServiceAccountTokenProjection) -> Result<(), String> {
         let key = (part.audience.clone().unwrap_or_default(), part.expiration_seconds.unwrap_or(3600));
         let token = self.tokens.get(&key).ok_or_else(|| "no service account token was issued".to_owned())?;
@@ -222,7 +219,7 @@ mod tests {
 
     #[test]
     fn content() {
-        let mut desired = Desired::default();
+        let mut desired = DesiredState::default();
         let map = json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AA=="}});
         desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
         let tokens = BTreeMap::from([(("api".to_owned(), 600), "token".to_owned())]);
@@ -233,7 +230,7 @@ mod tests {
                 json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "volumes": [volume]}}),
             )
             .unwrap();
-            let situation = Situation::default();
+            let situation = DownwardContext::default();
             let sources = Sources {
                 pod: &pod,
                 desired: &desired,

@@ -1,6 +1,6 @@
-//! The size of a directory, held by its file system: the directory is a project of its own, which all that is made in it inherits, and the project has a quota.
+//! Directory size limits with file system project quotas. Each directory gets a project ID, which new files inherit.
 //!
-//! Source: quotactl(2), ioctl_xfs_fsgetxattr(2). ext4 and xfs take the same calls.
+//! Source: quotactl(2), ioctl_xfs_fsgetxattr(2). ext4 and xfs use the same calls.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 
-/// Projects below this are the administrator's.
+/// Lower project IDs are left to the administrator.
 const PROJECT_FIRST: u32 = 1 << 30;
 const PRJQUOTA: libc::c_int = 2;
 const Q_XGETQSTAT: libc::c_int = 0x5805;
@@ -42,22 +42,22 @@ struct Quota {
 nix::ioctl_read!(get_attributes, b'X', 31, Attributes);
 nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 
-/// Holds a directory to a size, or to another than before.
+/// Sets or changes a directory's size limit.
 ///
 /// # Errors
-/// Why it is not held.
+/// The limit cannot be enforced.
 pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
-    // Two directories must not find the same project free.
+    // Serialized, so that two directories cannot pick the same free project.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = File::open(path)?;
     let mut state = [0u16; 64];
-    // SAFETY: `struct fs_quota_stat` has 80 bytes, of which the second pair are the flags.
+    // SAFETY: `struct fs_quota_stat` is 80 bytes, and its second 16-bit word holds the flags.
     if unsafe { quotactl(&dir, Q_XGETQSTAT, 0, &mut state) }.is_err() || state[1] & FS_QUOTA_PDQ_ENFD == 0 {
         return Err(io::Error::other("the node's agent/volumes is not on ext4 or xfs that is mounted with prjquota"));
     }
     let mut attributes = Attributes::default();
-    // SAFETY: the type is the call's, and the descriptor is open.
+    // SAFETY: the argument type matches the ioctl, and the descriptor is open.
     unsafe { get_attributes(dir.as_raw_fd(), &mut attributes) }?;
     if attributes.project < PROJECT_FIRST {
         if fs::read_dir(path)?.next().is_some() {
@@ -69,29 +69,29 @@ pub fn limit(path: &Path, size_bytes: u64) -> io::Result<()> {
         unsafe { set_attributes(dir.as_raw_fd(), &attributes) }?;
     }
     let mut quota = Quota { hard_kib: size_bytes.div_ceil(1024), valid: libc::QIF_BLIMITS, ..Quota::default() };
-    // SAFETY: the type is the command's.
+    // SAFETY: the argument type matches the command.
     Ok(unsafe { quotactl(&dir, libc::Q_SETQUOTA, attributes.project, &mut quota) }?)
 }
 
-/// One that has no file. So nothing needs to be given back when a volume goes.
+/// Finds a project with no files, so IDs need not be released when a volume is deleted.
 fn free_project(dir: &File) -> io::Result<u32> {
     let first = PROJECT_FIRST + (dir.metadata()?.ino() % u64::from(PROJECT_FIRST)) as u32;
     for project in first..u32::MAX {
         let mut quota = Quota::default();
-        // SAFETY: the type is the command's.
+        // SAFETY: the argument type matches the command.
         match unsafe { quotactl(dir, libc::Q_GETQUOTA, project, &mut quota) } {
             Ok(()) if quota.inodes > 0 => {}
             Ok(()) | Err(Errno::ENOENT) => return Ok(project),
             Err(error) => return Err(error.into()),
         }
     }
-    Err(io::Error::other("its file system has no project free"))
+    Err(io::Error::other("its file system has no free project ID"))
 }
 
 /// # Safety
 /// `data` is at least as large as what the command reads or writes, and any bytes are valid for it.
 unsafe fn quotactl<T>(dir: &File, command: libc::c_int, project: u32, data: &mut T) -> nix::Result<()> {
     let (command, data) = (libc::QCMD(command, PRJQUOTA), std::ptr::from_mut(data));
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     Errno::result(unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, data) }).map(drop)
 }

@@ -1,4 +1,5 @@
-//! Volumes that are deleted: their data go when no pod here has them any more, and the control plane hears of it.
+//! Reclaims deleted local volumes: removes their data once no local pod uses them, and reports that to the control
+//! plane.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,23 +9,23 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use skiff_api::reads;
-use skiff_types::local_volumes::Local;
+use skiff_types::local_volumes::LocalVolume;
 
 use crate::context::Context;
 use crate::desired::Report;
-use crate::streams::visible::Directory;
+use crate::streams::directory::PodDirectory;
 
-/// Until a volume is looked at again that a pod still had, or whose data could not be removed.
+/// Retry delay for a volume that is still in use or could not be removed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Removes what the level says, for as long as there is one.
-pub async fn run(ctx: Arc<Context>, directory: Directory) {
+/// Processes removals until the agent stops.
+pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
     let mut desired = ctx.desired.clone();
     let mut done = BTreeSet::new();
     loop {
-        let level = desired.borrow_and_update().clone();
+        let state = desired.borrow_and_update().clone();
         let mut waits = false;
-        for volume in level.removals.values() {
+        for volume in state.removals.values() {
             let uid = volume.metadata.uid.clone().unwrap_or_default();
             if done.contains(&uid) {
                 continue;
@@ -37,7 +38,7 @@ pub async fn run(ctx: Arc<Context>, directory: Directory) {
             let name = volume.metadata.name.clone().unwrap_or_default();
             let _ = ctx.reports.send(Report::VolumeGone { name, uid }).await;
         }
-        let is_known = |uid: &String| level.removals.values().any(|volume| volume.metadata.uid.as_ref() == Some(uid));
+        let is_known = |uid: &String| state.removals.values().any(|volume| volume.metadata.uid.as_ref() == Some(uid));
         done.retain(is_known);
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
@@ -46,19 +47,19 @@ pub async fn run(ctx: Arc<Context>, directory: Directory) {
     }
 }
 
-/// Whether a pod is here that had the volume by its claim: one whose object is gone may still be ending.
-fn is_used(volume: &PersistentVolume, directory: &Directory) -> bool {
+/// Whether a local pod references the volume's PVC. A pod whose object is gone may still be terminating.
+fn is_used(volume: &PersistentVolume, directory: &PodDirectory) -> bool {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let Some((Some(namespace), Some(name))) = claim.map(|claim| (&claim.namespace, &claim.name)) else { return false };
     let claim = ("persistentvolumeclaims", name.clone());
     let pods = directory.all();
-    let mut beside = pods.iter().filter(|((of, _), _)| of == namespace);
-    beside.any(|(_, pod)| reads::of_pod(&serde_json::json!(*pod.object)).contains(&claim))
+    let mut in_namespace = pods.iter().filter(|((of, _), _)| of == namespace);
+    in_namespace.any(|(_, pod)| reads::of_pod(&serde_json::json!(*pod.object)).contains(&claim))
 }
 
-/// True when nothing is left.
+/// Returns true if the data is gone.
 async fn remove(ctx: &Context, volume: &PersistentVolume) -> bool {
-    let Some(local) = Local::of(volume) else { return true };
+    let Some(local) = LocalVolume::of(volume) else { return true };
     let path: PathBuf = ctx.config.volumes_dir.join(local.directory);
     let removed = tokio::task::spawn_blocking({
         let path = path.clone();
@@ -70,7 +71,7 @@ async fn remove(ctx: &Context, volume: &PersistentVolume) -> bool {
     match removed.await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
-            tracing::warn!(path = %path.display(), %error, "the data of a deleted volume could not be removed, trying again");
+            tracing::warn!(path = %path.display(), %error, "failed to remove the data of a deleted volume, retrying");
             false
         }
         Err(_) => false,

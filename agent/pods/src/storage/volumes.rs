@@ -1,6 +1,6 @@
-//! A pod's volumes: where each one is, and how its directory is created.
+//! Resolves a pod's volumes to node paths and creates their directories.
 //!
-//! Secrets and tokens live in memory file systems of the pod's helper: they reach no disk and end with the pod.
+//! Secrets and tokens are on a tmpfs in the pod's helper, so they never reach the disk and are destroyed with the pod.
 
 use std::fs;
 use std::io;
@@ -8,89 +8,88 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolume, Pod, Volume};
-use skiff_csi::terms::is_block;
+use skiff_csi::convert::is_block;
 use skiff_runtime::{Tmpfs, private};
-use skiff_types::local_volumes::Local;
+use skiff_types::local_volumes::LocalVolume;
 use skiff_types::quantity::Quantity;
-use skiff_volumes::{KubeletDir, Wanted};
+use skiff_volumes::{KubeletDir, MountSpec};
 
-use crate::objects::{Key, Objects};
+use crate::objects::{Key, ObjectMap};
 
-/// Where a volume is and who fills it.
+/// The location and content source of a volume.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Place {
-    /// As the pod names it.
+pub struct ResolvedVolume {
+    /// The volume name in the pod spec.
     pub name: String,
-    /// On the host, or (for memory) in the helper's namespace.
+    /// A host path, or a path in the helper's namespace for in-memory volumes.
     pub path: PathBuf,
-    /// In memory.
+    /// Set for in-memory volumes.
     pub tmpfs: Option<Tmpfs>,
-    /// How it gets its content.
-    pub content: Content,
-    /// Nobody writes to it, whatever a container's mount says.
+    pub content: VolumeContent,
+    /// Read-only regardless of the container's mount.
     pub read_only: bool,
-    /// The `mountOptions` of a volume that is a directory of the node.
+    /// The `mountOptions` of a volume that is a node directory.
     pub options: Vec<String>,
 }
 
-impl Place {
-    /// Whether it is a directory that ends with its pod.
-    pub fn is_own(&self) -> bool {
-        matches!(self.content, Content::Empty | Content::Files)
+impl ResolvedVolume {
+    /// Whether the volume is a directory that is removed with its pod.
+    pub fn is_ephemeral(&self) -> bool {
+        matches!(self.content, VolumeContent::Empty | VolumeContent::Files)
     }
 
     /// Whether its `volumeMode` is Block.
     pub fn is_device(&self) -> bool {
         match &self.content {
-            Content::Mounted(wanted) => wanted.is_block(),
-            other => matches!(other, Content::Device(_)),
+            VolumeContent::Mounted(wanted) => wanted.is_block(),
+            other => matches!(other, VolumeContent::Device(_)),
         }
     }
 }
 
-/// Where volumes are.
+/// The base directories and bindings used to resolve volumes.
 #[derive(Clone, Copy)]
-pub struct Places<'a> {
-    /// The pod's own directory for those that end with it.
+pub struct VolumeRoots<'a> {
+    /// The pod's directory for ephemeral volumes.
     pub own: &'a Path,
-    /// The node's, for those that outlive it.
-    pub kept: &'a Path,
-    /// For those that are mounted.
+    /// The node's directory for persistent volumes.
+    pub persistent: &'a Path,
+    /// The kubelet directory, for CSI and NFS mounts.
     pub kubelet: &'a KubeletDir,
     /// The node's name.
     pub node: &'a str,
-    /// By claim.
-    pub volumes: &'a Objects<PersistentVolume>,
+    /// Bound volumes, keyed by PVC.
+    pub volumes: &'a ObjectMap<PersistentVolume>,
 }
 
-/// How a volume gets its content.
+/// The source of a volume's content.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Content {
-    /// Empty, for the pod to fill.
+pub enum VolumeContent {
+    /// An `emptyDir`.
     Empty,
-    /// It is the host's.
+    /// A `hostPath`.
     Host(HostPathVolumeSource),
-    /// A directory of the host that is there for pods alone.
+    /// A `local` volume's directory.
     Local(HostPathVolumeSource),
-    /// A block device of the host that is there for pods alone.
+    /// A host block device that is reserved for pods.
     Device(HostPathVolumeSource),
-    /// It is mounted on the node for this pod.
-    Mounted(Wanted),
-    /// Files that follow objects.
+    /// A CSI or NFS volume, mounted on the node for this pod.
+    Mounted(MountSpec),
+    /// Files projected from API objects.
     Files,
-    /// What pods before it have left, for it and those that follow.
-    Kept,
-    /// The files of an image: its reference, and its id once it is here.
+    /// A `local-path` directory that persists across pods.
+    Persistent,
+    /// An image volume: its reference, or its ID once pulled.
     Image(String),
 }
 
-/// The place of every volume of a pod.
-pub fn places(pod: &Pod, at: Places<'_>) -> Result<Vec<Place>, String> {
+/// Resolves all volumes of a pod.
+pub fn resolve_all(pod: &Pod, at: VolumeRoots<'_>) -> Result<Vec<ResolvedVolume>, String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.map(|volume| place(pod, volume, at)).collect()
+    volumes.map(|volume| resolve(pod, volume, at)).collect()
 }
 
-/// The claim that a volume stands for, and whether it is only read.
+/// The PVC behind a volume, and whether it is read-only.
 pub fn claim(pod: &Pod, volume: &Volume) -> Option<(Key, bool)> {
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     if let Some(source) = &volume.persistent_volume_claim {
@@ -100,59 +99,70 @@ pub fn claim(pod: &Pod, volume: &Volume) -> Option<(Key, bool)> {
     volume.ephemeral.as_ref().map(|_| ((namespace, format!("{name}-{}", volume.name)), false))
 }
 
-/// The place of a volume that is there by a claim.
-fn claimed(pod: &Pod, volume: &Volume, (key, read_only): (Key, bool), at: Places<'_>) -> Result<Place, String> {
+/// Resolves a PVC-backed volume.
+fn claimed(
+    pod: &Pod,
+    volume: &Volume,
+    (key, read_only): (Key, bool),
+    at: VolumeRoots<'_>,
+) -> Result<ResolvedVolume, String> {
     let bound = at.volumes.get(&key).ok_or_else(|| {
         format!(
-            "the claim {:?} has no volume yet; `kubectl describe pvc {} -n {}` says what it waits for",
+            "the claim {:?} has no volume yet; see `kubectl describe pvc {} -n {}` for the reason",
             key.1, key.1, key.0
         )
     })?;
     let options = bound.spec.as_ref().and_then(|spec| spec.mount_options.clone()).unwrap_or_default();
-    let place =
-        |path: PathBuf, content| Place { options, name: volume.name.clone(), path, tmpfs: None, content, read_only };
+    let resolve = |path: PathBuf, content| ResolvedVolume {
+        options,
+        name: volume.name.clone(),
+        path,
+        tmpfs: None,
+        content,
+        read_only,
+    };
     let name = bound.metadata.name.as_deref().unwrap_or_default();
-    if let Some(local) = Local::of(bound) {
+    if let Some(local) = LocalVolume::of(bound) {
         if local.node != at.node {
             return Err(format!("the volume {name:?} is on node {}, and the pod was bound to this one", local.node));
         }
-        return Ok(place(at.kept.join(local.directory), Content::Kept));
+        return Ok(resolve(at.persistent.join(local.directory), VolumeContent::Persistent));
     }
-    if let Some(wanted) = Wanted::of_claim(bound) {
+    if let Some(wanted) = MountSpec::of_claim(bound) {
         return Ok(mounted(pod, volume, wanted, read_only, at));
     }
     let spec = bound.spec.clone().unwrap_or_default();
     let typed = |path: String, kind: &str| HostPathVolumeSource { path, type_: Some(kind.into()) };
     match (is_block(&spec), spec.host_path, spec.local.map(|local| local.path)) {
         (true, Some(HostPathVolumeSource { path, .. }), _) | (true, None, Some(path)) => {
-            Ok(place(path.clone().into(), Content::Device(typed(path, "BlockDevice"))))
+            Ok(resolve(path.clone().into(), VolumeContent::Device(typed(path, "BlockDevice"))))
         }
-        (false, Some(source), _) => Ok(place(source.path.clone().into(), Content::Host(source))),
-        (false, None, Some(path)) => Ok(place(path.clone().into(), Content::Local(typed(path, "Directory")))),
+        (false, Some(source), _) => Ok(resolve(source.path.clone().into(), VolumeContent::Host(source))),
+        (false, None, Some(path)) => Ok(resolve(path.clone().into(), VolumeContent::Local(typed(path, "Directory")))),
         (_, None, None) => Err(format!(
-            "the volume {name:?} is of a kind that this node cannot mount; it has csi, nfs, hostPath, local, and those of the class local-path"
+            "the volume {name:?} is of a kind that this node cannot mount; supported kinds are csi, nfs, hostPath, local and the class local-path"
         )),
     }
 }
 
-fn mounted(pod: &Pod, volume: &Volume, wanted: Wanted, read_only: bool, at: Places<'_>) -> Place {
-    let path = at.kubelet.here(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
+fn mounted(pod: &Pod, volume: &Volume, wanted: MountSpec, read_only: bool, at: VolumeRoots<'_>) -> ResolvedVolume {
+    let path = at.kubelet.to_host_path(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
     let read_only = read_only || wanted.is_read_only();
-    Place {
+    ResolvedVolume {
         name: volume.name.clone(),
         options: Vec::new(),
         path,
         tmpfs: None,
-        content: Content::Mounted(wanted),
+        content: VolumeContent::Mounted(wanted),
         read_only,
     }
 }
 
-fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
+fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVolume, String> {
     if let Some(claim) = claim(pod, volume) {
         return claimed(pod, volume, claim, at);
     }
-    if let Some(wanted) = Wanted::of_pod(volume) {
+    if let Some(wanted) = MountSpec::of_pod(volume) {
         return Ok(mounted(pod, volume, wanted, false, at));
     }
     let path = at.own.join(&volume.name);
@@ -164,31 +174,31 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
             .and_then(|limit| Quantity::parse(&limit.0).ok())
             .map_or(0, |limit| limit.value().max(0) as u64);
         match source.medium.as_deref() {
-            Some("Memory") => (memory(limit, 0o1777), Content::Empty),
-            None | Some("") => (None, Content::Empty),
+            Some("Memory") => (memory(limit, 0o1777), VolumeContent::Empty),
+            None | Some("") => (None, VolumeContent::Empty),
             Some(medium) if medium.starts_with("HugePages") => {
                 let page_bytes = crate::spec::huge_pages::of_medium(pod, medium)?;
-                (memory(limit, 0o1777).map(|tmpfs| Tmpfs { page_bytes, ..tmpfs }), Content::Empty)
+                (memory(limit, 0o1777).map(|tmpfs| Tmpfs { page_bytes, ..tmpfs }), VolumeContent::Empty)
             }
             Some(other) => {
                 return Err(format!(
-                    "the volume {:?} wants the medium {other}; this node has its disk, Memory and HugePages",
+                    "the volume {:?} requests the medium {other}; this node supports disk, Memory and HugePages",
                     volume.name
                 ));
             }
         }
     } else if let Some(source) = &volume.host_path {
-        return Ok(Place {
+        return Ok(ResolvedVolume {
             name: volume.name.clone(),
             options: Vec::new(),
-            path: at.kubelet.here(&source.path),
+            path: at.kubelet.to_host_path(&source.path),
             tmpfs: None,
-            content: Content::Host(source.clone()),
+            content: VolumeContent::Host(source.clone()),
             read_only: false,
         });
     } else if let Some(source) = &volume.image {
-        let content = Content::Image(source.reference.clone().unwrap_or_default());
-        return Ok(Place {
+        let content = VolumeContent::Image(source.reference.clone().unwrap_or_default());
+        return Ok(ResolvedVolume {
             name: volume.name.clone(),
             options: Vec::new(),
             path: PathBuf::new(),
@@ -197,51 +207,53 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
             read_only: true,
         });
     } else if volume.config_map.is_some() || volume.downward_api.is_some() {
-        (None, Content::Files)
+        (None, VolumeContent::Files)
     } else if volume.secret.is_some() || volume.projected.is_some() {
-        (memory(0, 0o755), Content::Files)
+        (memory(0, 0o755), VolumeContent::Files)
     } else {
         return Err(format!(
-            "the volume {:?} is of a kind that this node cannot provide; it has persistentVolumeClaim, csi, nfs, emptyDir, hostPath, image, configMap, secret, downwardAPI and projected",
+            "the volume {:?} is of a kind that this node cannot provide; supported kinds are persistentVolumeClaim, csi, nfs, emptyDir, hostPath, image, configMap, secret, downwardAPI and projected",
             volume.name
         ));
     };
-    Ok(Place { name: volume.name.clone(), options: Vec::new(), path, tmpfs, content, read_only: false })
+    Ok(ResolvedVolume { name: volume.name.clone(), options: Vec::new(), path, tmpfs, content, read_only: false })
 }
 
-/// Makes a volume's directory, or checks the host's.
-pub fn make(place: &Place, group: Option<u32>) -> Result<(), String> {
-    let fail = |error: io::Error| format!("{}: {error}", place.path.display());
-    match &place.content {
-        Content::Host(source) | Content::Local(source) | Content::Device(source) => host_path(&place.path, source),
-        Content::Mounted(_) => Ok(()),
-        // Laid out with each container that mounts it.
-        Content::Image(_) => Ok(()),
-        Content::Empty | Content::Files if place.tmpfs.is_some() => Ok(()),
-        Content::Kept => keep(&place.path, group).map_err(fail),
-        Content::Empty => {
-            fs::create_dir_all(&place.path).map_err(fail)?;
-            share(&place.path, group, 0o777).map_err(fail)
+/// Creates a volume's directory, or validates its host path.
+pub fn create(resolve: &ResolvedVolume, group: Option<u32>) -> Result<(), String> {
+    let fail = |error: io::Error| format!("{}: {error}", resolve.path.display());
+    match &resolve.content {
+        VolumeContent::Host(source) | VolumeContent::Local(source) | VolumeContent::Device(source) => {
+            host_path(&resolve.path, source)
+        }
+        VolumeContent::Mounted(_) => Ok(()),
+        // Mounted separately for each container.
+        VolumeContent::Image(_) => Ok(()),
+        VolumeContent::Empty | VolumeContent::Files if resolve.tmpfs.is_some() => Ok(()),
+        VolumeContent::Persistent => ensure_persistent_dir(&resolve.path, group).map_err(fail),
+        VolumeContent::Empty => {
+            fs::create_dir_all(&resolve.path).map_err(fail)?;
+            set_group_and_mode(&resolve.path, group, 0o777).map_err(fail)
         }
         // Its mode is set with its files.
-        Content::Files => fs::create_dir_all(&place.path).map_err(fail),
+        VolumeContent::Files => fs::create_dir_all(&resolve.path).map_err(fail),
     }
 }
 
-/// A directory that may be there already, as its pods have left it: they may have taken rights away from others, or given it to a user.
-fn keep(path: &Path, group: Option<u32>) -> io::Result<()> {
+/// Creates a persistent directory if it is missing. An existing one retains the owner and mode that its pods set.
+fn ensure_persistent_dir(path: &Path, group: Option<u32>) -> io::Result<()> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             path.parent().map_or(Ok(()), private::dir)?;
             fs::create_dir(path)?;
-            share(path, group, 0o777)
+            set_group_and_mode(path, group, 0o777)
         }
-        there => there.map(drop),
+        existing => existing.map(drop),
     }
 }
 
-/// Gives a directory to a group, whose files in it then belong to the group too.
-pub fn share(path: &Path, group: Option<u32>, mode: u32) -> io::Result<()> {
+/// Sets a directory's mode and group, with setgid so that new files inherit the group.
+pub fn set_group_and_mode(path: &Path, group: Option<u32>, mode: u32) -> io::Result<()> {
     if group.is_some() {
         chown(path, None, group)?;
     }
@@ -255,11 +267,11 @@ fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
     let is = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
     match source.type_.as_deref().unwrap_or_default() {
         "" | "DirectoryOrCreate" if kind.is_err() => fs::create_dir_all(path)
-            .and_then(|()| share(path, None, 0o755))
+            .and_then(|()| set_group_and_mode(path, None, 0o755))
             .map_err(|error| format!("{}: {error}", source.path)),
         "" => Ok(()),
         "FileOrCreate" if kind.is_err() => fs::File::create(path)
-            .and_then(|_| share(path, None, 0o644))
+            .and_then(|_| set_group_and_mode(path, None, 0o644))
             .map_err(|error| format!("{}: {error}", source.path)),
         "Directory" | "DirectoryOrCreate" if !is(&fs::FileType::is_dir) => fail("directory"),
         "File" | "FileOrCreate" if !is(&fs::FileType::is_file) => fail("file"),
@@ -280,14 +292,14 @@ mod tests {
     fn memory_and_unknown_kinds() {
         let check = |volume: serde_json::Value, expect: Option<bool>| {
             let volume: Volume = serde_json::from_value(volume).unwrap();
-            let at = Places {
+            let at = VolumeRoots {
                 own: Path::new("/v"),
-                kept: Path::new("/kept"),
+                persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
                 node: "n1",
-                volumes: &Objects::default(),
+                volumes: &ObjectMap::default(),
             };
-            let found = place(&Pod::default(), &volume, at);
+            let found = resolve(&Pod::default(), &volume, at);
             assert_eq!(found.ok().map(|place| place.tmpfs.is_some()), expect, "{volume:?}");
         };
         check(json!({"name": "v", "emptyDir": {}}), Some(false));
@@ -299,22 +311,22 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_outlive_their_pods() {
+    fn resolves_persistent_volumes() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).unwrap();
         let check = |volume: serde_json::Value, spec: serde_json::Value, expect: Result<(&str, bool), &str>| {
-            let mut volumes = Objects::default();
+            let mut volumes = ObjectMap::default();
             let bound = serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": spec})).unwrap();
             volumes.insert(("n".into(), "c".into()), Arc::new(bound));
             let mut wanted = volume.clone();
             wanted["name"] = json!("v");
-            let at = Places {
+            let at = VolumeRoots {
                 own: Path::new("/own"),
-                kept: Path::new("/kept"),
+                persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
                 node: "n1",
                 volumes: &volumes,
             };
-            let found = place(&pod, &serde_json::from_value(wanted).unwrap(), at);
+            let found = resolve(&pod, &serde_json::from_value(wanted).unwrap(), at);
             match expect {
                 Ok((path, read_only)) => {
                     let found = found.unwrap();
@@ -325,9 +337,9 @@ mod tests {
         };
         let claim =
             |name: &str, read_only: bool| json!({"persistentVolumeClaim": {"claimName": name, "readOnly": read_only}});
-        let local = skiff_types::local_volumes::place("pvc-1", "n1", "n1");
+        let local = skiff_types::local_volumes::location_spec("pvc-1", "n1", "n1");
         check(claim("c", false), local.clone(), Ok(("/kept/pvc-1", false)));
-        let elsewhere = skiff_types::local_volumes::place("pvc-1", "n2", "n2");
+        let elsewhere = skiff_types::local_volumes::location_spec("pvc-1", "n2", "n2");
         check(claim("c", false), elsewhere, Err("the volume \"pv\" is on node n2"));
         check(claim("c", true), json!({"hostPath": {"path": "/srv"}}), Ok(("/srv", true)));
         check(claim("c", false), json!({"local": {"path": "/disk"}}), Ok(("/disk", false)));

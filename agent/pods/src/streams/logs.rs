@@ -1,8 +1,7 @@
-//! Reading container logs: the whole, the end, or what comes.
+//! Container log reader, with tail and follow.
 //!
-//! A log is a live file and older ones with numbers, in the format that the runtime writes (`TIME STREAM TAG TEXT`). A
-//! reader that follows is woken by the kernel when the directory changes; it reads on through rotations and ends with the
-//! container.
+//! A log is a current file plus numbered rotated files, in the runtime's format (`TIME STREAM TAG TEXT`). A follower is
+//! woken by inotify, continues across rotations and stops when the container exits.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -16,48 +15,48 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
-/// Bytes of one termination message (Kubernetes documentation, "Determine the Reason for Pod Failure").
+/// Maximum size of a termination message (Kubernetes documentation, "Determine the Reason for Pod Failure").
 const MESSAGE_BYTES_MAX: usize = 4096;
-/// What is taken from a log instead: so many lines, so many bytes.
+/// Line and byte limits when the message falls back to the log.
 const MESSAGE_LOG_LINES: usize = 80;
 const MESSAGE_LOG_BYTES: usize = 2048;
-/// So many lines of the greatest length, which is what is read of one file to find those bytes.
+/// The most that is read from one file for that fallback, enough for that many maximum-length lines.
 const MESSAGE_READ_BYTES_MAX: u64 = 2 << 20;
-/// One read.
+/// Read buffer size.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// One entry of a log; the runtime cuts lines into parts of 16 KiB, so a longer one is none that it wrote.
+/// Maximum size of a log entry. The runtime splits lines at 16 KiB, so a longer entry is corrupt.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
-/// Chunks on their way to a slow reader.
+/// Chunks queued for a slow reader.
 const QUEUE_MAX: usize = 8;
-/// A follower looks again after this time even if the kernel is silent, because the container's end is no change of a file.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// A follower also polls at this interval, because a container exit causes no file event.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Which part of a log.
+/// Options that select part of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogRange {
     /// Only the last lines.
     pub tail_lines: Option<usize>,
-    /// Only what was written at or after this time (milliseconds since the epoch).
+    /// Only lines written at or after this time (milliseconds since the epoch).
     pub since_ms: Option<u64>,
-    /// No more bytes than these.
+    /// Maximum bytes to return.
     pub limit_bytes: Option<u64>,
-    /// The time before each line.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Go on until the container ends.
+    /// Continue until the container exits.
     pub follow: bool,
 }
 
-/// Streams a log. `lives`: whether more may come.
+/// Streams a log. `is_live` returns whether more may be written.
 pub fn stream(
     path: PathBuf,
     range: LogRange,
-    lives: impl Fn() -> bool + Send + Sync + 'static,
+    is_live: impl Fn() -> bool + Send + Sync + 'static,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(async move {
         let mut reader =
             Reader { since: range.since_ms.map(rfc3339), range, sent: 0, pending: Vec::new(), mid_line: false };
-        if let Err(error) = reader.run(&path, &lives, &sender).await {
+        if let Err(error) = reader.run(&path, &is_live, &sender).await {
             let _ = sender.send(Err(error)).await;
         }
     });
@@ -73,7 +72,7 @@ struct Reader {
     since: Option<String>,
     sent: u64,
     pending: Vec<u8>,
-    /// The last entry was a part of a line, so the next one gets no time stamp.
+    /// The last entry was a partial line, so the next one gets no timestamp.
     mid_line: bool,
 }
 
@@ -81,7 +80,7 @@ impl Reader {
     async fn run(
         &mut self,
         path: &Path,
-        lives: &(impl Fn() -> bool + Sync),
+        is_live: &(impl Fn() -> bool + Sync),
         sender: &mpsc::Sender<io::Result<Bytes>>,
     ) -> io::Result<()> {
         let watcher = if self.range.follow { path.parent().and_then(|dir| Watcher::new(dir).ok()) } else { None };
@@ -98,14 +97,14 @@ impl Reader {
             open.seek(SeekFrom::Start(offset))?;
         }
         loop {
-            let ended = !self.range.follow || !lives();
+            let ended = !self.range.follow || !is_live();
             if let Some(open) = &mut live
                 && !self.pump(open, sender).await?
             {
                 return Ok(());
             }
             if let Some(next) = successor(path, live.as_ref())? {
-                // Between the look and the rotation something may have been written.
+                // More may have been written between the last read and the rotation.
                 if let Some(open) = &mut live
                     && !self.pump(open, sender).await?
                 {
@@ -119,13 +118,13 @@ impl Reader {
             }
             tokio::select! {
                 () = wait(watcher.as_ref()) => {}
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 () = sender.closed() => return Ok(()),
             }
         }
     }
 
-    /// Sends what a file has from here on. False when nobody wants more.
+    /// Sends the rest of a file. Returns false if the reader is gone or the byte limit is reached.
     async fn pump(&mut self, file: &mut File, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
         let mut chunk = vec![0u8; CHUNK_BYTES];
         loop {
@@ -134,14 +133,14 @@ impl Reader {
                 return Ok(true);
             }
             self.pending.extend_from_slice(&chunk[..count]);
-            let whole = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+            let complete = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
             let mut out = Vec::new();
-            for line in self.pending[..whole].split_inclusive(|byte| *byte == b'\n') {
+            for line in self.pending[..complete].split_inclusive(|byte| *byte == b'\n') {
                 let before = out.len();
                 entry(line, self.since.as_deref(), self.range.timestamps && !self.mid_line, &mut out);
                 self.mid_line = out[before..].last().map_or(self.mid_line, |last| *last != b'\n');
             }
-            self.pending.drain(..whole);
+            self.pending.drain(..complete);
             if self.pending.len() > ENTRY_BYTES_MAX {
                 return Err(io::Error::other(format!("it holds an entry of more than {ENTRY_BYTES_MAX} bytes")));
             }
@@ -158,14 +157,14 @@ impl Reader {
     }
 }
 
-/// One line of the file as the reader wants it.
+/// Filters and formats one log entry.
 fn entry(line: &[u8], since: Option<&str>, timestamps: bool, out: &mut Vec<u8>) {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
     let (Some(time), Some(_), Some(tag), Some(text)) = (fields.next(), fields.next(), fields.next(), fields.next())
     else {
         return;
     };
-    // All times have the same shape, so their order is that of their text.
+    // Timestamps have a fixed width, so they sort as text.
     if since.is_some_and(|since| time < since.as_bytes()) {
         return;
     }
@@ -187,11 +186,11 @@ fn files(path: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The file that goes on where this one ended, however often the log was rotated meanwhile: the next newer one, or the oldest that is
-/// left when this one is gone. None while this is the newest.
+/// The next file to read, after any number of rotations: the next newer one, or the oldest remaining if this one is
+/// gone. `None` if this is the newest.
 fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
     let inode = of.map(|file| file.metadata().map(|meta| meta.ino())).transpose()?;
-    // A rotation between the look and the opening moves the names; then it is looked at again.
+    // Retry if a rotation renames the files between listing and opening.
     loop {
         let names = files(path);
         let inodes: Vec<Option<u64>> =
@@ -207,7 +206,7 @@ fn successor(path: &Path, of: Option<&File>) -> io::Result<Option<File>> {
     }
 }
 
-/// Which file and where in it the last lines begin.
+/// The file index and offset at which the last `lines` lines start.
 fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
     let mut left = lines;
     for (index, path) in files.iter().enumerate().rev() {
@@ -222,7 +221,7 @@ fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
             file.seek(SeekFrom::Start(start))?;
             file.read_exact(&mut chunk)?;
             for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-                // The newline that ends the line before the wanted ones.
+                // This newline terminates the line before the requested ones.
                 if left == 0 {
                     return Ok((index, start + at as u64 + 1));
                 }
@@ -238,9 +237,9 @@ fn tail_start(files: &[PathBuf], lines: usize) -> io::Result<(usize, u64)> {
     Ok((0, 0))
 }
 
-/// A container's termination message: the end of its file, or the end of a log when that is empty.
-pub fn last_words(message: &Path, log: Option<&Path>) -> String {
-    let text = end_of(message, MESSAGE_BYTES_MAX as u64).unwrap_or_default();
+/// A container's termination message: the tail of its message file, or of its log if the file is empty.
+pub fn termination_message(message: &Path, log: Option<&Path>) -> String {
+    let text = read_tail(message, MESSAGE_BYTES_MAX as u64).unwrap_or_default();
     if !text.is_empty() {
         return String::from_utf8_lossy(&text).into_owned();
     }
@@ -251,7 +250,7 @@ pub fn last_words(message: &Path, log: Option<&Path>) -> String {
     for (index, path) in files.iter().enumerate().skip(first) {
         let length = fs::metadata(path).map_or(0, |meta| meta.len());
         let wanted = if index == first { length.saturating_sub(offset) } else { length };
-        let bytes = end_of(path, wanted.min(MESSAGE_READ_BYTES_MAX)).unwrap_or_default();
+        let bytes = read_tail(path, wanted.min(MESSAGE_READ_BYTES_MAX)).unwrap_or_default();
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             entry(line, None, false, &mut out);
         }
@@ -261,7 +260,7 @@ pub fn last_words(message: &Path, log: Option<&Path>) -> String {
 }
 
 /// The last bytes of a file that a container may write to while it is read.
-fn end_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+fn read_tail(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(bytes_max)))?;
@@ -270,7 +269,7 @@ fn end_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The kernel's word that something in a directory changed (inotify(7)).
+/// An inotify(7) watch on a directory.
 struct Watcher {
     fd: AsyncFd<OwnedFd>,
 }
@@ -296,7 +295,7 @@ impl Watcher {
         {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the descriptor is owned by the registration and always answers with the same number.
+        // SAFETY: the registration owns the descriptor, whose number never changes.
         Ok(Watcher { fd: unsafe { AsyncFd::register(fd) }? })
     }
 }
@@ -362,8 +361,8 @@ mod tests {
         let path = dir.join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
-        let lives = std::sync::Arc::new(AtomicBool::new(true));
-        let seen = lives.clone();
+        let is_live = std::sync::Arc::new(AtomicBool::new(true));
+        let seen = is_live.clone();
         let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, move || {
             seen.load(Ordering::Relaxed)
         });
@@ -371,12 +370,12 @@ mod tests {
         fs::rename(&path, dir.join("0.log.1")).unwrap();
         fs::write(&path, line("b")).unwrap();
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"b\n");
-        lives.store(false, Ordering::Relaxed);
+        is_live.store(false, Ordering::Relaxed);
         assert!(receiver.recv().await.is_none());
         fs::remove_dir_all(dir).unwrap();
     }
 
-    /// A reader that is slower than the writer: the log is rotated again and again before it reads on.
+    /// The reader is slower than the writer, so the log rotates several times between reads.
     #[tokio::test]
     async fn following_through_many_rotations() {
         let dir = directory("many");
@@ -384,8 +383,8 @@ mod tests {
         let line = |text: &str| format!("2026-01-01T00:00:00.000000000Z stdout F {text}\n");
         fs::write(&path, line("a")).unwrap();
         let begun = std::time::Instant::now();
-        let lives = move || begun.elapsed() < Duration::from_millis(100);
-        let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, lives);
+        let is_live = move || begun.elapsed() < Duration::from_millis(100);
+        let mut receiver = stream(path.clone(), LogRange { follow: true, ..LogRange::default() }, is_live);
         assert_eq!(&receiver.recv().await.unwrap().unwrap()[..], b"a\n");
         // On one thread the reader does not run before the next await.
         for text in ["b", "c", "d"] {
@@ -400,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_entry_without_an_end_is_refused() {
+    async fn rejects_unterminated_oversized_entry() {
         let dir = directory("endless");
         let path = dir.join("0.log");
         fs::write(&path, vec![b'x'; 2 * ENTRY_BYTES_MAX]).unwrap();
@@ -414,15 +413,15 @@ mod tests {
         let dir = directory("messages");
         let (message, log) = (dir.join("m"), dir.join("l"));
         fs::write(&log, "2026-01-01T00:00:00.000000000Z stdout F boom\n").unwrap();
-        assert_eq!(last_words(&message, None), "");
-        assert_eq!(last_words(&message, Some(&log)), "boom\n");
+        assert_eq!(termination_message(&message, None), "");
+        assert_eq!(termination_message(&message, Some(&log)), "boom\n");
         fs::write(&message, "x".repeat(5000)).unwrap();
-        assert_eq!(last_words(&message, Some(&log)).len(), MESSAGE_BYTES_MAX);
-        // As long as a container can make it; only the end is read.
+        assert_eq!(termination_message(&message, Some(&log)).len(), MESSAGE_BYTES_MAX);
+        // A container can make the file arbitrarily large; only the tail is read.
         let large = File::create(&message).unwrap();
         large.set_len(1 << 40).unwrap();
         std::os::unix::fs::FileExt::write_at(&large, b"end", (1 << 40) - 3).unwrap();
-        assert!(last_words(&message, None).ends_with("end"));
+        assert!(termination_message(&message, None).ends_with("end"));
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -1,8 +1,8 @@
-//! Logs, exec, attach and port forwarding for whoever serves them: channels of bytes, no protocol.
+//! Logs, exec, attach and port forwarding as byte channels, independent of any wire protocol.
 
+pub mod directory;
 pub mod logs;
 pub mod relay;
-pub mod visible;
 
 use bytes::Bytes;
 use skiff_runtime::ExecSpec;
@@ -11,31 +11,26 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::probes::netns;
+use directory::{ContainerSnapshot, PodDirectory, PodSnapshot};
 use logs::LogRange;
 use relay::{ExecStream, Peer};
-use visible::{Directory, VisibleContainer, VisiblePod};
 
-/// Which log.
+/// A request for container logs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogRequest {
-    /// Namespace.
     pub namespace: String,
-    /// Pod.
     pub name: String,
     /// Container; empty when the pod has only one.
     pub container: String,
-    /// The instance before the newest.
+    /// Read the previous instance's log.
     pub previous: bool,
-    /// Which part.
     pub range: LogRange,
 }
 
-/// What to run, or (without a command) what to attach to.
+/// An exec request, or an attach request if the command is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecRequest {
-    /// Namespace.
     pub namespace: String,
-    /// Pod.
     pub name: String,
     /// Container; empty when the pod has only one.
     pub container: String,
@@ -45,11 +40,11 @@ pub struct ExecRequest {
     pub stdin: bool,
     /// The program gets a terminal.
     pub tty: bool,
-    /// How many columns and rows the terminal has before the program starts.
+    /// The initial terminal size in columns and rows.
     pub window: Option<(u16, u16)>,
 }
 
-/// Why there is no stream.
+/// The reason that a stream could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// No such pod on this node.
@@ -61,16 +56,16 @@ pub enum StreamError {
     /// The pod has no such container, or several.
     #[error("{0}")]
     NoContainer(String),
-    /// The container has not run, or does not run now.
+    /// The container is not running, or has never run.
     #[error("{0}")]
     NotRunning(String),
-    /// It did not work.
+    /// The runtime operation failed.
     #[error("{0}")]
     Failed(String),
 }
 
-impl Directory {
-    fn find(&self, namespace: &str, name: &str) -> Result<VisiblePod, StreamError> {
+impl PodDirectory {
+    fn find(&self, namespace: &str, name: &str) -> Result<PodSnapshot, StreamError> {
         self.get(namespace, name).ok_or_else(|| StreamError::NoPod { name: format!("{namespace}/{name}") })
     }
 
@@ -79,9 +74,9 @@ impl Directory {
         namespace: &str,
         name: &str,
         container: &str,
-    ) -> Result<(VisiblePod, String, VisibleContainer), StreamError> {
+    ) -> Result<(PodSnapshot, String, ContainerSnapshot), StreamError> {
         let pod = self.find(namespace, name)?;
-        // As kubectl does it: the first one, when none is named.
+        // As in kubectl, default to the first container.
         let found = pod.containers.iter().find(|(have, _)| have == container || container.is_empty()).cloned();
         let missing = || StreamError::NoContainer(format!("container {container} is not valid for pod {name}"));
         let (container, visible) = found.ok_or_else(missing)?;
@@ -103,17 +98,17 @@ impl Directory {
         range.follow &= !request.previous;
         let (directory, namespace, name, followed) =
             (self.clone(), request.namespace.clone(), request.name.clone(), path.clone());
-        let lives = move || {
+        let is_live = move || {
             let now = directory.container(&namespace, &name, &container).ok();
             now.is_some_and(|(_, _, visible)| visible.running.is_some() && visible.log.as_deref() == Some(&followed))
         };
-        Ok(logs::stream(path, range, lives))
+        Ok(logs::stream(path, range, is_live))
     }
 
     /// Runs a program in a container.
     pub async fn exec(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
         let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
-        let (Some(made), Some(id)) = (pod.made, visible.running) else {
+        let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
             return Err(StreamError::NotRunning(format!("container not found or not running (\"{container}\")")));
         };
         let spec = ExecSpec {
@@ -124,7 +119,7 @@ impl Directory {
             ..ExecSpec::default()
         };
         let mut session =
-            made.exec(spec, request.stdin).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+            sandbox.exec(spec, request.stdin).await.map_err(|error| StreamError::Failed(error.to_string()))?;
         let (sender, exit) = oneshot::channel();
         let gone = CancellationToken::new();
         let stream = relay::connect(session.take_io(), request.stdin, exit, gone.clone(), Peer::Exec);
@@ -139,18 +134,18 @@ impl Directory {
         Ok(stream)
     }
 
-    /// Joins a container's own streams.
+    /// Attaches to a container's standard streams.
     pub async fn attach(&self, request: &ExecRequest) -> Result<ExecStream, StreamError> {
         let (pod, container, visible) = self.container(&request.namespace, &request.name, &request.container)?;
-        let (Some(made), Some(id)) = (pod.made, visible.running) else {
+        let (Some(sandbox), Some(id)) = (pod.sandbox, visible.running) else {
             return Err(StreamError::NotRunning(format!(
                 "container {container:?} in pod {:?} is not running",
                 request.name
             )));
         };
-        let attached = made.attach(&id).await.map_err(|error| StreamError::Failed(error.to_string()))?;
+        let attached = sandbox.attach(&id).await.map_err(|error| StreamError::Failed(error.to_string()))?;
         let (sender, exit) = oneshot::channel();
-        // Attaching ends well when the streams end; how the container ended is told by the pod's status.
+        // An attach succeeds when its streams close. The pod's status reports the container's exit.
         let _ = sender.send(Ok(0));
         let peer = if visible.stdin_once && !visible.tty { Peer::AttachOnce } else { Peer::Attach };
         Ok(relay::connect(attached.io, request.stdin, exit, CancellationToken::new(), peer))
@@ -159,8 +154,8 @@ impl Directory {
     /// A connection to a port on the pod's own loopback address.
     pub async fn port_forward(&self, namespace: &str, name: &str, port: u16) -> Result<TcpStream, StreamError> {
         let pod = self.find(namespace, name)?;
-        let made = pod.made.ok_or_else(|| StreamError::NotRunning(format!("pod {name:?} is not running")))?;
-        let netns = made.netns_path().map_err(|error| StreamError::Failed(error.to_string()))?;
+        let sandbox = pod.sandbox.ok_or_else(|| StreamError::NotRunning(format!("pod {name:?} is not running")))?;
+        let netns = sandbox.netns_path().map_err(|error| StreamError::Failed(error.to_string()))?;
         let netns = pod.own_network.then_some(netns);
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
         let stream = netns::connect(netns.as_deref(), address).await;

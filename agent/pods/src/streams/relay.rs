@@ -1,7 +1,8 @@
-//! Between a program's descriptors and a client's channels, each direction in a task of its own.
+//! Copies exec and attach data between a container process's standard streams and the client, with one task per
+//! direction.
 //!
-//! Every queue is bounded and a full one is waited for, so that a slow client slows the program down and loses nothing. When the client leaves, the
-//! program still gets the input that was received, and then the end of its input.
+//! Queues are bounded, so a slow client applies backpressure and loses nothing. When the client disconnects, the
+//! process still gets the input already received, then EOF.
 
 use std::time::Duration;
 
@@ -12,54 +13,53 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Chunks on their way; with their size the most that a slow client holds in each direction.
+/// Queue length. Together with the chunk size, it bounds memory per direction.
 const QUEUE_MAX: usize = 8;
 const CHUNK_BYTES: usize = 32 * 1024;
-/// How long a program may take to read the input of a client that has left.
+/// How long a process may take to read the input of a disconnected client.
 const DELIVERY_MAX: Duration = Duration::from_secs(300);
-/// Only this many deliveries at a time may take longer than [`DELIVERY_MIN`]: no connection limit bounds them.
+/// Only this many deliveries at a time may exceed [`DELIVERY_MIN`], because no connection limit bounds them.
 const DELIVERIES_MAX: usize = 64;
 const DELIVERY_MIN: Duration = Duration::from_secs(5);
-/// Output that is discarded after the client has left. Then the pipe is closed, and an endless writer gets SIGPIPE.
+/// Output discarded after the client disconnects. The pipe is then closed, and the writer gets SIGPIPE.
 const DISCARDED_BYTES_MAX: usize = 16 << 20;
-/// How long an attached client still gets output after its input has ended.
+/// How long an attached client still receives output after closing its input.
 const DETACH_AFTER: Duration = Duration::from_millis(500);
 
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
 type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// Bytes out of a program.
+/// A chunk of process output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Its output.
     Stdout(Bytes),
-    /// Its errors.
     Stderr(Bytes),
 }
 
-/// A program with a client. Dropping it closes stdin, kills an exec that has a terminal, and detaches from an attach.
+/// A client session with a process. Dropping it closes stdin, kills an exec that has a terminal, and detaches from an
+/// attach.
 pub struct ExecStream {
-    /// Input; dropping it is the end of input. None when there is none.
+    /// Standard input, if requested. Dropping it sends EOF.
     pub stdin: Option<mpsc::Sender<Bytes>>,
-    /// Output and errors, until both ended. As with other container runtimes a program that was left in the background
-    /// keeps them open; what was written is never cut off, however slowly it is read.
+    /// Stdout and stderr, until both close. As in other runtimes, a background process holds them open. Output is never
+    /// truncated for a slow reader.
     pub output: mpsc::Receiver<Output>,
-    /// New sizes of the terminal: columns, rows.
+    /// Terminal resizes, as columns and rows.
     pub resize: mpsc::Sender<(u16, u16)>,
-    /// The exit code. It may be there before all output has been read: read the output first.
+    /// The exit code. It can arrive before all output is read, so read the output first.
     pub exit: oneshot::Receiver<Result<i32, String>>,
-    /// The client's interest; the tasks behind the channels end with it.
-    pub interest: DropGuard,
+    /// Cancels the relay tasks on drop.
+    pub cancel_guard: DropGuard,
 }
 
-/// What a stream is connected to.
+/// The other end of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
-    /// An exec. Without a terminal it goes on after the client has left.
+    /// An exec. Without a terminal, it continues after the client disconnects.
     Exec,
     /// A container whose stdin closes with this client's.
     AttachOnce,
-    /// A container whose stdin stays open. The end of the client's input detaches, as with containerd.
+    /// A container whose stdin stays open. As in containerd, EOF from the client detaches.
     Attach,
 }
 
@@ -96,10 +96,10 @@ pub fn connect(
     if let Some(terminal) = io.terminal {
         tokio::spawn(gone.clone().run_until_cancelled_owned(follow_window(terminal, sizes)));
     }
-    ExecStream { stdin: input, output, resize, exit, interest: gone.drop_guard() }
+    ExecStream { stdin: input, output, resize, exit, cancel_guard: gone.drop_guard() }
 }
 
-/// Waits for as long as the input of a client that has left may be held in memory.
+/// Waits for as long as a disconnected client's input may be buffered.
 async fn delivery_deadline() {
     static DELIVERIES: Semaphore = Semaphore::const_new(DELIVERIES_MAX);
     tokio::time::sleep(DELIVERY_MIN).await;
@@ -119,7 +119,7 @@ async fn pump(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) 
     }
 }
 
-/// The program's input; it ends when the channel does, or when the program reads no more.
+/// Writes the process's input until the channel or the pipe closes.
 async fn feed(mut writer: Writer, mut receiver: mpsc::Receiver<Bytes>) {
     while let Some(bytes) = receiver.recv().await {
         if writer.write_all(&bytes).await.is_err() {

@@ -32,11 +32,11 @@ fn a_pod_that_does_not_fit_is_rejected() -> Result<(), Failed> {
         labelled["metadata"] = json!({"labels": {"kubernetes.io/os": "windows"}});
         node.apply("os", labelled);
         rejected(node, "cpu", "OutOfcpu").await?;
-        node.happened("OutOfcpu", "cpu, requested: 1000, used: 1500, capacity: 2000")?;
+        node.assert_event("OutOfcpu", "cpu, requested: 1000, used: 1500, capacity: 2000")?;
         rejected(node, "port", "NodePorts").await?;
         rejected(node, "selector", "NodeAffinity").await?;
         rejected(node, "os", "PodOSSelectorNodeLabelDoesNotMatch").await?;
-        // A pod that has terminated, or whose object is gone, counts no longer.
+        // A terminated or deleted pod no longer counts.
         std::fs::write(node.dir.join("pods/uid-first/volumes/v/end"), "")?;
         node.until_phase("first", "Succeeded").await?;
         node.apply("second", pod("2", 8080, json!({"terminationGracePeriodSeconds": 20})));

@@ -1,4 +1,4 @@
-//! What happens to a pod that runs: somebody looks into it, and it writes more than it may.
+//! Tests of changes to a running pod: ephemeral containers, storage limits and image patches.
 
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use super::fixture::{IMAGE, Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
-    ("changes::a_container_looks_into_another_once", looks_into_another_once),
-    ("changes::who_writes_too_much_goes_with_its_files", writes_too_much),
-    ("changes::files_that_the_agent_mounts_count_as_ephemeral_storage", mounted_files_count),
+    ("changes::ephemeral_container_runs_once", ephemeral_container_runs_once),
+    ("changes::evicts_pod_over_storage_limit", evicts_pod_over_storage_limit),
+    ("changes::mounted_files_count", mounted_files_count),
     ("changes::a_last_line_gets_no_newline", a_last_line_gets_no_newline),
-    ("changes::a_pod_stays_ready_right_after_an_image_patch", stays_ready_after_an_image_patch),
+    ("changes::stays_ready_after_an_image_patch", stays_ready_after_an_image_patch),
 ];
 
-fn looks_into_another_once() -> Result<(), Failed> {
+fn ephemeral_container_runs_once() -> Result<(), Failed> {
     with(async |node| {
         let apply = |ephemeral: Value| {
             let main = json!({"name": "main", "image": IMAGE, "command": ["sleep", "1234"]});
@@ -33,7 +33,7 @@ fn looks_into_another_once() -> Result<(), Failed> {
         })
         .await?;
         equal(node.log("p", "look", false).await?.as_str(), "sleep\u{0}1234\u{0}")?;
-        // Another agent does not start it again either.
+        // A restarted agent does not run it again either.
         node.stop_agent();
         node.start_agent().await?;
         node.until_ready("p").await?;
@@ -43,7 +43,7 @@ fn looks_into_another_once() -> Result<(), Failed> {
     })
 }
 
-fn writes_too_much() -> Result<(), Failed> {
+fn evicts_pod_over_storage_limit() -> Result<(), Failed> {
     with(async |node| {
         let script = "head -c 3000000 /dev/zero > /data/file; sleep 1000";
         let main = json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", script],
@@ -52,7 +52,7 @@ fn writes_too_much() -> Result<(), Failed> {
         node.apply("p", json!({"spec": {"containers": [main], "volumes": [volume]}}));
         node.until_phase("p", "Failed").await?;
         equal(node.status("p").reason.as_deref(), Some("Evicted"))?;
-        node.happened("Evicted", "Usage of EmptyDir volume \"data\" exceeds the limit \"1Mi\"")?;
+        node.assert_event("Evicted", "Usage of EmptyDir volume \"data\" exceeds the limit \"1Mi\"")?;
         let volumes = node.dir.join("pods/uid-p/volumes");
         let mut looks = 0;
         while volumes.exists() {

@@ -1,4 +1,4 @@
-//! A node in a directory: a runtime with one image, a network that is only loopback, and the pods' manager.
+//! Test fixture: a node in a temporary directory, with one image, a loopback-only network and a pod manager.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,26 +13,26 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodStatus};
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use skiff_pods::{
-    Bounds, Desired, HostPort, Lease, LogRange, LogRequest, NodeCapacity, NodeSource, PodEvent, PodIdentity,
-    PodNetwork, Pods, PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses, TokenRequest,
-    TokenSource,
+    ContainerDefaults, DesiredState, HostPort, Lease, LogRange, LogRequest, NodeCapacity, NodeSource, PodEvent,
+    PodIdentity, PodManager, PodNetwork, PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses,
+    TokenRequest, TokenSource,
 };
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
-use skiff_volumes::{Cluster, KubeletDir, Mounts};
+use skiff_volumes::{Cluster, KubeletDir, VolumeManager};
 use tokio::sync::{mpsc, watch};
 
 pub const IMAGE: &str = "localhost/shell:v1";
 const PROGRAMS: [&str; 14] =
     ["sh", "cat", "head", "ls", "sleep", "stty", "id", "touch", "rm", "stat", "readlink", "mkdir", "mount", "mknod"];
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Longer than any operation takes on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Node {
     pub dir: PathBuf,
     pub runtime: Runtime,
-    pub pods: Option<Pods>,
-    pub desired: watch::Sender<Arc<Desired>>,
-    pub news: Arc<Mutex<News>>,
+    pub pods: Option<PodManager>,
+    pub desired: watch::Sender<Arc<DesiredState>>,
+    pub reported: Arc<Mutex<Reports>>,
     changed: watch::Receiver<u64>,
     pub config: PodsConfig,
     pub deps: PodsDeps,
@@ -40,16 +40,16 @@ pub struct Node {
 }
 
 #[derive(Default)]
-pub struct News {
+pub struct Reports {
     pub statuses: BTreeMap<String, PodStatus>,
-    /// `POD waits for REASON`, of all statuses so far: some last a second only.
+    /// `POD waits for REASON` for every status so far, because some last only a second.
     pub waits: Vec<String>,
     pub events: Vec<PodEvent>,
     pub gone: Vec<String>,
     pub volumes_gone: Vec<String>,
 }
 
-impl News {
+impl Reports {
     fn status(&mut self, name: String, status: PodStatus) {
         let reasons = status.container_statuses.iter().flatten().filter_map(|one| one.state.clone()?.waiting?.reason);
         self.waits.extend(reasons.map(|reason| format!("{name} waits for {reason}")));
@@ -57,14 +57,13 @@ impl News {
     }
 }
 
-/// Every pod has the same address, because each is alone in its namespace: loopback stands for the network. It has a bug: the first pod named
-/// [`UNLUCKY`] makes it panic.
+/// A mock network that gives every pod the same loopback address. It panics on the first pod named [`UNLUCKY`].
 #[derive(Default)]
 struct Loopback {
     panicked: AtomicBool,
 }
 
-/// The pod whose sandbox meets a bug.
+/// The pod whose sandbox setup panics.
 pub const UNLUCKY: &str = "unlucky";
 
 impl PodNetwork for Loopback {
@@ -84,7 +83,7 @@ impl PodNetwork for Loopback {
     }
 }
 
-/// Every class is called as its handler.
+/// Maps each RuntimeClass to the handler of the same name.
 struct Classes;
 
 impl RuntimeClasses for Classes {
@@ -156,62 +155,68 @@ impl Node {
             capacity: NodeCapacity { cpu_millis: 2000, memory_bytes: 4 << 30, ephemeral_storage_bytes: 0 },
             max_pods: 110,
             pod_pids_max: 200,
-            bounds: Bounds { log_bytes: 10 << 20, log_files: 5, memory_throttling: None, seccomp_default: false },
+            bounds: ContainerDefaults {
+                log_bytes: 10 << 20,
+                log_files: 5,
+                memory_throttling: None,
+                seccomp_default: false,
+            },
             allowed_unsafe_sysctls: vec!["kernel.*".into()],
             pressure: PressureConfig::none(),
         };
         let images = Arc::new(RegistryImages::new(runtime.images().clone()));
-        let mounts = Mounts::open(KubeletDir(dir.join("kubelet")), dir.join("mounts"), Arc::new(NoCluster))?;
+        let mounts = VolumeManager::open(KubeletDir(dir.join("kubelet")), dir.join("mounts"), Arc::new(NoCluster))?;
         let deps = PodsDeps {
             runtime: runtime.clone(),
             classes: Arc::new(Classes),
             node: Arc::new(Labelled),
-            devices: skiff_devices::Devices::open(dir.join("devices.json"), String::new()),
+            devices: skiff_devices::DeviceManager::open(dir.join("devices.json"), String::new()),
             network: Arc::new(Loopback::default()),
-            claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
+            claims: skiff_devices::ClaimManager::open(dir.join("claims.json"), mounts.clone()),
             mounts,
             tokens: Arc::new(Tokens),
             images,
             lease: watch::channel(Lease { until_ms: boottime_ms() + 600_000, revision: 0 }).1,
         };
-        let (desired, _) = watch::channel(Arc::new(Desired { synced: true, ..Desired::default() }));
+        let (desired, _) = watch::channel(Arc::new(DesiredState { synced: true, ..DesiredState::default() }));
         let (reports, mut receiver) = mpsc::channel(64);
-        let news: Arc<Mutex<News>> = Arc::default();
+        let reported: Arc<Mutex<Reports>> = Arc::default();
         let (bump, changed) = watch::channel(0u64);
-        let kept = news.clone();
+        let kept = reported.clone();
         tokio::spawn(async move {
             while let Some(report) = receiver.recv().await {
-                let mut news = kept.lock().unwrap();
+                let mut reported = kept.lock().unwrap();
                 match report {
-                    Report::PodStatus { name, status, .. } => news.status(name, *status),
-                    Report::Event(event) => news.events.push(event),
+                    Report::PodStatus { name, status, .. } => reported.status(name, *status),
+                    Report::Event(event) => reported.events.push(event),
                     Report::Pressure(_) => {}
-                    Report::PodGone { name, .. } => news.gone.push(name),
-                    Report::VolumeGone { name, .. } => news.volumes_gone.push(name),
+                    Report::PodGone { name, .. } => reported.gone.push(name),
+                    Report::VolumeGone { name, .. } => reported.volumes_gone.push(name),
                 }
-                drop(news);
+                drop(reported);
                 bump.send_modify(|count| *count += 1);
             }
         });
-        let mut node = Node { dir: dir.into(), runtime, pods: None, desired, news, changed, config, deps, reports };
+        let mut node = Node { dir: dir.into(), runtime, pods: None, desired, reported, changed, config, deps, reports };
         node.start_agent().await?;
         Ok(node)
     }
 
-    /// Starts the manager, as an agent that begins.
+    /// Starts the pod manager, as a new agent would.
     pub async fn start_agent(&mut self) -> Result<(), Failed> {
         let pods =
-            Pods::start(self.config.clone(), self.deps.clone(), self.desired.subscribe(), self.reports.clone()).await;
+            PodManager::start(self.config.clone(), self.deps.clone(), self.desired.subscribe(), self.reports.clone())
+                .await;
         self.pods = Some(pods?);
         Ok(())
     }
 
-    /// Ends the manager and all its tasks, as a killed agent does; returns once they are gone.
+    /// Stops the manager and its tasks, as if the agent were killed.
     pub fn stop_agent(&mut self) {
         self.pods = None;
     }
 
-    /// Wants one more pod (or another version of it).
+    /// Adds or updates a desired pod.
     pub fn apply(&self, name: &str, change: Value) {
         self.desired.send_modify(|desired| {
             let mut object = json!({"metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")}});
@@ -222,64 +227,64 @@ impl Node {
         });
     }
 
-    /// Changes the level otherwise.
-    pub fn change(&self, change: impl FnOnce(&mut Desired)) {
+    /// Modifies the desired state.
+    pub fn change(&self, change: impl FnOnce(&mut DesiredState)) {
         self.desired.send_modify(|desired| change(Arc::make_mut(desired)));
     }
 
-    /// Waits until the news say so.
-    pub async fn until(&self, what: &str, holds: impl Fn(&News) -> bool) -> Result<(), Failed> {
+    /// Waits until the reports satisfy a condition.
+    pub async fn until(&self, what: &str, holds: impl Fn(&Reports) -> bool) -> Result<(), Failed> {
         let mut changed = self.changed.clone();
-        let wait = changed.wait_for(|_| holds(&self.news.lock().unwrap()));
-        match tokio::time::timeout(PATIENCE, wait).await {
+        let wait = changed.wait_for(|_| holds(&self.reported.lock().unwrap()));
+        match tokio::time::timeout(TIMEOUT, wait).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(format!("in vain: {what}").into()),
+            _ => Err(format!("timed out waiting for: {what}").into()),
         }
     }
 
     pub async fn until_phase(&self, name: &str, phase: &str) -> Result<(), Failed> {
-        self.until(&format!("{name} is {phase}"), |news| {
-            news.statuses.get(name).is_some_and(|status| status.phase.as_deref() == Some(phase))
+        self.until(&format!("{name} is {phase}"), |reported| {
+            reported.statuses.get(name).is_some_and(|status| status.phase.as_deref() == Some(phase))
         })
         .await
     }
 
     pub async fn until_ready(&self, name: &str) -> Result<(), Failed> {
-        self.until(&format!("{name} is ready"), |news| news.statuses.get(name).is_some_and(ready)).await
+        self.until(&format!("{name} is ready"), |reported| reported.statuses.get(name).is_some_and(ready)).await
     }
 
     pub async fn until_event(&self, name: &str, reason: &str) -> Result<(), Failed> {
-        self.until(&format!("{reason} of {name}"), |news| {
-            news.events.iter().any(|event| event.name == name && event.reason == reason)
+        self.until(&format!("{reason} of {name}"), |reported| {
+            reported.events.iter().any(|event| event.name == name && event.reason == reason)
         })
         .await
     }
 
     pub fn status(&self, name: &str) -> PodStatus {
-        self.news.lock().unwrap().statuses.get(name).cloned().unwrap_or_default()
+        self.reported.lock().unwrap().statuses.get(name).cloned().unwrap_or_default()
     }
 
-    pub fn happened(&self, reason: &str, part: &str) -> Result<(), Failed> {
-        let news = self.news.lock().unwrap();
-        match news.events.iter().any(|event| event.reason == reason && event.message.contains(part)) {
+    pub fn assert_event(&self, reason: &str, part: &str) -> Result<(), Failed> {
+        let reported = self.reported.lock().unwrap();
+        match reported.events.iter().any(|event| event.reason == reason && event.message.contains(part)) {
             true => Ok(()),
             false => Err(format!("no event {reason} with {part:?}").into()),
         }
     }
 
-    /// Waits until a container that runs has said this and no more.
+    /// Waits until a running container's log equals `expect`.
     pub async fn until_log(&self, name: &str, container: &str, expect: &str) -> Result<(), Failed> {
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         loop {
             let log = self.log(name, container, false).await?;
-            if log == expect || begun.elapsed().as_secs() > 30 {
+            if log == expect || started.elapsed().as_secs() > 30 {
                 return equal(log.as_str(), expect);
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     }
 
-    /// What a container has said so far.
+    /// A container's log so far.
     pub async fn log(&self, name: &str, container: &str, previous: bool) -> Result<String, Failed> {
         let request = LogRequest {
             namespace: "default".into(),
@@ -298,11 +303,11 @@ impl Node {
     }
 
     fn explain(&self, failed: Failed) -> Failed {
-        let news = self.news.lock().unwrap();
+        let reported = self.reported.lock().unwrap();
         let events: Vec<String> =
-            news.events.iter().map(|event| format!("{} {} {}", event.name, event.reason, event.message)).collect();
+            reported.events.iter().map(|event| format!("{} {} {}", event.name, event.reason, event.message)).collect();
         let statuses: Vec<String> =
-            news.statuses.iter().map(|(name, status)| format!("{name}: {}", json!(status))).collect();
+            reported.statuses.iter().map(|(name, status)| format!("{name}: {}", json!(status))).collect();
         let words = failed.message().unwrap_or_default();
         format!("{words}\n{}\n{}", events.join("\n"), statuses.join("\n")).into()
     }
@@ -323,12 +328,12 @@ fn merge(target: &mut Value, change: Value) {
     }
 }
 
-/// All tests of this process share one store, since all use the same image.
+/// One image store, shared by all tests in this process.
 pub fn image_dir() -> PathBuf {
     std::env::temp_dir().join(format!("skiff-pods-{}-images", std::process::id()))
 }
 
-/// Makes the image, once.
+/// Builds the test image once.
 pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
     let place = |name: &&str| {
         let host = ["/bin", "/usr/bin"].iter().map(|dir| Path::new(dir).join(name)).find(|path| path.exists());
@@ -336,7 +341,7 @@ pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
     };
     let found: Vec<(PathBuf, String)> = PROGRAMS.iter().filter_map(place).collect();
     let programs: Vec<(&Path, &str)> = found.iter().map(|(host, inside)| (host.as_path(), inside.as_str())).collect();
-    // The test itself is in the image too, as the server that probes talk to.
+    // The image includes the test binary, as the server for probes.
     let own = std::env::current_exe()?;
     let programs = [programs, vec![(own.as_path(), "/bin/skiff-echo")]].concat();
     let config = ImageConfig { env: vec!["PATH=/bin".into()], cmd: vec!["sh".into()], ..ImageConfig::default() };
@@ -344,7 +349,7 @@ pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
     Ok(())
 }
 
-/// `skiff-echo PORT FILE`: answers every HTTP request with 200 while FILE exists, else with 503; and prints it.
+/// `skiff-echo PORT FILE`: logs each HTTP request and responds with 200 while FILE exists, otherwise 503.
 ///
 /// `/sick` always fails, `/to?LOCATION` redirects, and `/loop` redirects to itself.
 pub fn maybe_echo() {
@@ -387,7 +392,7 @@ pub fn script(name: &str, script: &str, more: Value) -> Value {
     container
 }
 
-/// A pod whose containers run once and share the empty volume `v`, unless `more` of its spec says otherwise.
+/// A pod whose containers run once and share the emptyDir `v`. `more` overrides spec fields.
 pub fn once(containers: &[Value], more: Value) -> Value {
     let mut spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": containers,
         "volumes": [{"name": "v", "emptyDir": {}}]});
@@ -395,7 +400,7 @@ pub fn once(containers: &[Value], more: Value) -> Value {
     json!({ "spec": spec })
 }
 
-/// Drivers are tried in the scenarios.
+/// A stub cluster. Drivers are tested in the scenarios.
 struct NoCluster;
 
 impl Cluster for NoCluster {

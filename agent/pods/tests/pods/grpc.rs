@@ -1,4 +1,4 @@
-//! Probes by gRPC, of this same program in a container: a service is healthy while there is a file of its name.
+//! gRPC probe tests. This binary runs as the server, and a service is healthy while a file with its name exists.
 
 use std::convert::Infallible;
 
@@ -14,7 +14,7 @@ use super::fixture::{Test, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[("grpc::readiness_follows_a_service", readiness_follows_a_service)];
 
-/// Becomes the server if the program was started as one.
+/// Runs the server if the binary was started with `--grpc`.
 pub fn maybe_serve() {
     if std::env::args().nth(1).as_deref() != Some("--grpc") {
         return;

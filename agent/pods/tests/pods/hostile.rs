@@ -1,18 +1,18 @@
-//! Programs that take what they can get: each is held, and named in an event, and their neighbour notices nothing.
+//! Tests with resource-hungry containers: each is limited and reported in an event, without affecting its neighbour.
 
 use libtest_mimic::Failed;
 use serde_json::json;
-use skiff_pods::Soft;
+use skiff_pods::SoftEviction;
 
 use super::fixture::{Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
-    ("hostile::held_and_named", held_and_named),
-    ("hostile::a_lasting_shortage_evicts_in_order", a_lasting_shortage_evicts_in_order),
+    ("hostile::limits_are_enforced_and_reported", limits_are_enforced_and_reported),
+    ("hostile::soft_threshold_evicts_gracefully", soft_threshold_evicts_gracefully),
     ("hostile::too_few_process_ids", too_few_process_ids),
 ];
 
-fn held_and_named() -> Result<(), Failed> {
+fn limits_are_enforced_and_reported() -> Result<(), Failed> {
     with(async |node| {
         node.stop_agent();
         (node.config.bounds.log_bytes, node.config.bounds.log_files, node.config.pod_pids_max) = (1 << 20, 3, 30);
@@ -50,26 +50,26 @@ fn held_and_named() -> Result<(), Failed> {
         }
         node.until_event("deaf", "ExceededGracePeriod").await?;
         node.until("all are gone", |news| news.gone.len() == 5).await?;
-        // The pod's grace was used up when the sidecar's turn came.
-        node.happened("ExceededGracePeriod", "beside did not end within 2s")?;
+        // The pod's grace period was used up before the sidecar was stopped.
+        node.assert_event("ExceededGracePeriod", "beside did not exit within its grace period of 2s")?;
         equal(ready(&node.status("calm")), true)?;
-        equal(node.news.lock().unwrap().events.iter().any(|event| event.name == "calm" && event.warning), false)
+        equal(node.reported.lock().unwrap().events.iter().any(|event| event.name == "calm" && event.warning), false)
     })
 }
 
-fn a_lasting_shortage_evicts_in_order() -> Result<(), Failed> {
+fn soft_threshold_evicts_gracefully() -> Result<(), Failed> {
     with(async |node| {
-        // It needs longer to end than a hard threshold would give it.
+        // It needs longer to exit than a hard eviction would allow.
         let slow = script("c", "trap 'sleep 2; echo saved; exit 0' TERM; echo up; sleep 1000 & wait", json!({}));
         node.apply("slow", once(&[slow], json!({"terminationGracePeriodSeconds": 1000})));
         node.until_ready("slow").await?;
         node.until_log("slow", "c", "up\n").await?;
         node.stop_agent();
         let (thresholds, periods) = ("memory.available<100Ti".parse()?, "memory.available=1s".parse()?);
-        node.config.pressure.eviction_soft = Soft { thresholds, periods, pod_grace_seconds: 25 };
+        node.config.pressure.eviction_soft = SoftEviction { thresholds, periods, pod_grace_seconds: 25 };
         node.start_agent().await?;
         node.until_phase("slow", "Failed").await?;
-        node.happened("NodeHasInsufficientMemory", "")?;
+        node.assert_event("NodeHasInsufficientMemory", "")?;
         equal(node.status("slow").reason.as_deref(), Some("Evicted"))?;
         equal(node.log("slow", "c", false).await?.as_str(), "up\nsaved\n")
     })
@@ -83,7 +83,7 @@ fn too_few_process_ids() -> Result<(), Failed> {
         node.config.pressure.eviction_hard = "pid.available<1G".parse()?;
         node.start_agent().await?;
         node.until_phase("some", "Failed").await?;
-        node.happened("NodeHasInsufficientPID", "")?;
+        node.assert_event("NodeHasInsufficientPID", "")?;
         equal(node.status("some").message.is_some_and(|why| why.contains("low on resource: pids")), true)
     })
 }

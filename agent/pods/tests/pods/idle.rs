@@ -1,5 +1,5 @@
-//! An agent that has nothing to do does nothing, also after odd states; and what fails again and again is told once, with
-//! a count.
+//! Tests that an idle agent uses no CPU, even after unusual states, and that repeated failures produce one event with a
+//! count.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use serde_json::json;
 use super::fixture::{IMAGE, Test, equal, with};
 
 pub const TESTS: &[Test] = &[
-    ("idle::odd_states_cost_nothing", odd_states_cost_nothing),
+    ("idle::unusual_states_use_no_cpu", unusual_states_use_no_cpu),
     ("idle::a_missing_object_is_one_event", a_missing_object_is_one_event),
 ];
 
-/// CPU time that this thread has used. The agent of a test runs on the test's own thread and nowhere else.
+/// CPU time used by this thread, which is the only one that runs the test's agent.
 fn cpu() -> Duration {
     // SAFETY: rusage is plain data for which zeros are valid, and it outlives the call.
     let used = unsafe {
@@ -27,9 +27,9 @@ fn cpu() -> Duration {
     of(used.ru_utime) + of(used.ru_stime)
 }
 
-fn odd_states_cost_nothing() -> Result<(), Failed> {
+fn unusual_states_use_no_cpu() -> Result<(), Failed> {
     with(async |node| {
-        // Its token wants to be renewed four fifths of a second after it was got, when the pod is long over.
+        // Its token is due for renewal after 0.8 s, long after the pod has finished.
         let token = json!({"name": "t", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "expirationSeconds": 1}}]}});
         let main = json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", "exit 0"],
             "volumeMounts": [{"name": "t", "mountPath": "/t"}]});
@@ -39,14 +39,14 @@ fn odd_states_cost_nothing() -> Result<(), Failed> {
                 "finalizers": ["a.example/b"]},
             "spec": {"containers": [{"name": "main", "image": IMAGE, "command": ["sh", "-c", "sleep 100"]}]}});
         node.apply("held", held.clone());
-        // The same after it has ended.
+        // The same after the pod has terminated.
         let mut ended = held;
         ended["status"] = json!({"phase": "Succeeded"});
         node.apply("ended", ended);
         for name in ["held", "ended"] {
             node.until(&format!("{name} is gone"), |news| news.gone.contains(&name.to_owned())).await?;
         }
-        // The first window may have the last of the clearing up in it.
+        // The first window may include the last of the cleanup.
         for is_last in [false, true] {
             let (before, window) = (cpu(), Duration::from_millis(1_500));
             tokio::time::sleep(window).await;
@@ -56,7 +56,7 @@ fn odd_states_cost_nothing() -> Result<(), Failed> {
                 _ => {}
             }
         }
-        let count = |name: &str| node.news.lock().unwrap().gone.iter().filter(|gone| *gone == name).count();
+        let count = |name: &str| node.reported.lock().unwrap().gone.iter().filter(|gone| *gone == name).count();
         equal((count("held"), count("ended")), (1, 1))?;
         // Once its object is gone, a new pod of the same name and identity is run again.
         node.change(|desired| desired.pods.remove(&("default".into(), "held".into())));
@@ -74,12 +74,12 @@ fn a_missing_object_is_one_event() -> Result<(), Failed> {
         let volume = json!({"name": "v", "configMap": {"name": "late"}});
         let main = json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", "sleep 100"]});
         node.apply("waits", json!({"spec": {"volumes": [volume], "containers": [main]}}));
-        let mounts = |news: &super::fixture::News| {
+        let mounts = |news: &super::fixture::Reports| {
             let all = news.events.iter().filter(|event| event.reason == "FailedMount");
             all.map(|event| (event.series.clone(), event.count, event.last_ms)).collect::<Vec<_>>()
         };
         node.until("three attempts", |news| mounts(news).len() >= 3).await?;
-        let seen = mounts(&node.news.lock().unwrap());
+        let seen = mounts(&node.reported.lock().unwrap());
         equal(seen.iter().map(|(_, count, _)| *count).take(3).collect(), vec![1, 2, 3])?;
         equal(seen.iter().all(|(series, ..)| *series == seen[0].0), true)?;
         let gaps: Vec<u64> = seen.windows(2).map(|pair| pair[1].2 - pair[0].2).collect();

@@ -1,4 +1,4 @@
-//! Pods from a level to their end.
+//! Pod lifecycle tests, from creation to termination.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ pub const TESTS: &[Test] = &[
     ("life::everything_at_once", everything_at_once),
     ("life::a_job_succeeds_and_fails", a_job_succeeds_and_fails),
     ("life::crashes_back_off", crashes_back_off),
-    ("life::missing_things_are_named_and_waited_for", missing_things_are_named_and_waited_for),
+    ("life::reports_and_waits_for_missing_objects", reports_and_waits_for_missing_objects),
     ("life::liveness_restarts_and_readiness_follows", liveness_restarts_and_readiness_follows),
     ("life::hooks_and_grace", hooks_and_grace),
     ("life::a_sidecar_outlives_the_rest", a_sidecar_outlives_the_rest),
-    ("life::the_agent_comes_back", the_agent_comes_back),
-    ("life::a_lost_sandbox_is_made_again", a_lost_sandbox_is_made_again),
-    ("life::a_bug_that_one_pod_meets_is_that_pods_failure", a_bug_that_one_pod_meets),
+    ("life::restarted_agent_adopts_pods", restarted_agent_adopts_pods),
+    ("life::recreates_lost_sandbox", recreates_lost_sandbox),
+    ("life::panic_affects_only_one_pod", panic_affects_only_one_pod),
 ];
 
 fn sh(script: &str) -> serde_json::Value {
@@ -75,7 +75,7 @@ fn everything_at_once() -> Result<(), Failed> {
         for (reason, part) in
             [("Pulled", "already present"), ("Created", "main"), ("Started", "main"), ("Started", "init")]
         {
-            node.happened(reason, part)?;
+            node.assert_event(reason, part)?;
         }
         // A changed ConfigMap reaches the running container.
         node.change(|desired| {
@@ -93,7 +93,7 @@ fn everything_at_once() -> Result<(), Failed> {
         }
         node.apply("all", json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 1}, "spec": status_spec(node, "all")}));
         node.until("all is gone", |news| news.gone.contains(&"all".to_owned())).await?;
-        node.happened("Killing", "Stopping container main")?;
+        node.assert_event("Killing", "Stopping container main")?;
         let ended = node
             .status("all")
             .container_statuses
@@ -106,7 +106,7 @@ fn everything_at_once() -> Result<(), Failed> {
     })
 }
 
-/// The specification that is wanted now.
+/// The pod's current desired spec.
 fn status_spec(node: &super::fixture::Node, name: &str) -> serde_json::Value {
     let desired = node.desired.borrow();
     let pod = desired.pods.get(&("default".into(), name.into()));
@@ -147,12 +147,12 @@ fn crashes_back_off() -> Result<(), Failed> {
             })
         })
         .await?;
-        node.happened("BackOff", "Back-off restarting failed container main")?;
+        node.assert_event("BackOff", "Back-off restarting failed container main")?;
         equal(node.log("crash", "main", true).await?.as_str(), "attempt\n")
     })
 }
 
-fn missing_things_are_named_and_waited_for() -> Result<(), Failed> {
+fn reports_and_waits_for_missing_objects() -> Result<(), Failed> {
     with(async |node| {
         let mut container = sh("echo $A; sleep 100");
         container["env"] = json!([{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "late", "key": "a"}}}]);
@@ -173,14 +173,14 @@ fn missing_things_are_named_and_waited_for() -> Result<(), Failed> {
         waits("image", "ImagePullBackOff").await?;
         waits("never", "ErrImageNeverPull").await?;
         waits("name", "InvalidImageName").await?;
-        node.happened("ErrImageNeverPull", "is not present with pull policy of Never")?;
-        node.happened("InspectFailed", "Failed to apply default image tag \"Bad Name\"")?;
-        let asked = node.happened("Pulling", "Bad Name");
+        node.assert_event("ErrImageNeverPull", "is not present with pull policy of Never")?;
+        node.assert_event("InspectFailed", "Failed to apply default image tag \"Bad Name\"")?;
+        let asked = node.assert_event("Pulling", "Bad Name");
         equal(asked.is_err(), true)?;
         node.until_phase("command", "Failed").await?;
         let ended = node.status("command").container_statuses.and_then(|list| list[0].state.clone()?.terminated);
         equal(ended.map(|ended| (ended.exit_code, ended.reason)), Some((128, Some("StartError".into()))))?;
-        node.happened("Failed", "configmap \"late\" not found")?;
+        node.assert_event("Failed", "configmap \"late\" not found")?;
         node.change(|desired| {
             let map = json!({"metadata": {"name": "late"}, "data": {"a": "here"}});
             desired
@@ -208,12 +208,12 @@ fn liveness_restarts_and_readiness_follows() -> Result<(), Failed> {
             let container = visible.containers[0].1.running.clone().ok_or("not running")?;
             let args = words.iter().map(|word| word.to_string()).collect();
             let spec = skiff_runtime::ExecSpec { container, args, ..Default::default() };
-            visible.made.ok_or("no sandbox")?.exec(spec, false).await?.wait().await?;
+            visible.sandbox.ok_or("no sandbox")?.exec(spec, false).await?.wait().await?;
             Ok(())
         };
         run(node, &["rm", "/tmp/healthy"]).await?;
         node.until("web is not ready", |news| news.statuses.get("web").is_some_and(|status| !ready(status))).await?;
-        node.happened("Unhealthy", "Readiness probe failed: HTTP probe failed with statuscode: 503")?;
+        node.assert_event("Unhealthy", "Readiness probe failed: HTTP probe failed with statuscode: 503")?;
         run(node, &["touch", "/tmp/healthy"]).await?;
         node.until_ready("web").await?;
         run(node, &["touch", "/tmp/dead"]).await?;
@@ -223,7 +223,7 @@ fn liveness_restarts_and_readiness_follows() -> Result<(), Failed> {
             })
         })
         .await?;
-        node.happened("Killing", "Container main failed liveness probe, will be restarted")
+        node.assert_event("Killing", "Container main failed liveness probe, will be restarted")
     })
 }
 
@@ -253,7 +253,7 @@ fn hooks_and_grace() -> Result<(), Failed> {
 fn a_sidecar_outlives_the_rest() -> Result<(), Failed> {
     with(async |node| {
         let side = json!({"name": "side", "image": IMAGE, "restartPolicy": "Always", "command": ["sh", "-c", "trap 'exit 0' TERM; while true; do sleep 0.05; done"]});
-        // A first process does not hear a signal that comes before its trap.
+        // PID 1 ignores a signal that arrives before its trap is set.
         node.apply(
             "job",
             json!({"spec": {"restartPolicy": "Never", "terminationGracePeriodSeconds": 2, "initContainers": [side], "containers": [sh("echo work")]}}),
@@ -268,7 +268,7 @@ fn a_sidecar_outlives_the_rest() -> Result<(), Failed> {
     })
 }
 
-fn the_agent_comes_back() -> Result<(), Failed> {
+fn restarted_agent_adopts_pods() -> Result<(), Failed> {
     with(async |node| {
         for name in ["stays", "ends", "unwanted"] {
             node.apply(
@@ -279,13 +279,13 @@ fn the_agent_comes_back() -> Result<(), Failed> {
         }
         let visible =
             node.pods.as_ref().and_then(|pods| pods.streams().get("default", "stays")).ok_or("not visible")?;
-        let made = visible.made.clone().ok_or("no sandbox")?;
+        let made = visible.sandbox.clone().ok_or("no sandbox")?;
         let pid = made.container("main-0").map(|state| state.pid);
         let ends = node
             .pods
             .as_ref()
             .and_then(|pods| pods.streams().get("default", "ends"))
-            .and_then(|pod| pod.made)
+            .and_then(|pod| pod.sandbox)
             .ok_or("no sandbox")?;
         node.stop_agent();
         ends.signal("main-0", libc::SIGKILL, true).await?;
@@ -294,7 +294,7 @@ fn the_agent_comes_back() -> Result<(), Failed> {
             desired.synced = false;
             desired.pods = Default::default();
         });
-        node.news.lock().unwrap().statuses.clear();
+        node.reported.lock().unwrap().statuses.clear();
         node.start_agent().await?;
         node.until("the one that ended is restarted", |news| {
             news.statuses.get("ends").is_some_and(|status| {
@@ -312,34 +312,34 @@ fn the_agent_comes_back() -> Result<(), Failed> {
         node.until("the unwanted one is gone", |news| news.gone == ["unwanted"]).await?;
         let visible =
             node.pods.as_ref().and_then(|pods| pods.streams().get("default", "stays")).ok_or("not visible")?;
-        equal(visible.made.and_then(|made| made.container("main-0")).map(|state| state.pid), pid)
+        equal(visible.sandbox.and_then(|made| made.container("main-0")).map(|state| state.pid), pid)
     })
 }
 
-fn a_lost_sandbox_is_made_again() -> Result<(), Failed> {
+fn recreates_lost_sandbox() -> Result<(), Failed> {
     with(async |node| {
         node.apply("lost", json!({"spec": {"containers": [sh("sleep 1000")]}}));
         node.until_ready("lost").await?;
         let visible = node.pods.as_ref().and_then(|pods| pods.streams().get("default", "lost")).ok_or("not visible")?;
         // SAFETY: kill takes no pointers; the helper is ours.
-        unsafe { libc::kill(visible.made.ok_or("no sandbox")?.helper_pid()?, libc::SIGKILL) };
+        unsafe { libc::kill(visible.sandbox.ok_or("no sandbox")?.helper_pid()?, libc::SIGKILL) };
         node.until("lost runs again", |news| {
             news.statuses.get("lost").is_some_and(|status| {
                 status.container_statuses.as_ref().is_some_and(|list| list[0].restart_count == 1) && ready(status)
             })
         })
         .await?;
-        node.happened("SandboxChanged", "re-created")
+        node.assert_event("SandboxChanged", "re-created")
     })
 }
 
-fn a_bug_that_one_pod_meets() -> Result<(), Failed> {
+fn panic_affects_only_one_pod() -> Result<(), Failed> {
     with(async |node| {
         for name in [UNLUCKY, "beside"] {
             node.apply(name, json!({"spec": {"containers": [sh("sleep 1000")]}}));
         }
         node.until_ready("beside").await?;
         node.until_ready(UNLUCKY).await?;
-        node.happened("FailedCreatePodSandBox", "a bug of Skiff in the step \"sandbox\": a bug for the test")
+        node.assert_event("FailedCreatePodSandBox", "a bug in Skiff in step \"sandbox\": a bug for the test")
     })
 }

@@ -1,4 +1,4 @@
-//! A helper that is lost at a bad moment or is of an earlier version, and records that are lost.
+//! Tests of pod recovery after a crashed or outdated per-pod shim process (helper), or lost on-disk pod state.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use tokio::sync::watch;
 use super::fixture::{Node, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
-    ("losses::init_runs_again_beside_who_is_done", init_runs_again_beside_who_is_done),
-    ("losses::files_of_a_sandbox_that_went", files_of_a_sandbox_that_went),
-    ("losses::an_old_helper_passes_over_no_profile", an_old_helper_passes_over_no_profile),
-    ("losses::the_api_remembers_what_ran", the_api_remembers_what_ran),
+    ("losses::init_reruns_but_completed_containers_do_not", init_reruns_but_completed_containers_do_not),
+    ("losses::sandbox_loss_during_file_write", sandbox_loss_during_file_write),
+    ("losses::old_helper_never_ignores_a_profile", old_helper_never_ignores_a_profile),
+    ("losses::recovers_container_history_from_status", recovers_container_history_from_status),
 ];
 
 fn helper(node: &Node, name: &str) -> Option<i32> {
-    node.pods.as_ref()?.streams().get("default", name)?.made?.helper_pid().ok()
+    node.pods.as_ref()?.streams().get("default", name)?.sandbox?.helper_pid().ok()
 }
 
 fn kill_helper(node: &Node, name: &str) -> Result<i32, Failed> {
@@ -30,7 +30,7 @@ fn kill_helper(node: &Node, name: &str) -> Result<i32, Failed> {
     Ok(pid)
 }
 
-fn init_runs_again_beside_who_is_done() -> Result<(), Failed> {
+fn init_reruns_but_completed_containers_do_not() -> Result<(), Failed> {
     with(async |node| {
         let containers = [
             script("done", "echo done >> /v/ran", json!({})),
@@ -50,10 +50,10 @@ fn init_runs_again_beside_who_is_done() -> Result<(), Failed> {
     })
 }
 
-/// Gives tokens from when it is told to.
-struct Late(watch::Receiver<bool>);
+/// A token source that blocks until it is released.
+struct DelayedTokens(watch::Receiver<bool>);
 
-impl TokenSource for Late {
+impl TokenSource for DelayedTokens {
     fn service_account_token(&self, _: TokenRequest) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         let mut gives = self.0.clone();
         async move {
@@ -63,11 +63,11 @@ impl TokenSource for Late {
     }
 }
 
-fn files_of_a_sandbox_that_went() -> Result<(), Failed> {
+fn sandbox_loss_during_file_write() -> Result<(), Failed> {
     with(async |node| {
         let (give, gives) = watch::channel(false);
         node.stop_agent();
-        node.deps.tokens = Arc::new(Late(gives));
+        node.deps.tokens = Arc::new(DelayedTokens(gives));
         node.start_agent().await?;
         let token = json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}});
         node.apply("p", once(&[script("c", "cat /v/t", json!({}))], json!({"volumes": [token]})));
@@ -76,12 +76,12 @@ fn files_of_a_sandbox_that_went() -> Result<(), Failed> {
         node.until("another one", |_| helper(node, "p").is_some_and(|pid| pid != first)).await?;
         give.send_replace(true);
         node.until_phase("p", "Succeeded").await?;
-        equal(node.happened("FailedMount", "").is_ok(), false)?;
+        equal(node.assert_event("FailedMount", "").is_ok(), false)?;
         node.until_log("p", "c", "late\n").await
     })
 }
 
-fn an_old_helper_passes_over_no_profile() -> Result<(), Failed> {
+fn old_helper_never_ignores_a_profile() -> Result<(), Failed> {
     with(async |node| {
         let made = node.runtime.create_pod(PodSpec { id: "old".into(), ..PodSpec::default() }).await?;
         let record = made.dir().join("pod.json");
@@ -100,7 +100,7 @@ fn an_old_helper_passes_over_no_profile() -> Result<(), Failed> {
     })
 }
 
-fn the_api_remembers_what_ran() -> Result<(), Failed> {
+fn recovers_container_history_from_status() -> Result<(), Failed> {
     with(async |node| {
         for (name, policy, phase, restarts) in [("once", "Never", "Failed", 3), ("again", "OnFailure", "Succeeded", 4)]
         {

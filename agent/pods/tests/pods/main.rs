@@ -1,20 +1,20 @@
-//! Real pods, driven by a level as the agent drives them: needs root, and removes whatever it makes.
+//! Integration tests that run real pods from a desired state. They need root and clean up after themselves.
 
 mod admission;
 mod changes;
 mod fixture;
-mod given;
 mod grpc;
 mod hostile;
 mod idle;
-mod kept;
 mod life;
 mod losses;
 mod mounts;
+mod persistent;
 mod probes;
-mod refused;
+mod rejected;
 mod resources;
 mod restarts;
+mod settings;
 mod streams;
 mod users;
 mod volumes;
@@ -34,15 +34,15 @@ fn main() {
         volumes::TESTS,
         life::TESTS,
         changes::TESTS,
-        kept::TESTS,
+        persistent::TESTS,
         idle::TESTS,
-        given::TESTS,
+        settings::TESTS,
         grpc::TESTS,
         hostile::TESTS,
         losses::TESTS,
         mounts::TESTS,
         probes::TESTS,
-        refused::TESTS,
+        rejected::TESTS,
         restarts::TESTS,
         streams::TESTS,
         users::TESTS,

@@ -1,4 +1,4 @@
-//! Volumes as containers get them: mounts that travel, files that change their group, devices.
+//! Volume mount tests: propagation, `fsGroup` and devices.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::fixture::{Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
-    ("mounts::from_one_container_to_another", from_one_container_to_another),
-    ("mounts::given_to_the_group", given_to_the_group),
+    ("mounts::mounts_propagate_between_containers", mounts_propagate_between_containers),
+    ("mounts::applies_fs_group", applies_fs_group),
 ];
 
 fn mounted(mut mount: Value, privileged: bool) -> Value {
@@ -19,7 +19,7 @@ fn mounted(mut mount: Value, privileged: bool) -> Value {
     json!({"volumeMounts": [mount], "securityContext": {"privileged": privileged}})
 }
 
-fn from_one_container_to_another() -> Result<(), Failed> {
+fn mounts_propagate_between_containers() -> Result<(), Failed> {
     with(async |node| {
         let sidecar = |name: &str, propagation: &str| {
             let looks = "until [ -e /v/done ]; do sleep 0.01; done; echo /v/sub/*; sleep 1000";
@@ -48,14 +48,14 @@ fn from_one_container_to_another() -> Result<(), Failed> {
     })
 }
 
-fn given_to_the_group() -> Result<(), Failed> {
+fn applies_fs_group() -> Result<(), Failed> {
     with(async |node| {
         let (dir, outside) = (node.dir.join("volumes/pvc-1/dir"), node.dir.join("outside"));
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("file"), "")?;
         fs::write(&outside, "")?;
         symlink(&outside, dir.join("link"))?;
-        let spec = skiff_types::local_volumes::place("pvc-1", "node-1", "node-1");
+        let spec = skiff_types::local_volumes::location_spec("pvc-1", "node-1", "node-1");
         let volume = Arc::new(serde_json::from_value(json!({"metadata": {"name": "pvc-1"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
         let main =

@@ -1,4 +1,4 @@
-//! The fields of a probe that say when it asks, whom, and with what words.
+//! Tests of probe timing, target and header fields.
 
 use std::time::Instant;
 
@@ -8,23 +8,23 @@ use serde_json::json;
 use super::fixture::{Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
-    ("probes::when_whom_and_what", when_whom_and_what),
+    ("probes::honours_delay_host_and_headers", honours_delay_host_and_headers),
     ("probes::redirects_to_the_same_host_are_followed", redirects_to_the_same_host_are_followed),
     ("probes::an_http_hook_accepts_any_status", an_http_hook_accepts_any_status),
 ];
 
-fn when_whom_and_what() -> Result<(), Failed> {
+fn honours_delay_host_and_headers() -> Result<(), Failed> {
     with(async |node| {
         let get = json!({"host": "localhost", "port": 80, "path": "/well", "httpHeaders": [{"name": "X-Word", "value": "given"}]});
         let probe = json!({"httpGet": get, "initialDelaySeconds": 2, "periodSeconds": 1, "successThreshold": 2, "timeoutSeconds": 9});
         let begun = Instant::now();
         node.apply("p", once(&[script("c", "exec skiff-echo 80 /v", json!({"readinessProbe": probe}))], json!({})));
         node.until_ready("p").await?;
-        // The delay and one period; of the container's age only whole seconds may be known.
+        // The initial delay plus one period. The container's age is known only to the second.
         equal(begun.elapsed().as_secs() >= 2, true)?;
-        let asked = "GET /well HTTP/1.1\r\nHost: localhost:80\r\nUser-Agent: kube-probe/1.36\r\nAccept: */*\r\nConnection: close\r\nX-Word: given\r\n\r\n";
-        // Its log is written beside its answers: the first request is there for sure, a period later.
-        equal(node.log("p", "c", false).await?.get(..asked.len()), Some(asked))
+        let expected_request = "GET /well HTTP/1.1\r\nHost: localhost:80\r\nUser-Agent: kube-probe/1.36\r\nAccept: */*\r\nConnection: close\r\nX-Word: given\r\n\r\n";
+        // Logging is asynchronous, but the first request is certainly logged one period later.
+        equal(node.log("p", "c", false).await?.get(..expected_request.len()), Some(expected_request))
     })
 }
 
@@ -63,6 +63,6 @@ fn an_http_hook_accepts_any_status() -> Result<(), Failed> {
         node.until_ready("p").await?;
         node.change(|desired| desired.pods.remove(&("default".into(), "p".into())));
         node.until("it is gone", |news| !news.gone.is_empty()).await?;
-        equal(node.happened("FailedPreStopHook", "").is_ok(), false)
+        equal(node.assert_event("FailedPreStopHook", "").is_ok(), false)
     })
 }

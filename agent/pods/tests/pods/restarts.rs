@@ -1,12 +1,14 @@
-//! Containers that say themselves what follows their end.
+//! Tests of container-level restart policies and rules.
 
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::fixture::{Node, Test, equal, once, script, with};
 
-pub const TESTS: &[Test] =
-    &[("restarts::own_policies_and_rules", own_policies_and_rules), ("restarts::all_in_place", all_in_place)];
+pub const TESTS: &[Test] = &[
+    ("restarts::own_policies_and_rules", own_policies_and_rules),
+    ("restarts::restarts_all_containers_in_place", restarts_all_containers_in_place),
+];
 
 fn on_seven(action: &str) -> Value {
     json!({"restartPolicy": "Never", "restartPolicyRules": [{"action": action, "exitCodes": {"operator": "In", "values": [7]}}]})
@@ -36,11 +38,11 @@ fn own_policies_and_rules() -> Result<(), Failed> {
     })
 }
 
-fn all_in_place() -> Result<(), Failed> {
+fn restarts_all_containers_in_place() -> Result<(), Failed> {
     with(async |node| {
-        let asks = "[ -e /v/again ] && exit 0; until [ -e /v/runs ]; do sleep 0.01; done; touch /v/again; exit 7";
+        let trigger = "[ -e /v/again ] && exit 0; until [ -e /v/runs ]; do sleep 0.01; done; touch /v/again; exit 7";
         let containers = [
-            script("asks", asks, on_seven("RestartAllContainers")),
+            script("asks", trigger, on_seven("RestartAllContainers")),
             script("other", "[ -e /v/again ] && exec cat /dev/shm/rounds; touch /v/runs; sleep 1000", json!({})),
         ];
         // Shared memory would not outlive the sandbox.

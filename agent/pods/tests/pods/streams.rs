@@ -3,24 +3,24 @@
 use bytes::Bytes;
 use libtest_mimic::Failed;
 use serde_json::json;
-use skiff_pods::{Directory, ExecRequest, ExecStream, LogRange, LogRequest, Output};
+use skiff_pods::{ExecRequest, ExecStream, LogRange, LogRequest, Output, PodDirectory};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::fixture::{IMAGE, Node, Test, equal, with};
 
 pub const TESTS: &[Test] = &[
     ("streams::a_followed_log_ends_with_its_instance", a_followed_log_ends_with_its_instance),
-    ("streams::all_of_them", all_of_them),
+    ("streams::logs_exec_attach_and_port_forward", logs_exec_attach_and_port_forward),
     ("streams::exec_relays_while_the_program_runs", exec_relays_while_the_program_runs),
     ("streams::a_slow_reader_loses_nothing", a_slow_reader_loses_nothing),
     ("streams::an_attached_slow_reader_loses_nothing", an_attached_slow_reader_loses_nothing),
-    ("streams::a_client_that_goes_ends_the_session", a_client_that_goes_ends_the_session),
+    ("streams::disconnect_closes_session", disconnect_closes_session),
     ("streams::an_exec_finishes_after_its_client_has_left", an_exec_finishes_after_its_client_has_left),
-    ("streams::the_end_of_input_detaches_and_leaves_stdin_open", the_end_of_input_detaches),
+    ("streams::the_end_of_input_detaches", the_end_of_input_detaches),
     ("streams::a_terminal_has_its_size_from_the_start", a_terminal_has_its_size_from_the_start),
 ];
 
-/// More than every pipe and queue on the way holds together.
+/// More than all pipes and queues can buffer together.
 const MANY_BYTES: usize = 8 << 20;
 
 fn request(container: &str, command: &[&str], stdin: bool) -> ExecRequest {
@@ -35,8 +35,8 @@ fn request(container: &str, command: &[&str], stdin: bool) -> ExecRequest {
     }
 }
 
-/// A pod that does nothing, and what reaches into it.
-async fn idle(node: &mut Node) -> Result<Directory, Failed> {
+/// Starts an idle pod, and returns the stream directory.
+async fn idle(node: &mut Node) -> Result<PodDirectory, Failed> {
     let idle = json!({"name": "c", "image": IMAGE, "command": ["sleep", "1000"]});
     node.apply("p", json!({"spec": {"terminationGracePeriodSeconds": 0, "containers": [idle]}}));
     node.until_ready("p").await?;
@@ -50,7 +50,7 @@ async fn next(stream: &mut ExecStream) -> Result<Bytes, Failed> {
     }
 }
 
-/// The program says something and waits for the answer: it only ends if the one arrives before the other is sent.
+/// The process writes, then waits for a reply, so it exits only if output is relayed while it runs.
 fn exec_relays_while_the_program_runs() -> Result<(), Failed> {
     with(async |node| {
         let streams = idle(node).await?;
@@ -60,7 +60,7 @@ fn exec_relays_while_the_program_runs() -> Result<(), Failed> {
         let stdin = exec.stdin.take().ok_or("no input")?;
         stdin.send(Bytes::from_static(b"you\n")).await?;
         equal(next(&mut exec).await?, Bytes::from_static(b"hello you\n"))?;
-        // More than all queues hold: both ways must flow at once.
+        // More than all queues can buffer, so both directions must flow concurrently.
         let feed = tokio::spawn(async move {
             for _ in 0..MANY_BYTES / 65536 {
                 let _ = stdin.send(Bytes::from(vec![b'x'; 65536])).await;
@@ -72,7 +72,7 @@ fn exec_relays_while_the_program_runs() -> Result<(), Failed> {
             seen += next(&mut exec).await?.len();
         }
         drop(feed.await?);
-        // The input has ended, the output has not.
+        // The input is closed, but the output is still open.
         equal(next(&mut exec).await?, Bytes::from_static(b"end\n"))?;
         equal(exec.exit.await?, Ok(0))
     })
@@ -81,7 +81,7 @@ fn exec_relays_while_the_program_runs() -> Result<(), Failed> {
 fn a_slow_reader_loses_nothing() -> Result<(), Failed> {
     with(async |node| {
         let streams = idle(node).await?;
-        // A pipe's worth stays behind when the program has ended; nobody reads for longer than any patience of ours was.
+        // One pipe buffer remains after the process exits, and the client delays reading it.
         let script = "head -c 60000 /dev/zero; exit 3";
         let mut exec = streams.exec(&request("c", &["sh", "-c", script], false)).await?;
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -94,7 +94,7 @@ fn a_slow_reader_loses_nothing() -> Result<(), Failed> {
             seen += bytes.len();
         }
         equal(seen, 60_000)?;
-        // What was left in the background is heard to its end.
+        // Output from a background process is relayed until it closes.
         let script = "(read line </proc/self/fd/3; sleep 1; echo late) 3<&0 & echo early";
         let mut exec = streams.exec(&request("c", &["sh", "-c", script], true)).await?;
         equal(next(&mut exec).await?, Bytes::from_static(b"early\n"))?;
@@ -104,7 +104,7 @@ fn a_slow_reader_loses_nothing() -> Result<(), Failed> {
     })
 }
 
-/// A container that writes faster than the attached client reads: it waits, and its last bytes are heard after its end.
+/// A container that outpaces its attached client is blocked, and its last bytes are delivered after it exits.
 fn an_attached_slow_reader_loses_nothing() -> Result<(), Failed> {
     with(async |node| {
         let script = format!("read go; head -c {MANY_BYTES} /dev/zero; echo; echo the end");
@@ -115,7 +115,7 @@ fn an_attached_slow_reader_loses_nothing() -> Result<(), Failed> {
         let streams = node.pods.as_ref().ok_or("no pods")?.streams().clone();
         let mut attached = streams.attach(&request("c", &[], true)).await?;
         attached.stdin.as_ref().ok_or("no input")?.send(Bytes::from_static(b"go\n")).await?;
-        // Long enough for every pipe and queue on the way to fill up.
+        // Long enough for all pipes and queues to fill.
         tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
         let (mut seen, mut tail) = (0, Vec::new());
         while let Some(Output::Stdout(bytes) | Output::Stderr(bytes)) = attached.output.recv().await {
@@ -127,10 +127,10 @@ fn an_attached_slow_reader_loses_nothing() -> Result<(), Failed> {
     })
 }
 
-fn a_client_that_goes_ends_the_session() -> Result<(), Failed> {
+fn disconnect_closes_session() -> Result<(), Failed> {
     with(async |node| {
         let streams = idle(node).await?;
-        // Without a terminal, only a program that writes without end is stopped.
+        // Without a terminal, only a process that writes continuously is stopped.
         for (tty, script) in
             [(false, "exec head -c 777000000000 /dev/zero"), (true, "sleep 777 & sleep 778 & echo on; wait")]
         {
@@ -161,7 +161,7 @@ fn a_terminal_has_its_size_from_the_start() -> Result<(), Failed> {
         let streams = idle(node).await?;
         let sized = ExecRequest { tty: true, window: Some((132, 43)), ..request("c", &["stty", "size"], false) };
         let mut exec = streams.exec(&sized).await?;
-        // A terminal writes the end of a line by itself.
+        // A terminal writes the line terminator separately.
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
             line.extend(next(&mut exec).await?);
@@ -170,7 +170,7 @@ fn a_terminal_has_its_size_from_the_start() -> Result<(), Failed> {
     })
 }
 
-fn all_of_them() -> Result<(), Failed> {
+fn logs_exec_attach_and_port_forward() -> Result<(), Failed> {
     with(async |node| {
         let server = json!({"name": "web", "image": IMAGE, "command": ["/bin/skiff-echo", "8080", "/bin/sh"],
             "readinessProbe": {"httpGet": {"port": 8080}}});
@@ -220,7 +220,7 @@ fn all_of_them() -> Result<(), Failed> {
     })
 }
 
-/// As a kubelet has it: clients that go on through restarts ask again, and would get lines twice otherwise.
+/// As in the kubelet. Clients that follow across restarts reconnect, and would otherwise get duplicate lines.
 fn a_followed_log_ends_with_its_instance() -> Result<(), Failed> {
     use super::fixture::{once, script};
     with(async |node| {

@@ -5,9 +5,10 @@ use serde_json::json;
 
 use super::fixture::{IMAGE, Test, equal, once, script, with};
 
-pub const TESTS: &[Test] = &[("users::their_own_also_after_the_agent", their_own_also_after_the_agent)];
+pub const TESTS: &[Test] =
+    &[("users::user_namespaces_stay_distinct_after_restart", user_namespaces_stay_distinct_after_restart)];
 
-fn their_own_also_after_the_agent() -> Result<(), Failed> {
+fn user_namespaces_stay_distinct_after_restart() -> Result<(), Failed> {
     with(async |node| {
         let volumes = json!([{"name": "v", "emptyDir": {}}, {"name": "i", "image": {"reference": IMAGE}},
             {"name": "t", "projected": {"defaultMode": 0o400, "sources": [{"serviceAccountToken": {"path": "token"}}]}}]);

@@ -66,7 +66,7 @@ fn projected_files_are_limited() -> Result<(), Failed> {
                 json!({"name": "v", "projected": {"sources": [{"configMap": {"name": "map", "items": items}}]}});
             node.apply(name, once(std::slice::from_ref(&limited), json!({"volumes": [volume]})));
             node.until_event(name, "FailedMount").await?;
-            node.happened("FailedMount", why)?;
+            node.assert_event("FailedMount", why)?;
         }
         Ok(())
     })

@@ -1,12 +1,12 @@
-//! `skiff container ps`: the columns of Docker's list, as far as they say something here.
+//! `skiff container ps`: a table with the applicable columns of `docker ps`.
 
-use super::place::{CREATED_MS, Found, IMAGE, PORTS};
+use super::host::{CREATED_MS, IMAGE, LocalContainer, PORTS};
 use skiff_runtime::{ContainerState, Phase};
 
-/// Characters of a command that are shown.
+/// Maximum number of characters of a command to display.
 const COMMAND_MAX: usize = 20;
 
-/// How long ago in people's words: the largest unit alone.
+/// Formats a duration in its largest unit.
 fn span(ms: u64) -> String {
     let seconds = ms / 1000;
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
@@ -26,14 +26,14 @@ fn status(state: Option<&ContainerState>, now_ms: u64) -> String {
 }
 
 fn command(args: &[String]) -> String {
-    let whole = args.join(" ").replace('\n', " ");
-    match whole.chars().count() > COMMAND_MAX {
-        true => format!("\"{}…\"", whole.chars().take(COMMAND_MAX - 1).collect::<String>()),
-        false => format!("\"{whole}\""),
+    let joined = args.join(" ").replace('\n', " ");
+    match joined.chars().count() > COMMAND_MAX {
+        true => format!("\"{}…\"", joined.chars().take(COMMAND_MAX - 1).collect::<String>()),
+        false => format!("\"{joined}\""),
     }
 }
 
-pub fn table(containers: &[&Found], now_ms: u64) -> String {
+pub fn table(containers: &[&LocalContainer], now_ms: u64) -> String {
     let mut rows = vec![["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS"].map(String::from)];
     rows.extend(containers.iter().map(|one| {
         let created = one.label(CREATED_MS).parse().unwrap_or(now_ms);
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_for_people() {
+    fn formats_list_columns() {
         let check = |ms: u64, expect: &str| assert_eq!(span(ms), expect);
         check(0, "0 seconds");
         check(1_000, "1 second");

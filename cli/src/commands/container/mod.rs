@@ -1,19 +1,20 @@
-//! `skiff container`: containers on this machine alone, with Docker's words. No server, no cluster and no daemon take part.
+//! `skiff container`: Docker-style commands for standalone containers, without a server, cluster or daemon.
 //!
-//! Each container is a pod of the runtime, whose helper keeps it running, writes its log and knows how it ended; every command finds them again from what lies in
-//! the data directory. `skiff logs` and `skiff exec` speak of the cluster's pods, as kubectl does, and so the words for this machine have one of their own before them.
+//! Each container is a runtime pod, whose helper supervises it, writes its log and records its exit. Every command
+//! rediscovers containers from the data directory. The `container` prefix is needed because `skiff logs` and `skiff
+//! exec` refer to cluster pods, as in kubectl.
 
-mod end;
+mod host;
 mod list;
 mod network;
 mod options;
-mod place;
 mod ports;
+mod remove;
 mod run;
 mod streams;
 
 use anyhow::Context as _;
-use place::{CONTAINER, Place};
+use host::{CONTAINER, ContainerHost};
 use skiff_pods::LogRange;
 use skiff_runtime::{ExecSpec, Phase};
 use std::net::IpAddr;
@@ -22,15 +23,15 @@ use std::process::ExitCode;
 
 const DATA_DIR: &str = "/var/lib/skiff/build";
 
-/// Run containers on this machine alone, with Docker's words; no cluster takes part.
+/// Run standalone containers on this machine with Docker-style commands, without a cluster.
 ///
-/// `skiff logs` and `skiff exec` are about pods of the cluster; `skiff container logs` and `skiff container exec` about what `skiff container run` started here.
-/// Images are those of `skiff build`, and what registries have.
+/// `skiff logs` and `skiff exec` apply to cluster pods; `skiff container logs` and `skiff container exec` apply to
+/// containers from `skiff container run`. Images come from `skiff build` or a registry.
 #[derive(clap::Args, Debug)]
 pub struct ContainerArgs {
     #[command(subcommand)]
     verb: Verb,
-    /// Where images and containers are kept: the same place as for `skiff build`
+    /// Directory for images and containers, shared with `skiff build`
     #[arg(long, global = true, default_value = DATA_DIR)]
     data_dir: PathBuf,
 }
@@ -41,63 +42,63 @@ enum Verb {
     /// List containers
     #[command(visible_alias = "ls")]
     Ps(PsArgs),
-    /// Show what a container has said
+    /// Print the logs of a container
     Logs {
-        /// Go on until it ends
+        /// Follow the log until the container exits
         #[arg(short, long)]
         follow: bool,
-        /// Only the last lines
+        /// Number of lines to show from the end of the log
         #[arg(short = 'n', long)]
         tail: Option<usize>,
-        /// With the time of each line
+        /// Show timestamps
         #[arg(short, long)]
         timestamps: bool,
         name: String,
     },
-    /// Run a command in a container that runs
+    /// Run a command in a running container
     Exec {
-        /// Pass stdin on
+        /// Pass stdin to the command
         #[arg(short, long)]
         interactive: bool,
-        /// With a terminal
+        /// Allocate a TTY
         #[arg(short, long)]
         tty: bool,
-        /// NAME=VALUE; NAME alone takes it from the environment
+        /// Set an environment variable, as NAME=VALUE; NAME alone copies the current value
         #[arg(short, long)]
         env: Vec<String>,
-        /// Where it starts
+        /// Working directory in the container
         #[arg(short, long, default_value = "")]
         workdir: String,
         name: String,
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
-    /// Ask containers to end, and end them when they take too long
+    /// Stop containers, killing them after a timeout
     Stop(StopArgs),
-    /// Remove containers with all that they wrote, but for volumes
+    /// Remove containers and their files, except volumes
     Rm(RmArgs),
-    /// Leads ports of this machine to a container, until it ends
+    /// Forward host ports to a container until it exits
     #[command(hide = true)]
     Ports {
         to: IpAddr,
         pid: i32,
-        published: Vec<ports::Published>,
+        published: Vec<ports::PublishedPort>,
     },
 }
 
 #[derive(clap::Args, Debug)]
 pub struct PsArgs {
-    /// Those that have ended, too
+    /// Include stopped containers
     #[arg(short, long)]
     all: bool,
-    /// Nothing but names
+    /// Print only names
     #[arg(short, long)]
     quiet: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct StopArgs {
-    /// How many seconds they have
+    /// Seconds to wait before killing the containers
     #[arg(short, long, default_value_t = 10)]
     time: u64,
     #[arg(required = true)]
@@ -106,58 +107,58 @@ pub struct StopArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct RmArgs {
-    /// Those that run, too
+    /// Remove running containers too
     #[arg(short, long)]
     force: bool,
     #[arg(required = true)]
     names: Vec<String>,
 }
 
-/// The verbs that mean nothing else to Skiff, and so need no `container` before them.
+/// Subcommands that are unambiguous without the `container` prefix.
 #[derive(clap::Subcommand, Debug)]
-pub enum Short {
-    /// Start a container on this machine alone (skiff container run)
-    Run(Box<Placed<options::RunArgs>>),
-    /// List those containers (skiff container ps)
-    Ps(Placed<PsArgs>),
-    /// End such containers (skiff container stop)
-    Stop(Placed<StopArgs>),
-    /// Remove such containers (skiff container rm)
-    Rm(Placed<RmArgs>),
+pub enum ContainerShortcut {
+    /// Run a standalone container on this machine (skiff container run)
+    Run(Box<WithDataDir<options::RunArgs>>),
+    /// List standalone containers (skiff container ps)
+    Ps(WithDataDir<PsArgs>),
+    /// Stop standalone containers (skiff container stop)
+    Stop(WithDataDir<StopArgs>),
+    /// Remove standalone containers (skiff container rm)
+    Rm(WithDataDir<RmArgs>),
 }
 
 #[derive(clap::Args, Debug)]
-pub struct Placed<T: clap::Args> {
+pub struct WithDataDir<T: clap::Args> {
     #[command(flatten)]
     args: T,
-    /// Where images and containers are kept: the same place as for `skiff build`
+    /// Directory for images and containers, shared with `skiff build`
     #[arg(long, default_value = DATA_DIR)]
     data_dir: PathBuf,
 }
 
-impl From<Short> for ContainerArgs {
-    fn from(short: Short) -> ContainerArgs {
+impl From<ContainerShortcut> for ContainerArgs {
+    fn from(short: ContainerShortcut) -> ContainerArgs {
         let (verb, data_dir) = match short {
-            Short::Run(placed) => (Verb::Run(Box::new(placed.args)), placed.data_dir),
-            Short::Ps(placed) => (Verb::Ps(placed.args), placed.data_dir),
-            Short::Stop(placed) => (Verb::Stop(placed.args), placed.data_dir),
-            Short::Rm(placed) => (Verb::Rm(placed.args), placed.data_dir),
+            ContainerShortcut::Run(placed) => (Verb::Run(Box::new(placed.args)), placed.data_dir),
+            ContainerShortcut::Ps(placed) => (Verb::Ps(placed.args), placed.data_dir),
+            ContainerShortcut::Stop(placed) => (Verb::Stop(placed.args), placed.data_dir),
+            ContainerShortcut::Rm(placed) => (Verb::Rm(placed.args), placed.data_dir),
         };
         ContainerArgs { verb, data_dir }
     }
 }
 
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
-    let place = || Place::open(&args.data_dir, &[]);
+    let place = || ContainerHost::open(&args.data_dir, &[]);
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,
         Verb::Ps(PsArgs { all, quiet }) => {
-            let found = end::tidy(&place()?).await?;
-            let shown: Vec<_> = found.iter().filter(|one| all || one.runs()).collect();
+            let found = remove::prune_and_list(&place()?).await?;
+            let shown: Vec<_> = found.iter().filter(|one| all || one.is_running()).collect();
             match quiet {
                 true => shown.iter().for_each(|one| tell!("{}", one.name())),
-                false => tell!("{}", list::table(&shown, place::now_ms())),
+                false => tell!("{}", list::table(&shown, host::now_ms())),
             }
         }
         Verb::Logs { follow, tail, timestamps, name } => {
@@ -168,9 +169,9 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
                 let state = states.borrow();
                 !state.gone && state.containers.iter().any(|c| c.id == CONTAINER && c.phase != Phase::Exited)
             };
-            let mut log = skiff_pods::read_log(place::log(&one.pod), range, lives);
+            let mut log = skiff_pods::read_log(host::log(&one.pod), range, lives);
             while let Some(piece) = log.recv().await {
-                super::kube::say_bytes(&piece.context("reading the container's log")?)?;
+                super::kube::print_bytes(&piece.context("reading the container's log")?)?;
             }
         }
         Verb::Exec { interactive, tty, env, workdir, name, command } => {
@@ -185,14 +186,14 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
         Verb::Stop(StopArgs { time, names }) => {
             let place = place()?;
             for name in &names {
-                end::stop(&place.find(name).await?, time).await?;
+                remove::stop(&place.find(name).await?, time).await?;
                 tell!("{name}");
             }
         }
         Verb::Rm(RmArgs { force, names }) => {
             let place = place()?;
             for name in &names {
-                end::remove(&place, &place.find(name).await?, force).await?;
+                remove::remove(&place, &place.find(name).await?, force).await?;
                 tell!("{name}");
             }
         }

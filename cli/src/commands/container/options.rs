@@ -1,6 +1,6 @@
-//! What `skiff container run` is told, and the container that it means: a function of the options and of what the image says.
+//! Flags of `skiff container run`, and their conversion to a container spec using the image configuration.
 
-use super::ports::Published;
+use super::ports::PublishedPort;
 use anyhow::{Context as _, bail, ensure};
 use skiff_client::registries::RegistryArgs;
 use skiff_runtime::{ContainerSpec, ImageConfig, Mount, Resources, Security};
@@ -9,72 +9,72 @@ use std::path::{Path, PathBuf};
 /// Start a container from an image
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct RunArgs {
-    /// Return when it runs, and say its name
+    /// Run in the background and print the container name
     #[arg(short, long, help_heading = "Container")]
     pub detach: bool,
-    /// Its name [default: one that is free]
+    /// Container name [default: generated]
     #[arg(long, help_heading = "Container")]
     pub name: Option<String>,
-    /// Lead a port of this machine to it, [ADDRESS:]HOST-PORT:PORT
+    /// Publish a container port on the host, as [ADDRESS:]HOST-PORT:PORT
     #[arg(short, long, help_heading = "Network")]
-    pub publish: Vec<Published>,
-    /// NAME=VALUE; NAME alone takes it from the environment
+    pub publish: Vec<PublishedPort>,
+    /// Set an environment variable, as NAME=VALUE; NAME alone copies the current value
     #[arg(short, long, help_heading = "Container")]
     pub env: Vec<String>,
-    /// A file with a NAME=VALUE in each line
+    /// Read environment variables from a file of NAME=VALUE lines
     #[arg(long, help_heading = "Container")]
     pub env_file: Vec<PathBuf>,
-    /// A directory or file of this machine, or the name of a volume: SOURCE:TARGET[:ro]. Volumes stay when the container goes
+    /// Mount a host path or named volume, as SOURCE:TARGET[:ro]; volumes outlive the container
     #[arg(short, long, help_heading = "Container")]
     pub volume: Vec<String>,
-    /// Pass stdin on
+    /// Pass stdin to the container
     #[arg(short, long, help_heading = "Container")]
     pub interactive: bool,
-    /// With a terminal
+    /// Allocate a TTY
     #[arg(short, long, help_heading = "Container")]
     pub tty: bool,
-    /// Remove it when it has ended; with --detach, the next command of `skiff container` does
+    /// Remove the container when it exits; with --detach, the next `skiff container` command removes it
     #[arg(long, help_heading = "Container")]
     pub rm: bool,
-    /// Where the program starts
+    /// Working directory in the container
     #[arg(short, long, help_heading = "Container")]
     pub workdir: Option<String>,
-    /// USER[:GROUP], by name or number
+    /// User to run as: USER[:GROUP], by name or ID
     #[arg(short, long, help_heading = "Container")]
     pub user: Option<String>,
-    /// In place of the image's own
+    /// Override the image's entrypoint
     #[arg(long, help_heading = "Container")]
     pub entrypoint: Option<String>,
-    /// An address of its own behind this machine's (private), this machine's network (host), or none
+    /// Network mode: a private address behind NAT (private), the host's network (host), or none
     #[arg(long, default_value = "private", value_parser = ["private", "host", "none"], help_heading = "Network")]
     pub network: String,
-    /// Most memory: bytes, or with k, m or g behind the number
+    /// Memory limit in bytes, with an optional k, m or g suffix
     #[arg(short, long, help_heading = "Resources and privileges")]
     pub memory: Option<String>,
-    /// Most processors, such as 1.5
+    /// CPU limit in cores, such as 1.5
     #[arg(long, help_heading = "Resources and privileges")]
     pub cpus: Option<f64>,
-    /// The root file system refuses writes
+    /// Mount the root filesystem read-only
     #[arg(long, help_heading = "Resources and privileges")]
     pub read_only: bool,
-    /// Everything is allowed that root may do here
+    /// Give the container full root privileges on the host
     #[arg(long, help_heading = "Resources and privileges")]
     pub privileged: bool,
-    /// A right to add (NET_ADMIN, ..., ALL)
+    /// Add a Linux capability (NET_ADMIN, ..., ALL)
     #[arg(long, help_heading = "Resources and privileges")]
     pub cap_add: Vec<String>,
-    /// A right to take away
+    /// Drop a Linux capability
     #[arg(long, help_heading = "Resources and privileges")]
     pub cap_drop: Vec<String>,
     #[command(flatten)]
     pub registries: RegistryArgs,
     pub image: String,
-    /// The program and its arguments, in place of the image's own
+    /// Command and arguments, overriding the image's
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
 }
 
-/// Reads `NAME=VALUE` each; a name alone has this process's value, if there is one.
+/// Parses `NAME=VALUE` entries. A bare name takes this process's value, if it is set.
 pub fn variables(texts: &[String]) -> anyhow::Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     for text in texts {
@@ -93,7 +93,7 @@ fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     Ok(lines.map(str::to_owned).collect())
 }
 
-/// `512m` in bytes.
+/// Parses a size such as `512m` into bytes.
 fn bytes(text: &str) -> anyhow::Result<u64> {
     let lower = text.to_ascii_lowercase();
     let number = lower.trim_end_matches('b');
@@ -103,20 +103,21 @@ fn bytes(text: &str) -> anyhow::Result<u64> {
         "k" => 10,
         "m" => 20,
         "g" => 30,
-        _ => bail!("--memory {text}: write a number with k, m or g behind it"),
+        _ => bail!("--memory {text}: write a number with a k, m or g suffix"),
     };
-    let count: u64 = digits.parse().with_context(|| format!("--memory {text} begins with no number"))?;
-    count.checked_mul(1 << shift).with_context(|| format!("--memory {text} is too much"))
+    let count: u64 = digits.parse().with_context(|| format!("--memory {text} does not start with a number"))?;
+    count.checked_mul(1 << shift).with_context(|| format!("--memory {text} is too large"))
 }
 
-/// `SOURCE:TARGET[:ro]`. What has no slash is a volume below `volumes`.
+/// Parses `SOURCE:TARGET[:ro]`. A source without a slash is a named volume under `volumes`.
 fn mount(text: &str, volumes: &Path) -> anyhow::Result<Mount> {
     let mut parts = text.split(':');
     let (source, target, how) = (parts.next().unwrap_or_default(), parts.next(), parts.next().unwrap_or_default());
     let target = target.filter(|target| target.starts_with('/'));
-    let target = target.with_context(|| format!("-v {text}: write SOURCE:TARGET, where TARGET begins with /"))?;
+    let target =
+        target.with_context(|| format!("-v {text}: expected SOURCE:TARGET, where TARGET is an absolute path"))?;
     ensure!(!source.is_empty() && parts.next().is_none(), "-v {text}: write SOURCE:TARGET or SOURCE:TARGET:ro");
-    ensure!(matches!(how, "" | "ro" | "rw" | "z" | "Z"), "-v {text}: ro and rw are all that can be said of a volume");
+    ensure!(matches!(how, "" | "ro" | "rw" | "z" | "Z"), "-v {text}: only the options ro and rw are supported");
     let is_path = source.contains('/') || source.starts_with('.');
     let source = if is_path { std::path::absolute(source)? } else { volumes.join(source) };
     Ok(Mount { source, target: target.into(), read_only: how == "ro", ..Mount::default() })
@@ -129,7 +130,7 @@ fn signal(name: &str) -> i32 {
 }
 
 impl RunArgs {
-    /// The container that is meant, of an image that says this of itself. `volumes`: where those with a name are.
+    /// Builds the container spec from the flags and image configuration. `volumes` is the directory of named volumes.
     pub fn container(&self, image: &ImageConfig, volumes: &Path) -> anyhow::Result<ContainerSpec> {
         let program = match &self.entrypoint {
             Some(own) => vec![own.clone()],
@@ -137,7 +138,7 @@ impl RunArgs {
         };
         let is_own = !self.command.is_empty() || self.entrypoint.is_some();
         let args = [program, if is_own { self.command.clone() } else { image.cmd.clone() }].concat();
-        ensure!(!args.is_empty(), "the image {} says no program to run: add one behind its name", self.image);
+        ensure!(!args.is_empty(), "the image {} specifies no command: add one after its name", self.image);
         let mut env = image.env_pairs();
         let from_files = self.env_file.iter().map(|file| variables(&lines_of(file)?));
         for (name, value) in
@@ -184,13 +185,13 @@ mod tests {
     use clap::Parser as _;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         run: RunArgs,
     }
 
     fn container(line: &str) -> anyhow::Result<ContainerSpec> {
-        let words = std::iter::once("run").chain(line.split_whitespace());
+        let args = std::iter::once("run").chain(line.split_whitespace());
         let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
         let image = ImageConfig {
             entrypoint: texts(&["/entry"]),
@@ -200,11 +201,11 @@ mod tests {
             stop_signal: "SIGQUIT".into(),
             ..ImageConfig::default()
         };
-        Line::try_parse_from(words)?.run.container(&image, Path::new("/volumes"))
+        TestCli::try_parse_from(args)?.run.container(&image, Path::new("/volumes"))
     }
 
     #[test]
-    fn what_runs() {
+    fn resolves_entrypoint_and_command() {
         let check = |line: &str, expect: &str| assert_eq!(container(line).unwrap().args.join(" "), expect, "{line}");
         check("web", "/entry serve");
         check("web -x --rm", "/entry -x --rm");
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn how_it_runs() {
+    fn applies_run_flags() {
         let spec = container("-e A=1 -e B=a=b -v /data:/d:ro -v kept:/k -m 512m --cpus 1.5 -u 33 -it web").unwrap();
         let env: Vec<_> = spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(env, ["PATH=/bin", "A=1", "B=a=b"]);

@@ -1,6 +1,6 @@
-//! Between this terminal and a program in a container.
+//! Connects the local terminal to the standard streams of a container process.
 
-use crate::commands::kube::{Raw, window};
+use crate::commands::kube::{RawMode, window};
 use anyhow::Context as _;
 use skiff_runtime::{ExecIo, Terminal};
 use std::io::{Read as _, Write as _};
@@ -9,16 +9,16 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
-/// A program's exit code as ours.
+/// Converts a program's exit code to this process's.
 pub fn code(code: i32) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
-/// Passes everything on until the program's output has ended.
+/// Copies the streams until the program's output closes.
 pub async fn join(mut io: ExecIo, interactive: bool, tty: bool) -> anyhow::Result<()> {
-    let _raw = if interactive && tty { Raw::enter()? } else { None };
+    let _raw = if interactive && tty { RawMode::enter()? } else { None };
     if let Some(terminal) = io.terminal.take() {
         tokio::spawn(follow_window(terminal));
     }
@@ -27,7 +27,7 @@ pub async fn join(mut io: ExecIo, interactive: bool, tty: bool) -> anyhow::Resul
     }
     let to_errors = |piece: &[u8]| std::io::stderr().lock().write_all(piece);
     let (out, errors) = tokio::join!(copy(io.stdout, to_output), copy(io.stderr, to_errors));
-    out.and(errors).context("passing the container's output on")
+    out.and(errors).context("copying the container's output")
 }
 
 fn to_output(piece: &[u8]) -> std::io::Result<()> {
@@ -41,7 +41,7 @@ async fn copy(
     write: impl Fn(&[u8]) -> std::io::Result<()>,
 ) -> std::io::Result<()> {
     let Some(mut from) = from else { return Ok(()) };
-    let mut buffer = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match from.read(&mut buffer).await? {
             0 => return Ok(()),
@@ -50,12 +50,13 @@ async fn copy(
     }
 }
 
-/// Stdin is read on a thread of its own: a read cannot be called off, and must not hold up the end. When it ends, the program's ends.
+/// Copies stdin to the program until EOF. It reads on a separate thread, because a read cannot be cancelled and must
+/// not delay exit.
 pub async fn feed(mut to: impl AsyncWrite + Unpin) {
     let (send, mut typed) = mpsc::channel::<Vec<u8>>(8);
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
-        let mut buffer = vec![0; PIECE_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count) = stdin.read(&mut buffer)
             && count > 0
             && send.blocking_send(buffer[..count].to_vec()).is_ok()
@@ -68,7 +69,7 @@ pub async fn feed(mut to: impl AsyncWrite + Unpin) {
     }
 }
 
-/// Tells the window's size now and whenever it changes.
+/// Sends the window size now and whenever it changes.
 pub async fn follow_window(terminal: Terminal) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     loop {

@@ -1,75 +1,75 @@
-//! What was measured, and what had to hold.
+//! The demo's report: measurements, checks and the final table.
 
 use std::time::Duration;
 
-/// Says what happens now.
+/// Prints a step heading.
 pub fn step(text: &str) {
     tell!("\n==> {text}");
 }
 
-struct Line {
+struct Row {
     what: String,
     measured: String,
     wanted: String,
-    held: bool,
+    passed: bool,
 }
 
-/// The lines of the table at the end.
+/// The rows of the final table.
 #[derive(Default)]
-pub struct Report {
-    lines: Vec<Line>,
+pub struct DemoReport {
+    lines: Vec<Row>,
 }
 
-impl Report {
-    fn add(&mut self, what: &str, measured: String, wanted: String, held: bool) {
+impl DemoReport {
+    fn add(&mut self, what: &str, measured: String, wanted: String, passed: bool) {
         tell!(
             "    {} {what}: {measured}{}",
-            if held { "ok  " } else { "FAIL" },
-            if held { String::new() } else { format!(" (wanted: {wanted})") }
+            if passed { "ok  " } else { "FAIL" },
+            if passed { String::new() } else { format!(" (wanted: {wanted})") }
         );
-        self.lines.push(Line { what: what.to_owned(), measured, wanted, held });
+        self.lines.push(Row { what: what.to_owned(), measured, wanted, passed });
     }
 
-    /// A time, with what it may be at most.
+    /// Records a duration with an optional upper limit.
     pub fn time(&mut self, what: &str, took: Duration, most: Option<Duration>) {
         let seconds = |d: Duration| format!("{:.2} s", d.as_secs_f64());
         let wanted = most.map_or(String::new(), |m| format!("at most {}", seconds(m)));
         self.add(what, seconds(took), wanted, most.is_none_or(|m| took <= m));
     }
 
-    /// A count that has to be exactly so.
+    /// Records a count that must equal `wanted`.
     pub fn exactly(&mut self, what: &str, measured: u64, wanted: u64) {
         self.add(what, measured.to_string(), wanted.to_string(), measured == wanted);
     }
 
-    /// A count for information.
+    /// Records a count without a check.
     pub fn count(&mut self, what: &str, measured: u64) {
         self.add(what, measured.to_string(), String::new(), true);
     }
 
-    pub fn check(&mut self, what: &str, held: bool, measured: impl Into<String>) {
-        self.add(what, measured.into(), "yes".into(), held);
+    pub fn check(&mut self, what: &str, passed: bool, measured: impl Into<String>) {
+        self.add(what, measured.into(), "yes".into(), passed);
     }
 
-    /// The demo could not go on.
-    pub fn broken(&mut self, why: &str) {
-        self.add("the demo went on to the end", why.to_owned(), "yes".into(), false);
+    /// Records an error that aborted the demo.
+    pub fn aborted(&mut self, reason: &str) {
+        self.add("the demo ran to completion", reason.to_owned(), "yes".into(), false);
     }
 
     pub fn failed(&self) -> bool {
-        self.lines.iter().any(|l| !l.held)
+        self.lines.iter().any(|l| !l.passed)
     }
 
     pub fn print(&self) {
         let width = self.lines.iter().map(|l| l.what.chars().count()).max().unwrap_or(0);
         tell!("\n{:<width$}  {:<24} WANTED", "MEASURED", "");
         for line in &self.lines {
-            let mark = if line.held { "" } else { "   <-- FAILED" };
+            let mark = if line.passed { "" } else { "   <-- FAILED" };
             tell!("{:<width$}  {:<24} {}{mark}", line.what, line.measured, line.wanted);
         }
-        let failed = self.lines.iter().filter(|l| !l.held).count();
+        let failed = self.lines.iter().filter(|l| !l.passed).count();
         match failed {
-            0 => tell!("\nall {} checks held", self.lines.len()),
+            0 => tell!("\nall {} checks passed", self.lines.len()),
             n => tell!("\n{n} of {} checks failed", self.lines.len()),
         }
     }

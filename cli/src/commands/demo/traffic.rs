@@ -1,20 +1,21 @@
-//! What the two client pods saw: their logs, a line for each tenth of a second.
+//! Request statistics for `skiff demo`, parsed from the logs of its two load generator pods, which write a line every
+//! 100 ms.
 
-use super::world::World;
+use super::client::DemoClient;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 pub const CLIENTS: [&str; 2] = ["client-1", "client-2"];
 
-/// Requests of a span of time: those that ended well in it, and those that were begun in it and failed.
+/// Requests in a time window: successes that finished in it, and failures that started in it.
 #[derive(Debug, Default, Clone)]
 pub struct Traffic {
     pub ok: u64,
     pub failed: u64,
-    /// When the first and the last request that failed were begun, milliseconds after the span's begin.
+    /// Start times of the first and last failed request, in milliseconds from the window's start.
     pub failed_ms: Option<(u64, u64)>,
     pub slowest_ms: u64,
-    /// By `node/version` of who answered.
+    /// Responses by the backend's `node/version`.
     pub by: BTreeMap<String, u64>,
     pub errors: BTreeMap<String, u64>,
 }
@@ -29,13 +30,13 @@ impl Traffic {
     pub fn describe_errors(&self) -> String {
         let errors = self.errors.iter().map(|(e, n)| format!("{n} x {e}")).collect::<Vec<_>>().join(", ");
         let (first, last) = self.failed_ms.unwrap_or_default();
-        format!("{errors}; begun {first} to {last} ms after this began")
+        format!("{errors}; started {first} to {last} ms into the window")
     }
 }
 
-/// What came of the requests between two times (milliseconds since 1970). A failure counts for the moment in which its request was begun: a
-/// time-out that began before something was mended says nothing about the time after.
-pub async fn between(world: &World<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
+/// Sums the requests between two Unix times in milliseconds. A failure counts at its start time, so a timeout that
+/// started before a recovery is not attributed to the time after it.
+pub async fn between(world: &DemoClient<'_>, from_ms: u64, to_ms: u64) -> anyhow::Result<Traffic> {
     let mut sum = Traffic::default();
     for client in CLIENTS {
         for line in world.log(client).await?.lines() {

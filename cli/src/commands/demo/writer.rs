@@ -1,6 +1,6 @@
-//! A client that writes as fast as it is answered, and remembers what was acknowledged: the witness for "no acknowledged write is lost".
+//! Background API writer for `skiff demo`, which records acknowledged writes to verify that none is lost.
 
-use crate::commands::cluster::Cluster;
+use crate::commands::cluster::LocalCluster;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,22 +8,23 @@ use std::time::{Duration, Instant};
 
 /// A write that the API acknowledged.
 #[derive(Clone)]
-pub struct Write {
+pub struct AckedWrite {
     pub name: String,
     pub begun: Instant,
     pub acknowledged: Instant,
 }
 
-/// Writes objects as fast as they are acknowledged, and keeps count.
+/// Writes objects back to back and records the acknowledged ones.
 pub struct Writer {
     stop: Arc<AtomicBool>,
-    acknowledged: Arc<Mutex<Vec<Write>>>,
+    acknowledged: Arc<Mutex<Vec<AckedWrite>>>,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Writer {
-    /// Writes ConfigMaps `PREFIX-0`, `PREFIX-1`, ... labelled `writer=PREFIX` into the default namespace, through whichever server answers.
-    pub fn start(cluster: &Cluster, prefix: &str) -> Writer {
+    /// Writes ConfigMaps `PREFIX-0`, `PREFIX-1`, ... labelled `writer=PREFIX` to the default namespace, through any
+    /// available server.
+    pub fn start(cluster: &LocalCluster, prefix: &str) -> Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged: Arc<Mutex<Vec<_>>> = Arc::default();
         let (api, stopped, list, prefix) = (cluster.api.clone(), stop.clone(), acknowledged.clone(), prefix.to_owned());
@@ -39,7 +40,7 @@ impl Writer {
                 });
                 let write = api.post("/api/v1/namespaces/default/configmaps", &object);
                 match tokio::time::timeout(Duration::from_secs(5), write).await {
-                    Ok(Ok(_)) => list.lock().unwrap_or_else(|e| e.into_inner()).push(Write {
+                    Ok(Ok(_)) => list.lock().unwrap_or_else(|e| e.into_inner()).push(AckedWrite {
                         name,
                         begun,
                         acknowledged: Instant::now(),
@@ -51,11 +52,12 @@ impl Writer {
         Writer { stop, acknowledged, task }
     }
 
-    pub fn acknowledged(&self) -> Vec<Write> {
+    pub fn acknowledged(&self) -> Vec<AckedWrite> {
         self.acknowledged.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// When the first write that was begun after `moment` was acknowledged: one that was begun before may have been decided before.
+    /// Returns when the first write started after `moment` was acknowledged. Earlier writes may have committed before
+    /// `moment`.
     pub async fn next_after(&self, moment: Instant, most: Duration) -> anyhow::Result<Instant> {
         loop {
             if let Some(write) = self.acknowledged().iter().find(|w| w.begun > moment) {
@@ -66,8 +68,8 @@ impl Writer {
         }
     }
 
-    /// Stops, and gives all that was acknowledged.
-    pub async fn finish(self) -> anyhow::Result<Vec<Write>> {
+    /// Stops writing and returns all acknowledged writes.
+    pub async fn finish(self) -> anyhow::Result<Vec<AckedWrite>> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?;
         Ok(self.acknowledged.lock().unwrap_or_else(|e| e.into_inner()).clone())

@@ -1,47 +1,47 @@
-//! `skiff apply`: files of objects become the cluster's, by server-side apply under the name `skiff`.
+//! `skiff apply`: server-side apply of manifests, with the field manager `skiff`.
 //!
-//! Three passes, so that a mistake leaves nothing half done: every file is read, every kind is looked up, and (for more than one
-//! object) the server tries each without keeping it. Only then is anything written, in the order of the files.
+//! Three passes prevent a partial apply: all files are read, all kinds are resolved, and (for several objects) each is
+//! validated with a server dry run. Only then are the objects written, in file order.
 
 use super::discovery::{Discovery, Resource};
 use super::documents::{self, Document};
 use super::is_missing;
-use super::locate::complaints;
-use super::output::say;
-use super::target::{Cluster, flag, query};
+use super::locate::field_errors;
+use super::output::print_text;
+use super::target::{ClusterArgs, flag, query};
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::Value;
 use skiff_client::{Api, ApiError};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Create or change objects from files
+/// Create or update objects from files
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// A file, a folder, or - for stdin; may be repeated
+    /// File, directory, or - for stdin; may be repeated
     #[arg(short, long = "filename", required = true)]
     filename: Vec<PathBuf>,
-    /// Folders with what is below them
+    /// Process directories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Refuse to change fields that somebody else set, unless --force-conflicts is given
+    /// Fail on conflicts with other field managers, unless --force-conflicts is set
     #[arg(long)]
     server_side: bool,
-    /// With --server-side: take over fields that somebody else set
+    /// With --server-side, take ownership of conflicting fields
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
-    /// Who the fields belong to
+    /// Name of the field manager
     #[arg(long, default_value = "skiff")]
     field_manager: String,
-    /// "server": say what would happen, and keep nothing
+    /// With "server", submit the request without persisting it
     #[arg(long, default_value = "none", value_parser = ["none", "server"])]
     dry_run: String,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
-/// A document that is ready to be sent.
-struct Ready<'d> {
+/// A document with its resolved resource, namespace and name.
+struct ResolvedDocument<'d> {
     document: &'d Document,
     resource: &'d Resource,
     namespace: String,
@@ -53,42 +53,42 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
     let ready = prepare(&documents, &discovery, &api, options.cluster.namespace.as_deref())?;
-    let keep_nothing = options.dry_run == "server";
-    if ready.len() > 1 || keep_nothing {
-        rehearse(&api, &options, &ready).await?;
+    let is_dry_run = options.dry_run == "server";
+    if ready.len() > 1 || is_dry_run {
+        dry_run_all(&api, &options, &ready).await?;
     }
-    let suffix = if keep_nothing { " (server dry run)" } else { "" };
+    let suffix = if is_dry_run { " (server dry run)" } else { "" };
     for one in &ready {
-        let outcome = if keep_nothing { "serverside-applied" } else { write(&api, &options, one).await? };
-        say(&format!("{}/{} {outcome}{suffix}\n", one.resource.qualified(), one.name))?;
+        let outcome = if is_dry_run { "serverside-applied" } else { write(&api, &options, one).await? };
+        print_text(&format!("{}/{} {outcome}{suffix}\n", one.resource.qualified(), one.name))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Looks up each document's kind, name and namespace; all that is wrong is told at once.
+/// Resolves each document's kind, name and namespace, reporting all errors together.
 fn prepare<'d>(
     documents: &'d [Document],
     discovery: &'d Discovery,
     api: &Api,
-    asked: Option<&str>,
-) -> anyhow::Result<Vec<Ready<'d>>> {
-    let (mut ready, mut wrong) = (Vec::new(), Vec::new());
+    requested: Option<&str>,
+) -> anyhow::Result<Vec<ResolvedDocument<'d>>> {
+    let (mut ready, mut errors) = (Vec::new(), Vec::new());
     for document in documents {
-        match prepare_one(document, discovery, &api.namespace, asked) {
+        match prepare_one(document, discovery, &api.namespace, requested) {
             Ok(one) => ready.push(one),
-            Err((field, error)) => wrong.push(format!("{}: {error:#}", document.place(field))),
+            Err((field, error)) => errors.push(format!("{}: {error:#}", document.location(field))),
         }
     }
-    if wrong.is_empty() { Ok(ready) } else { bail!("{}", wrong.join("\n")) }
+    if errors.is_empty() { Ok(ready) } else { bail!("{}", errors.join("\n")) }
 }
 
-/// The failure comes with the field that it is about.
+/// An error includes the field that it concerns.
 fn prepare_one<'d>(
     document: &'d Document,
     discovery: &'d Discovery,
     default: &str,
-    asked: Option<&str>,
-) -> Result<Ready<'d>, (&'static str, anyhow::Error)> {
+    requested: Option<&str>,
+) -> Result<ResolvedDocument<'d>, (&'static str, anyhow::Error)> {
     let object = &document.value;
     let resource = discovery.of_object(object).map_err(|e| ("kind", e))?;
     let name = match &object["metadata"]["name"] {
@@ -96,37 +96,38 @@ fn prepare_one<'d>(
         Value::Null | Value::String(_) => {
             return Err(("metadata", anyhow!("metadata.name is not set; apply needs a name")));
         }
-        // YAML 1.1, which Kubernetes reads, takes y, yes, no, on and off for booleans.
-        other => return Err(("metadata.name", anyhow!("metadata.name is {other}, not a text; put it in quotes"))),
+        // YAML 1.1, which Kubernetes uses, parses y, yes, no, on and off as booleans.
+        other => return Err(("metadata.name", anyhow!("metadata.name is {other}, not a string; put it in quotes"))),
     };
     let own = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
-    if let (Some(own), Some(asked)) = (own, asked)
-        && own != asked
+    if let (Some(own), Some(requested)) = (own, requested)
+        && own != requested
         && resource.namespaced
     {
-        let error = anyhow!("metadata.namespace is {own:?}, but --namespace says {asked:?}; leave one of them out");
+        let error = anyhow!("metadata.namespace is {own:?}, but --namespace is {requested:?}; omit one of them");
         return Err(("metadata.namespace", error));
     }
-    Ok(Ready { document, resource, namespace: own.unwrap_or(default).to_owned(), name })
+    Ok(ResolvedDocument { document, resource, namespace: own.unwrap_or(default).to_owned(), name })
 }
 
-/// Lets the server check everything without keeping it. What lives in a namespace of this same batch cannot be tried before it is there.
-async fn rehearse(api: &Api, options: &Options, ready: &[Ready<'_>]) -> anyhow::Result<()> {
-    let made: Vec<&str> = ready.iter().filter(|r| r.resource.kind == "Namespace").map(|r| r.name.as_str()).collect();
-    let mut wrong = Vec::new();
+/// Validates all objects with a server dry run, except those in a namespace that this batch creates.
+async fn dry_run_all(api: &Api, options: &Options, ready: &[ResolvedDocument<'_>]) -> anyhow::Result<()> {
+    let new_namespaces: Vec<&str> =
+        ready.iter().filter(|r| r.resource.kind == "Namespace").map(|r| r.name.as_str()).collect();
+    let mut errors = Vec::new();
     for one in ready {
-        if one.resource.namespaced && made.contains(&one.namespace.as_str()) {
+        if one.resource.namespaced && new_namespaces.contains(&one.namespace.as_str()) {
             continue;
         }
         if let Err(error) = patch(api, options, one, "All").await {
-            wrong.push(format!("{error:#}"));
+            errors.push(format!("{error:#}"));
         }
     }
-    if wrong.is_empty() { Ok(()) } else { bail!("{}\nnothing was changed", wrong.join("\n")) }
+    if errors.is_empty() { Ok(()) } else { bail!("{}\nnothing was changed", errors.join("\n")) }
 }
 
-async fn patch(api: &Api, options: &Options, one: &Ready<'_>, dry_run: &str) -> anyhow::Result<Value> {
-    // Without --server-side, as with kubectl, the file wins over whoever scaled or edited the object meanwhile.
+async fn patch(api: &Api, options: &Options, one: &ResolvedDocument<'_>, dry_run: &str) -> anyhow::Result<Value> {
+    // Without --server-side, the file overrides concurrent scaling and edits, as with kubectl.
     let force = options.force_conflicts || !options.server_side;
     let pairs = [
         ("fieldManager", options.field_manager.as_str()),
@@ -135,21 +136,21 @@ async fn patch(api: &Api, options: &Options, one: &Ready<'_>, dry_run: &str) -> 
         ("dryRun", dry_run),
     ];
     let path = format!("{}{}", one.resource.path(Some(&one.namespace), &one.name), query(&pairs));
-    let answer = api.patch(&path, "application/apply-patch+yaml", &one.document.value).await;
-    answer.map_err(|error| match error.downcast_ref::<ApiError>() {
-        Some(refusal) => {
+    let response = api.patch(&path, "application/apply-patch+yaml", &one.document.value).await;
+    response.map_err(|error| match error.downcast_ref::<ApiError>() {
+        Some(api_error) => {
             let name = format!("{}/{}", one.resource.qualified(), one.name);
-            let lines = complaints(&refusal.status)
+            let lines = field_errors(&api_error.status)
                 .into_iter()
-                .map(|(field, words)| format!("{}: {name}: {words}", one.document.place(&field)));
+                .map(|(field, message)| format!("{}: {name}: {message}", one.document.location(&field)));
             anyhow!("{}", lines.collect::<Vec<_>>().join("\n"))
         }
         None => error,
     })
 }
 
-/// Writes one object; says what that did.
-async fn write(api: &Api, options: &Options, one: &Ready<'_>) -> anyhow::Result<&'static str> {
+/// Applies one object and returns the outcome.
+async fn write(api: &Api, options: &Options, one: &ResolvedDocument<'_>) -> anyhow::Result<&'static str> {
     let before = match api.get(&one.resource.path(Some(&one.namespace), &one.name)).await {
         Ok(object) => Some(object),
         Err(error) if is_missing(&error) => None,
@@ -164,7 +165,8 @@ async fn write(api: &Api, options: &Options, one: &Ready<'_>) -> anyhow::Result<
     })
 }
 
-/// What of an object applying `document` can change. Its version does not tell: controllers write status and annotations between any two looks.
+/// Extracts the parts of an object that applying `document` can change. Comparing resourceVersion would not work,
+/// because controllers write status and annotations concurrently.
 fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
     let (has, wanted) = (&object["metadata"], &document["metadata"]);
     let content = object.as_object().into_iter().flatten();
@@ -173,7 +175,7 @@ fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
         Some(map) => map.keys().map(|name| &has[key][name]).collect(),
         None => vec![&has[key]],
     });
-    // What the document names no more shows in what its manager owns.
+    // Fields removed from the document show up in the manager's managedFields.
     let owned = has["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
     content.map(|(_, value)| value).chain(named).chain(owned).cloned().collect()
 }
@@ -184,7 +186,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_controllers_write_meanwhile_is_no_change() {
+    fn ignores_concurrent_controller_writes() {
         let document = json!({"metadata": {"annotations": {"own": "1"}}, "spec": {}});
         let owners = json!([{"manager": "skiff", "fieldsV1": {}}, {"manager": "other", "fieldsV1": {}}]);
         let metadata =

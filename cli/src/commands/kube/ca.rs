@@ -1,16 +1,16 @@
-//! `skiff ca`: the cluster's authority, and the exchange of it for a new one.
+//! `skiff ca`: rotation of the cluster CA.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use anyhow::{bail, ensure};
-use skiff_identity::{each, issuer_hash};
+use skiff_identity::{issuer_hash, split_certificates};
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The cluster's authority, which signs every certificate
+/// Manage the cluster CA
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -19,30 +19,30 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Put a new authority in the place of the old one, in three steps: without a flag, the new one is made and trusted beside the old one
+    /// Rotate the CA in three steps; without a flag, create a new CA and trust it alongside the old one
     Rotate {
-        /// Second step: every server and node gets a certificate of the new one
+        /// Second step: issue certificates from the new CA to every server and node
         #[arg(long)]
         issue: bool,
-        /// Last step: the old one is trusted no longer
+        /// Last step: stop trusting the old CA
         #[arg(long, conflicts_with = "issue")]
         finish: bool,
-        /// How long to wait until every server and node has taken the step up, seconds; the step goes on without this command
+        /// Seconds to wait for all servers and nodes to complete the step, which continues after a timeout
         #[arg(long, default_value_t = 120)]
         timeout: u64,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Say where an exchange stands
+    /// Show the status of a CA rotation
     Status {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
-        Verb::Status { cluster } => say(&describe(&cluster.api()?.rotation("").await?))?,
+        Verb::Status { cluster } => print_text(&describe(&cluster.api()?.rotation("").await?))?,
         Verb::Rotate { issue, finish, timeout, cluster } => {
             let step = if issue {
                 "issue"
@@ -57,65 +57,64 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn rotate(step: &str, timeout: Duration, cluster: &Cluster) -> anyhow::Result<()> {
+async fn rotate(step: &str, timeout: Duration, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let api = cluster.api()?;
-    let there = api.rotation("").await?;
-    // What would leave whoever asks outside.
+    let current = api.rotation("").await?;
+    // Reject a step that would lock the caller out.
     if step != "trust" {
-        let trusted = each(&api.ca);
+        let trusted = split_certificates(&api.ca);
         ensure!(
-            each(&there.bundle).iter().all(|authority| trusted.contains(authority)),
-            "the kubeconfig in use does not trust both authorities yet, and would be shut out: take admin.kubeconfig from a server anew"
+            split_certificates(&current.bundle).iter().all(|authority| trusted.contains(authority)),
+            "the current kubeconfig does not trust both CAs yet and would be locked out: copy admin.kubeconfig from a server again"
         );
     }
-    if step == "finish" && there.step == "issue" {
-        let (issuer, new) = (api.certificate().and_then(issuer_hash), each(&there.bundle));
+    if step == "finish" && current.step == "issue" {
+        let (issuer, new) = (api.certificate().and_then(issuer_hash), split_certificates(&current.bundle));
         let new = new.first().and_then(|pem| skiff_identity::hash(pem).ok());
         ensure!(
             issuer.is_none() || issuer == new,
-            "the certificate in the kubeconfig in use is of the old authority, and would be shut out: take admin.kubeconfig from a server anew"
+            "the current kubeconfig's certificate is from the old CA and would be locked out: copy admin.kubeconfig from a server again"
         );
     }
     let mut now = api.rotation(step).await?;
     let begun = Instant::now();
-    let mut told = Vec::new();
+    let mut printed = Vec::new();
     while !now.waiting.is_empty() {
-        if told != now.waiting {
-            say(&format!("waiting for {}\n", now.waiting.join(", ")))?;
-            told.clone_from(&now.waiting);
+        if printed != now.waiting {
+            print_text(&format!("waiting for {}\n", now.waiting.join(", ")))?;
+            printed.clone_from(&now.waiting);
         }
         if begun.elapsed() > timeout {
             bail!(
-                "the step {step:?} was begun, but after {} s it is still waited for {}. Everything goes on working meanwhile; give the same command again",
+                "the step {step:?} has started, but after {} s it is still waiting for {}. The cluster keeps working meanwhile; run the same command again",
                 timeout.as_secs(),
                 now.waiting.join(", ")
             );
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         now = match api.rotation("").await {
             Ok(now) => now,
-            // Servers are reached anew at this step.
+            // Connections to the servers are re-established during this step.
             Err(e) if begun.elapsed() > timeout => return Err(e),
             Err(_) => continue,
         };
     }
-    say(&describe(&now))
+    print_text(&describe(&now))
 }
 
 fn describe(now: &pb::Rotation) -> String {
     let next = match now.step.as_str() {
         _ if !now.waiting.is_empty() => format!("waiting for {}\n", now.waiting.join(", ")),
-        "trust" => "next: replace kubeconfigs that were handed out (server/admin.kubeconfig is made anew), and restart pods that read their ca.crt only when they start; \
-                    then skiff ca rotate --issue\n"
+        "trust" => "next: replace distributed kubeconfigs (server/admin.kubeconfig is regenerated), and restart pods that read their ca.crt only at startup; then skiff ca rotate --issue\n"
             .to_owned(),
-        "issue" => "next: replace kubeconfigs with certificates of the old one; then skiff ca rotate --finish\n".to_owned(),
+        "issue" => "next: replace kubeconfigs that have certificates from the old CA; then skiff ca rotate --finish\n".to_owned(),
         _ => String::new(),
     };
     let (old, new) = (&now.old, &now.new);
     match now.step.as_str() {
-        "" => "no exchange of the authority was begun\n".to_owned(),
-        "trust" => format!("{new} is trusted beside {old}, which issues\n{next}"),
-        "issue" => format!("{new} issues, and {old} is trusted still\n{next}"),
-        _ => format!("{new} has taken the place of {old}, which is trusted no longer\n{next}"),
+        "" => "no CA rotation was started\n".to_owned(),
+        "trust" => format!("{new} is trusted alongside {old}, which still issues certificates\n{next}"),
+        "issue" => format!("{new} issues certificates, and {old} is still trusted\n{next}"),
+        _ => format!("{new} has replaced {old}, which is no longer trusted\n{next}"),
     }
 }

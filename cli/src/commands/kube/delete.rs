@@ -1,10 +1,10 @@
-//! `skiff delete`: objects by name, label or file; returns when they are gone, unless told otherwise.
+//! `skiff delete`: deletes objects by name, label or file, and by default waits until they are gone.
 
 use super::discovery::{Discovery, Resource};
-use super::get::Lines;
-use super::names::meant;
-use super::output::say;
-use super::target::{Cluster, query};
+use super::get::LineReader;
+use super::names::resolve;
+use super::output::print_text;
+use super::target::{ClusterArgs, query};
 use super::{documents, is_missing};
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
@@ -18,45 +18,45 @@ use std::time::Duration;
 pub struct Options {
     /// TYPE NAME..., TYPE/NAME..., or TYPE with -l or --all
     resources: Vec<String>,
-    /// The objects of a file, a folder, or - for stdin
+    /// Delete the objects in a file, a directory, or - for stdin
     #[arg(short, long, conflicts_with = "resources")]
     filename: Vec<PathBuf>,
-    /// Folders with what is below them
+    /// Process directories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// The objects with these labels
+    /// Label selector to filter on
     #[arg(short = 'l', long, default_value = "")]
     selector: String,
-    /// All objects of the type in the namespace
+    /// Delete all objects of the type in the namespace
     #[arg(long)]
     all: bool,
-    /// Seconds that pods get to end [default: the pod's own]
+    /// Seconds that pods get to terminate gracefully [default: as in the pod spec]
     #[arg(long)]
     grace_period: Option<u32>,
-    /// Remove pods from the API at once, with --grace-period=0
+    /// Remove pods from the API immediately, with --grace-period=0
     #[arg(long)]
     force: bool,
     /// The same as --grace-period=1
     #[arg(long)]
     now: bool,
-    /// What becomes of what the object owns
+    /// Cascading deletion policy for dependents
     #[arg(long, default_value = "background", value_parser = ["background", "foreground", "orphan"])]
     cascade: String,
-    /// Return when the objects are gone
+    /// Wait until the objects are gone
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     wait: bool,
-    /// Seconds to wait at most [default: as long as it takes]
+    /// Maximum seconds to wait [default: no limit]
     #[arg(long)]
     timeout: Option<u64>,
-    /// A name that is not there is no error
+    /// Treat a missing object as success
     #[arg(long)]
     ignore_not_found: bool,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 /// An object to delete.
-struct Doomed<'d> {
+struct DeleteTarget<'d> {
     resource: &'d Resource,
     namespace: String,
     name: String,
@@ -72,35 +72,35 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     };
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
-    let mut doomed = Vec::new();
+    let mut targets = Vec::new();
     for document in &files {
-        let resource = discovery.of_object(&document.value).with_context(|| document.place("kind"))?;
+        let resource = discovery.of_object(&document.value).with_context(|| document.location("kind"))?;
         let text = |field: &str| document.value["metadata"][field].as_str().unwrap_or_default().to_owned();
         let namespace = Some(text("namespace")).filter(|n| !n.is_empty()).unwrap_or_else(|| api.namespace.clone());
-        doomed.push(Doomed { resource, namespace, name: text("name") });
+        targets.push(DeleteTarget { resource, namespace, name: text("name") });
     }
     if files.is_empty() {
-        for (resource, name) in meant(&discovery, &options.resources)? {
+        for (resource, name) in resolve(&discovery, &options.resources)? {
             match name {
-                Some(name) => doomed.push(Doomed { resource, namespace: api.namespace.clone(), name }),
-                None => doomed.extend(selected(&api, &options, resource).await?),
+                Some(name) => targets.push(DeleteTarget { resource, namespace: api.namespace.clone(), name }),
+                None => targets.extend(selected(&api, &options, resource).await?),
             }
         }
     }
     let mut missing = false;
     let mut gone = Vec::new();
-    for one in &doomed {
+    for one in &targets {
         match delete(&api, &options, one).await {
             Ok(uid) => {
                 let where_ =
                     if one.resource.namespaced { format!(" from {} namespace", one.namespace) } else { String::new() };
                 let how = if options.force { "force deleted" } else { "deleted" };
-                say(&format!("{} {:?} {how}{where_}\n", one.resource.qualified(), one.name))?;
+                print_text(&format!("{} {:?} {how}{where_}\n", one.resource.qualified(), one.name))?;
                 gone.push((one, uid));
             }
             Err(error) if is_missing(&error) => {
                 if !options.ignore_not_found {
-                    eprintln!("{}", super::words_for(&error));
+                    eprintln!("{}", super::format_error(&error));
                     missing = true;
                 }
             }
@@ -121,14 +121,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 /// The objects of a kind that the labels select.
-async fn selected<'d>(api: &Api, options: &Options, resource: &'d Resource) -> anyhow::Result<Vec<Doomed<'d>>> {
+async fn selected<'d>(api: &Api, options: &Options, resource: &'d Resource) -> anyhow::Result<Vec<DeleteTarget<'d>>> {
     if options.selector.is_empty() && !options.all {
-        bail!("say which {}: names, -l SELECTOR, or --all", resource.plural);
+        bail!("specify which {}: names, -l SELECTOR, or --all", resource.plural);
     }
     let path = format!("{}{}", resource.path(Some(&api.namespace), ""), query(&[("labelSelector", &options.selector)]));
     let list = api.get(&path).await?;
     let items = list["items"].as_array().into_iter().flatten();
-    let one = |item: &Value| Doomed {
+    let one = |item: &Value| DeleteTarget {
         resource,
         namespace: api.namespace.clone(),
         name: item["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
@@ -136,8 +136,8 @@ async fn selected<'d>(api: &Api, options: &Options, resource: &'d Resource) -> a
     Ok(items.map(one).collect())
 }
 
-/// Deletes; gives the uid of what was there.
-async fn delete(api: &Api, options: &Options, one: &Doomed<'_>) -> anyhow::Result<String> {
+/// Deletes an object and returns its UID.
+async fn delete(api: &Api, options: &Options, one: &DeleteTarget<'_>) -> anyhow::Result<String> {
     let policy = match options.cascade.as_str() {
         "foreground" => "Foreground",
         "orphan" => "Orphan",
@@ -148,14 +148,14 @@ async fn delete(api: &Api, options: &Options, one: &Doomed<'_>) -> anyhow::Resul
     if let Some(seconds) = grace {
         body["gracePeriodSeconds"] = seconds.into();
     }
-    let answer = api.delete(&one.resource.path(Some(&one.namespace), &one.name), &body).await?;
-    // The object itself while it ends, or a Status when it is gone.
-    let uid = answer["metadata"]["uid"].as_str().or_else(|| answer["details"]["uid"].as_str());
+    let response = api.delete(&one.resource.path(Some(&one.namespace), &one.name), &body).await?;
+    // The response is the object while it terminates, or a Status once it is gone.
+    let uid = response["metadata"]["uid"].as_str().or_else(|| response["details"]["uid"].as_str());
     Ok(uid.unwrap_or_default().to_owned())
 }
 
-/// Watches the name until the object with this uid is not there.
-async fn wait_until_gone(api: &Api, one: &Doomed<'_>, uid: &str) -> anyhow::Result<()> {
+/// Watches the name until the object with this UID is gone.
+async fn wait_until_gone(api: &Api, one: &DeleteTarget<'_>, uid: &str) -> anyhow::Result<()> {
     let (path, collection) =
         (one.resource.path(Some(&one.namespace), &one.name), one.resource.path(Some(&one.namespace), ""));
     loop {
@@ -169,7 +169,8 @@ async fn wait_until_gone(api: &Api, one: &Doomed<'_>, uid: &str) -> anyhow::Resu
         let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
         let fields = format!("metadata.name={}", one.name);
         let pairs = [("watch", "true"), ("fieldSelector", fields.as_str()), ("resourceVersion", version)];
-        let mut lines = Lines::new(api.stream(&format!("{collection}{}", query(&pairs)), "application/json").await?);
+        let mut lines =
+            LineReader::new(api.stream(&format!("{collection}{}", query(&pairs)), "application/json").await?);
         while let Some(line) = lines.next().await? {
             let event: Value = serde_json::from_slice(&line).unwrap_or_default();
             if event["type"] == "DELETED" || event["type"] == "ERROR" {

@@ -1,38 +1,38 @@
-//! `skiff describe`: one object told in full, with what happened to it.
+//! `skiff describe`: prints an object's details and events.
 //!
-//! A kind that people look at often has a page of its own; any other is its own fields, written out.
+//! Common kinds have a dedicated layout; other kinds print their fields generically.
 
 mod page;
 mod pages;
 
 use super::discovery::{Discovery, Resource};
-use super::names::meant;
-use super::output::say;
-use super::target::{Cluster, query};
+use super::names::resolve;
+use super::output::print_text;
+use super::target::{ClusterArgs, query};
 use anyhow::bail;
 use page::Page;
 use serde_json::Value;
 use skiff_client::Api;
 use std::process::ExitCode;
 
-/// Show objects in full, with their events
+/// Show details and events of objects
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// TYPE, TYPE NAME..., or TYPE/NAME...
     #[arg(required = true)]
     resources: Vec<String>,
-    /// Only objects with these labels
+    /// Label selector to filter on
     #[arg(short = 'l', long, default_value = "")]
     selector: String,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
     let mut texts = Vec::new();
-    for (resource, name) in meant(&discovery, &options.resources)? {
+    for (resource, name) in resolve(&discovery, &options.resources)? {
         let path = resource.path(Some(&api.namespace), name.as_deref().unwrap_or_default());
         if name.is_some() {
             texts.push(text(&api, resource, &api.get(&path).await?).await?);
@@ -46,7 +46,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if texts.is_empty() {
         bail!("no resources found in {} namespace", api.namespace);
     }
-    say(&texts.join("\n\n"))?;
+    print_text(&texts.join("\n\n"))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -85,7 +85,7 @@ async fn slices_of(api: &Api, service: &Value) -> anyhow::Result<Vec<Value>> {
     Ok(items(api.get(&path).await?))
 }
 
-/// The events about an object, the oldest first. A cluster-wide object's are in `default`.
+/// Returns an object's events, oldest first. Events of cluster-scoped objects are in `default`.
 async fn events_of(api: &Api, object: &Value) -> anyhow::Result<Vec<Value>> {
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or("default");

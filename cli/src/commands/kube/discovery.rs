@@ -1,4 +1,4 @@
-//! What the server serves, by its aggregated discovery: two requests, and every word that a person may use for a kind.
+//! API discovery for the CLI: loads aggregated discovery in two requests and resolves resource names and aliases.
 
 use super::target::encode;
 use anyhow::{anyhow, bail};
@@ -7,7 +7,7 @@ use skiff_client::Api;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// A kind as the server offers it.
+/// A resource from API discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
     pub group: String,
@@ -26,7 +26,7 @@ impl Resource {
         skiff_api::kinds::api_version(&self.group, &self.version)
     }
 
-    /// `deployment.apps`, as results and names are written.
+    /// Returns the qualified name used in output, such as `deployment.apps`.
     pub fn qualified(&self) -> String {
         let kind = self.kind.to_lowercase();
         if self.group.is_empty() { kind } else { format!("{kind}.{}", self.group) }
@@ -44,7 +44,7 @@ impl Resource {
     }
 }
 
-/// Every kind, the core group first.
+/// All served resources, with the core group first.
 #[derive(Clone, Debug, Default)]
 pub struct Discovery {
     resources: Vec<Resource>,
@@ -88,7 +88,8 @@ impl Discovery {
         Ok(Discovery { resources })
     }
 
-    /// The kind that a word means: `pods`, `pod`, `po`, `Pod`, `deployments.apps`, `deployments.v1.apps`. The core group wins.
+    /// Resolves `pods`, `pod`, `po`, `Pod`, `deployments.apps` or `deployments.v1.apps`. The core group takes
+    /// precedence.
     pub fn find(&self, word: &str) -> anyhow::Result<&Resource> {
         let lower = word.to_lowercase();
         let (name, rest) = lower.split_once('.').unwrap_or((&lower, ""));
@@ -104,7 +105,7 @@ impl Discovery {
         found.ok_or_else(|| anyhow!("the server doesn't have a resource type {word:?}"))
     }
 
-    /// The kinds that a word of a command line means: one kind, or all of a category such as `all`.
+    /// Resolves an argument to one resource, or to all resources of a category such as `all`.
     pub fn kinds(&self, word: &str) -> anyhow::Result<Vec<&Resource>> {
         let of_category: Vec<&Resource> =
             self.resources.iter().filter(|r| r.categories.iter().any(|c| c == word)).collect();
@@ -148,7 +149,7 @@ pub mod tests {
     }
 
     #[test]
-    fn words_and_paths() {
+    fn resolves_names_and_paths() {
         let all = sample();
         let check = |word: &str, expect: Option<&str>| {
             assert_eq!(all.find(word).ok().map(|r| r.path(Some("shop"), "x")).as_deref(), expect, "{word}");

@@ -1,30 +1,31 @@
-//! `skiff doctor`: tests a cluster from its nodes and from inside pods, or this host before Skiff runs on it. Each fault comes with a likely cause and a
-//! next step. A check that could not run is reported as not tested.
+//! `skiff doctor`: tests a cluster from its nodes and from inside pods, or this host before Skiff runs on it. Each
+//! fault comes with a likely cause and a next step. A check that could not run is reported as not tested.
 
 mod from_pods;
 mod preflight;
 mod report;
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use futures_util::StreamExt as _;
-use report::{AT_ONCE, Report, call_node};
+use report::{CONCURRENCY, DoctorReport, call_node};
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_client::{Api, ApiError};
-use skiff_node::checkup::Checkup;
+use skiff_node::diagnostics::NodeDiagnostics;
 use std::process::ExitCode;
 use std::time::Duration;
 
 const API_TIMEOUT: Duration = Duration::from_secs(20);
-/// More than a response takes on its way, and less than tokens and certificates tolerate.
-const CLOCKS_APART_MAX_MS: i64 = 5000;
+/// Maximum clock skew: more than response latency, and less than tokens and certificates tolerate.
+const CLOCK_SKEW_MAX_MS: i64 = 5000;
 
-/// Test the cluster's network, DNS, clocks, cgroups and disks, or without a cluster this host; the exit code is 1 if there is a fault
+/// Test the cluster's network, DNS, clocks, cgroups and disks, or without a cluster this host; the exit code is 1 if
+/// there is a fault
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
     /// Check only whether this host can run Skiff [default: if there is no kubeconfig]
     #[arg(long)]
     preflight: bool,
@@ -33,17 +34,17 @@ pub struct Options {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let mut report = Report::default();
+    let mut report = DoctorReport::default();
     let summary = match connect(&options, &mut report).await? {
         Some((api, nodes)) => cluster(&api, &nodes, &mut report).await,
         None => preflight::run(&options.host, &mut report),
     };
-    say(&report.text(&summary))?;
+    print_text(&report.text(&summary))?;
     Ok(if report.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The API and the names of the nodes; None if there is no cluster to test.
-async fn connect(options: &Options, report: &mut Report) -> anyhow::Result<Option<(Api, Vec<String>)>> {
+/// Returns the API client and the node names, or `None` if there is no cluster to test.
+async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result<Option<(Api, Vec<String>)>> {
     if options.preflight {
         return Ok(None);
     }
@@ -63,29 +64,29 @@ async fn connect(options: &Options, report: &mut Report) -> anyhow::Result<Optio
         Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => Err(error),
         Err(error) => {
             let host = api.host();
-            report
-                .faults
-                .push(format!("cannot list the nodes at {host} ({error:#}): check that a majority of servers run"));
+            report.faults.push(format!(
+                "cannot list the nodes at {host} ({error:#}): check that a majority of servers are running"
+            ));
             report.untested.push("the cluster's nodes and network".into());
             Ok(None)
         }
     }
 }
 
-/// Returns a summary of what was tested.
-async fn cluster(api: &Api, nodes: &[String], report: &mut Report) -> String {
+/// Returns a summary of the checks that ran.
+async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
-    let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(AT_ONCE).collect().await;
-    let (mut ways, mut reachable) = (0, Vec::new());
+    let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
+    let (mut paths, mut reachable) = (0, Vec::new());
     for (node, checkup) in nodes.iter().zip(checkups) {
         match checkup {
             Ok((tried, faults)) => {
-                ways += tried;
+                paths += tried;
                 report.faults.extend(faults);
                 reachable.push(node.as_str());
             }
             Err(error) => report.faults.push(format!(
-                "{node}: it could not be asked ({error:#}): see whether its agent runs and reaches a server"
+                "{node}: it could not be queried ({error:#}): check that its agent is running and can reach a server"
             )),
         }
     }
@@ -95,31 +96,31 @@ async fn cluster(api: &Api, nodes: &[String], report: &mut Report) -> String {
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
     }
-    format!("{} nodes, {ways} ways between them tried with ICMP, TCP, UDP and large packets", nodes.len())
+    format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
 }
 
-/// The number of paths that a node tried, and its faults.
+/// Returns the number of paths that a node tested, and its faults.
 async fn checkup(api: &Api, node: &str) -> anyhow::Result<(usize, Vec<String>)> {
-    let checkup: Checkup = call_node(api, "GET", node, "checkup", &Value::Null).await?;
+    let checkup: NodeDiagnostics = call_node(api, "GET", node, "checkup", &Value::Null).await?;
     Ok((checkup.passages.len(), lines(node, &checkup, jiff::Timestamp::now().as_millisecond())))
 }
 
-fn lines(node: &str, checkup: &Checkup, now_ms: i64) -> Vec<String> {
+fn lines(node: &str, checkup: &NodeDiagnostics, now_ms: i64) -> Vec<String> {
     let apart_ms = checkup.now_ms.saturating_sub(now_ms).saturating_abs();
     let clock = format!(
-        "its clock and this machine's are {} s apart, so that tokens and certificates may be refused: run NTP on both",
+        "its clock and this machine's are {} s apart, so tokens and certificates may be rejected: run NTP on both",
         apart_ms / 1000
     );
     let own = checkup
         .faults
         .iter()
-        .chain((apart_ms > CLOCKS_APART_MAX_MS).then_some(&clock))
+        .chain((apart_ms > CLOCK_SKEW_MAX_MS).then_some(&clock))
         .map(|fault| format!("{node}: {fault}"));
-    let ways = checkup
+    let paths = checkup
         .passages
         .iter()
-        .filter_map(|way| Some(format!("{node} -> {} ({}): {}", way.node, way.pods, way.fault.as_ref()?)));
-    own.chain(ways).collect()
+        .filter_map(|path| Some(format!("{node} -> {} ({}): {}", path.node, path.pods, path.fault.as_ref()?)));
+    own.chain(paths).collect()
 }
 
 #[cfg(test)]
@@ -128,10 +129,12 @@ mod tests {
 
     #[test]
     fn clocks_are_compared() {
-        let said = |now_ms| lines("n", &Checkup { now_ms, ..Checkup::default() }, 100_000).concat();
-        assert_eq!(said(98_000), "");
+        let output = |now_ms| lines("n", &NodeDiagnostics { now_ms, ..NodeDiagnostics::default() }, 100_000).concat();
+        assert_eq!(output(98_000), "");
         assert!(
-            said(10_000).contains("90 s apart") && said(107_000).contains("7 s apart") && !said(i64::MIN).is_empty()
+            output(10_000).contains("90 s apart")
+                && output(107_000).contains("7 s apart")
+                && !output(i64::MIN).is_empty()
         );
     }
 }

@@ -1,6 +1,6 @@
-//! Files of objects, each document with its file and line, so that whatever is wrong with it can be told where it stands.
+//! Reads manifest files into documents that record their file and line for error messages.
 //!
-//! Everything is read before anything is sent: a file that does not parse leaves the cluster as it was.
+//! Everything is read before any request, so a parse error leaves the cluster unchanged.
 
 use super::locate::line_of;
 use anyhow::{Context as _, bail};
@@ -8,48 +8,49 @@ use serde_json::Value;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-/// A document of a file.
+/// One YAML document of a manifest file.
 #[derive(Clone, Debug)]
 pub struct Document {
     /// The file's path; `stdin` for `-`.
     pub file: String,
-    /// The line of the file, from 1, on which `text` begins.
+    /// The 1-based line of the file at which `text` starts.
     pub line: usize,
     pub text: String,
     pub value: Value,
 }
 
 impl Document {
-    /// `file:line` of a field (`spec.template.spec.containers[0].image`), or of the document when the field is not in it.
-    pub fn place(&self, field: &str) -> String {
+    /// `file:line` of a field (`spec.template.spec.containers[0].image`), or of the document when the field is not in
+    /// it.
+    pub fn location(&self, field: &str) -> String {
         let offset = line_of(&self.text, field).unwrap_or_else(|| first_line(&self.text));
         format!("{}:{}", self.file, self.line + offset)
     }
 }
 
-/// The first line that says something, from 0.
+/// Returns the 0-based index of the first line that is neither blank nor a comment.
 fn first_line(text: &str) -> usize {
     text.lines().position(|l| !l.trim().is_empty() && !l.trim_start().starts_with('#')).unwrap_or(0)
 }
 
-/// Reads files, folders (their .yaml, .yml and .json files, in order of name) and `-`. All that is wrong is told at once.
+/// Reads files, directories (.yaml, .yml and .json files in name order) and `-`, reporting all errors together.
 pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Document>> {
     let mut documents = Vec::new();
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for path in paths {
         if path.as_os_str() == "-" {
             let mut text = String::new();
             std::io::stdin().read_to_string(&mut text).context("reading stdin")?;
-            take(parse("stdin", &text), &mut documents, &mut wrong);
+            take(parse("stdin", &text), &mut documents, &mut problems);
             continue;
         }
         for file in files(path, recursive)? {
             let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
-            take(parse(&file.display().to_string(), &text), &mut documents, &mut wrong);
+            take(parse(&file.display().to_string(), &text), &mut documents, &mut problems);
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("\n"));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("\n"));
     }
     if documents.is_empty() {
         bail!("no objects found in {}", paths.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", "));
@@ -57,14 +58,14 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
     Ok(documents)
 }
 
-fn take(parsed: Result<Vec<Document>, Vec<String>>, documents: &mut Vec<Document>, wrong: &mut Vec<String>) {
+fn take(parsed: Result<Vec<Document>, Vec<String>>, documents: &mut Vec<Document>, problems: &mut Vec<String>) {
     match parsed {
         Ok(found) => documents.extend(found),
-        Err(errors) => wrong.extend(errors),
+        Err(errors) => problems.extend(errors),
     }
 }
 
-/// The files that a path means.
+/// Expands a path to manifest files.
 fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
     let about = || format!("the path {:?} cannot be read", path.display().to_string());
     if !std::fs::metadata(path).with_context(about)?.is_dir() {
@@ -87,9 +88,9 @@ fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The documents of a text; the items of a `List` are documents of their own. Empty documents are left out.
+/// Parses a text into documents, expanding `List` items and skipping empty documents.
 fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<String>> {
-    let (mut found, mut wrong) = (Vec::new(), Vec::new());
+    let (mut found, mut problems) = (Vec::new(), Vec::new());
     for (line, part) in split(text) {
         let options = serde_yaml::options! { legacy_octal_numbers: true, with_snippet: false };
         if part.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
@@ -103,18 +104,18 @@ fn parse(file: &str, text: &str) -> Result<Vec<Document>, Vec<String>> {
                 }
             }
             Ok(value) if value.is_object() => found.push(Document { file: file.into(), line, text: part, value }),
-            Ok(_) => wrong
+            Ok(_) => problems
                 .push(format!("{file}:{}: an object was expected, with apiVersion and kind", line + first_line(&part))),
             Err(error) => {
                 let at = error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
-                wrong.push(format!("{file}:{}: {}", line + at, without_place(&error.to_string())));
+                problems.push(format!("{file}:{}: {}", line + at, strip_location(&error.to_string())));
             }
         }
     }
-    if wrong.is_empty() { Ok(found) } else { Err(wrong) }
+    if problems.is_empty() { Ok(found) } else { Err(problems) }
 }
 
-/// Documents between lines of `---`, with the line (from 1) on which each begins.
+/// Splits at `---` lines, returning each part with its 1-based start line.
 fn split(text: &str) -> Vec<(usize, String)> {
     let mut parts = vec![(1, String::new())];
     for (index, line) in text.lines().enumerate() {
@@ -129,13 +130,13 @@ fn split(text: &str) -> Vec<(usize, String)> {
     parts
 }
 
-/// A parser's message without its own line numbers, which count from the document and not from the file.
-fn without_place(message: &str) -> String {
+/// Strips the parser's line numbers, which are relative to the document instead of the file.
+fn strip_location(message: &str) -> String {
     let first = message.lines().next().unwrap_or_default();
     let cut = first.find(" at line ").unwrap_or(first.len());
     let text = first[..cut].trim_end_matches(':');
     match text.strip_prefix("error: ").unwrap_or(text).split_once(": ") {
-        Some((place, rest)) if place.starts_with("line ") => rest.to_owned(),
+        Some((location, rest)) if location.starts_with("line ") => rest.to_owned(),
         _ => text.to_owned(),
     }
 }
@@ -145,36 +146,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_know_their_lines() {
+    fn documents_record_their_lines() {
         let text = "# first\napiVersion: v1\nkind: ConfigMap\n---\n# nothing\n---\nkind: List\nitems:\n- kind: A\n- kind: B\n---\n\nkind: C\nspec:\n  x: 1\n";
         let found = parse("f.yaml", text).unwrap();
         let kinds: Vec<_> = found.iter().map(|d| d.value["kind"].as_str().unwrap()).collect();
         assert_eq!(kinds, ["ConfigMap", "A", "B", "C"]);
-        assert_eq!(found[0].place(""), "f.yaml:2");
-        assert_eq!(found[3].place(""), "f.yaml:13");
-        assert_eq!(found[3].place("spec.x"), "f.yaml:15");
+        assert_eq!(found[0].location(""), "f.yaml:2");
+        assert_eq!(found[3].location(""), "f.yaml:13");
+        assert_eq!(found[3].location("spec.x"), "f.yaml:15");
     }
 
-    /// A file from somebody else may be made to grow when it is read.
+    /// An untrusted file may expand exponentially through aliases ("billion laughs").
     #[test]
-    fn a_file_that_grows_is_refused() {
+    fn rejects_alias_expansion_bomb() {
         let mut laughs = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_string();
         for n in 1..12 {
             laughs.push_str(&format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 10].join(",")));
         }
         for text in [laughs, "[".repeat(500_000), "- ".repeat(500_000)] {
-            // One that grew would fill the memory before it ended.
+            // Unbounded expansion would exhaust memory.
             assert!(parse("f.yaml", &text).is_err(), "{}", &text[..40]);
         }
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn errors_include_line_numbers() {
         let check = |text: &str, expect: &[&str]| {
             let errors = parse("f.yaml", text).unwrap_err();
             assert_eq!(errors.len(), expect.len(), "{errors:?}");
             for (error, start) in errors.iter().zip(expect) {
-                assert!(error.starts_with(start), "{error} does not begin with {start}");
+                assert!(error.starts_with(start), "{error} does not start with {start}");
             }
         };
         check("kind: A\n---\nkind: B\nkind: C\n", &["f.yaml:4: "]);

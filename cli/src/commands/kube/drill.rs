@@ -1,8 +1,10 @@
-//! `skiff drill node NAME`: what the loss of a node would cost; and, without `--dry-run`, what it does cost: the node falls silent for a while, as if it were cut off, and what follows is
-//! measured beside what was predicted. Its pods run on meanwhile, as they would.
+//! `skiff drill node NAME`: predicts the impact of losing a node.
+//!
+//! Without `--dry-run`, it also disconnects the node from the servers for a while and prints measured recovery times
+//! next to the prediction. The node's pods keep running, as in a real partition.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::{Context as _, bail, ensure};
@@ -16,36 +18,36 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// A silence is noticed after so long, and spares start after the default grace.
+/// Failure detection time plus the default grace before replacement pods start.
 const REPLACED_MS: u64 = 1000 + 500;
-/// What a pod takes to start, where nothing is known of it, and at most.
+/// The default and maximum estimates of a pod's start time.
 const START_S: i64 = 1;
 const START_MAX_S: i64 = 60;
-/// How long a node may take to be Ready after it.
-const BACK_MAX: Duration = Duration::from_secs(60);
+/// How long a node may take to become Ready after the drill.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Try the loss of a node: what moves, what has no room, what is down and for how long
+/// Simulate the loss of a node: which pods move, which do not fit, and how long they are down
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// node NAME or node/NAME
     #[arg(required = true)]
     resource: Vec<String>,
-    /// Only say what would happen
+    /// Only print the prediction
     #[arg(long)]
     dry_run: bool,
-    /// How long the node is silent, seconds
+    /// Seconds for which the node is disconnected
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=600))]
     seconds: u64,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
-/// What becomes of a pod.
+/// The predicted outcome for a pod.
 #[derive(Debug, PartialEq)]
-enum Fate {
-    /// Another one serves on this node, about so many seconds after the loss.
+enum PodOutcome {
+    /// A replacement serves on this node, about this many seconds after the loss.
     Moves(String, i64),
-    /// It, or another, waits until the node is back.
+    /// The pod or its replacement is down until the node returns.
     Down(String),
 }
 
@@ -54,34 +56,34 @@ struct Row {
     pod: Key,
     /// The uid of its controller.
     owner: String,
-    fate: Fate,
+    outcome: PodOutcome,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
-    let words: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
-    let [kind, node] = words[..] else { bail!("say which node: skiff drill node NAME") };
+    let parts: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
+    let [kind, node] = parts[..] else { bail!("specify a node: skiff drill node NAME") };
     ensure!(["node", "nodes", "no"].contains(&kind), "a drill is for a node, not for {kind}: skiff drill node NAME");
     let mut cluster = WhatIf::load(&api).await?;
     let path = format!("/api/v1/nodes/{node}");
     ensure!(cluster.view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node}");
     let rows = plan(&mut cluster, node)?;
     if options.dry_run {
-        say(&text(node, &rows, None))?;
+        print_text(&text(node, &rows, None))?;
         return Ok(ExitCode::SUCCESS);
     }
-    ensure!(is_ready(&api.get(&path).await?), "node {node} is not Ready: there is nothing to try");
+    ensure!(is_ready(&api.get(&path).await?), "node {node} is not Ready: cannot run a drill");
     let before = serving(&api, &rows, node).await?;
     api.post(&format!("{path}/proxy/drill?seconds={}", options.seconds), &Value::Null)
         .await
-        .context("asking the node to fall silent")?;
+        .context("requesting that the node disconnect")?;
     let begun = Instant::now();
-    let silence = Duration::from_secs(options.seconds);
+    let duration = Duration::from_secs(options.seconds);
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
-    while begun.elapsed() < silence {
+    while begun.elapsed() < duration {
         let now = serving(&api, &rows, node).await?;
         for (n, took) in measured.iter_mut().enumerate() {
-            // As many serve elsewhere as served in all.
+            // Recovered once as many pods serve elsewhere as served in total before.
             if took.is_none() && before[n].0 + before[n].1 <= now[n].1 {
                 *took = Some(begun.elapsed());
             }
@@ -89,11 +91,14 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     while !is_ready(&api.get(&path).await?) {
-        ensure!(begun.elapsed() < silence + BACK_MAX, "node {node} is not Ready {BACK_MAX:?} after its silence");
+        ensure!(
+            begun.elapsed() < duration + RECOVERY_TIMEOUT,
+            "node {node} is not Ready {RECOVERY_TIMEOUT:?} after the drill"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    say(&text(node, &rows, Some(&measured)))?;
-    say(&format!("\nNode {node} was silent for {} s and is Ready again.\n", options.seconds))?;
+    print_text(&text(node, &rows, Some(&measured)))?;
+    print_text(&format!("\nNode {node} was disconnected for {} s and is Ready again.\n", options.seconds))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -108,36 +113,37 @@ async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<(usi
     Ok(rows.iter().map(count).collect())
 }
 
-/// What the scheduler does with the pods when the node is gone.
+/// Simulates the scheduler's decisions for the node's pods after its loss.
 fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
     let there = cluster.pods_on(node);
-    let mut stays: Vec<Option<String>> = there.iter().map(|(_, pod)| why_it_stays(cluster, pod)).collect();
+    let mut stays: Vec<Option<String>> = there.iter().map(|(_, pod)| no_replacement_reason(cluster, pod)).collect();
     cluster.lose(node)?;
-    for ((key, _), _) in there.iter().zip(&stays).filter(|(_, why)| why.is_none()) {
+    for ((key, _), _) in there.iter().zip(&stays).filter(|(_, reason)| reason.is_none()) {
         cluster.unplace(key)?;
     }
     let decisions = cluster.decide();
     let mut rows = Vec::new();
-    for ((key, pod), why) in there.into_iter().zip(&mut stays) {
+    for ((key, pod), reason) in there.into_iter().zip(&mut stays) {
         let owner = pod.identity.controller();
-        let fate = why.take().map_or_else(|| fate(&decisions, &key, &pod, pod.lease == Lease::Armed), Fate::Down);
-        rows.push(Row { owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(), pod: key, fate });
+        let fate =
+            reason.take().map_or_else(|| outcome(&decisions, &key, &pod, pod.lease == Lease::Armed), PodOutcome::Down);
+        rows.push(Row { owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(), pod: key, outcome: fate });
     }
     Ok(rows)
 }
 
-/// Why nobody makes another pod in its place; None where somebody does.
-fn why_it_stays(cluster: &WhatIf, pod: &Pod) -> Option<String> {
-    // The servers' flag and the namespace's annotation show in the lease.
+/// Returns why the pod would not be replaced, or `None` if it would.
+fn no_replacement_reason(cluster: &WhatIf, pod: &Pod) -> Option<String> {
+    // The lease already reflects the servers' flag and the namespace annotation.
     match policy(&cluster.view, Failover::Wait, pod) {
         _ if pod.lease == Lease::Armed => None,
         Policy::Spare => None,
         Policy::Fence => Some("its node has not confirmed a lease for it".into()),
-        Policy::Wait(why) => Some(why.to_string()),
+        Policy::Wait(reason) => Some(reason.to_string()),
     }
 }
 
-fn fate(decisions: &[Decision], key: &Key, pod: &Pod, is_fenced: bool) -> Fate {
+fn outcome(decisions: &[Decision], key: &Key, pod: &Pod, is_fenced: bool) -> PodOutcome {
     let about = |decision: &&Decision| match decision {
         Decision::Bind { pod, .. }
         | Decision::Preempt { pod, .. }
@@ -147,17 +153,17 @@ fn fate(decisions: &[Decision], key: &Key, pod: &Pod, is_fenced: bool) -> Fate {
     let gone_s = if is_fenced { LAPSED_MS } else { REPLACED_MS }.div_ceil(1000) as i64;
     match decisions.iter().find(about) {
         Some(Decision::Bind { node, .. } | Decision::Preempt { node, .. }) => {
-            Fate::Moves(node.clone(), gone_s + start_s(pod))
+            PodOutcome::Moves(node.clone(), gone_s + start_s(pod))
         }
         Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
-            let why = message.split(" no new claims").next().unwrap_or(message);
-            Fate::Down(format!("no other node takes it: {why}"))
+            let reason = message.split(" no new claims").next().unwrap_or(message);
+            PodOutcome::Down(format!("no other node takes it: {reason}"))
         }
-        None => Fate::Down("another scheduler places it".into()),
+        None => PodOutcome::Down("another scheduler places it".into()),
     }
 }
 
-/// What this one took from its making to being ready.
+/// Returns this pod's time from creation to Ready.
 fn start_s(pod: &Pod) -> i64 {
     let ready = pod.ready.as_ref().and_then(|ready| ready.since);
     let took = ready.zip(pod.created).map(|(ready, made)| ready.duration_since(made).as_secs());
@@ -166,20 +172,20 @@ fn start_s(pod: &Pod) -> i64 {
 
 fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> String {
     if rows.is_empty() {
-        return format!("No pod runs on node {node}: its loss costs nothing.\n");
+        return format!("No pod runs on node {node}: its loss has no impact.\n");
     }
     let width = rows.iter().map(|row| row.pod.to_string().len()).max().unwrap_or(0).max(3);
     let mut text =
         format!("{:width$}  SERVES AGAIN  {}WHERE\n", "POD", if measured.is_some() { "MEASURED  " } else { "" });
     for (n, row) in rows.iter().enumerate() {
-        let (when, place) = match &row.fate {
-            Fate::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
-            Fate::Down(why) => (format!("with {node}"), why.clone()),
+        let (when, place) = match &row.outcome {
+            PodOutcome::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
+            PodOutcome::Down(reason) => (format!("with {node}"), reason.clone()),
         };
-        let took = measured.map(|all| match (&row.fate, all[n]) {
-            (Fate::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),
-            (Fate::Moves(..), None) => "not yet   ".into(),
-            (Fate::Down(_), _) => "          ".into(),
+        let took = measured.map(|all| match (&row.outcome, all[n]) {
+            (PodOutcome::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),
+            (PodOutcome::Moves(..), None) => "not yet   ".into(),
+            (PodOutcome::Down(_), _) => "          ".into(),
         });
         let _ = writeln!(text, "{:width$}  {when:<12}  {}{place}", row.pod.to_string(), took.unwrap_or_default());
     }
@@ -193,7 +199,7 @@ mod tests {
     use skiff_view::Resource;
 
     #[test]
-    fn what_the_loss_of_a_node_costs() {
+    fn predicts_impact_of_node_loss() {
         let node = |name: &str, cpu: &str| {
             let amounts = json!({"cpu": cpu, "memory": "8Gi", "pods": "110"});
             ("nodes", json!({"metadata": {"name": name, "uid": name}, "status": {"allocatable": amounts}}))
@@ -233,6 +239,6 @@ d/log    with a        it belongs to its node
 d/web    after 3 s     on b
 ";
         assert_eq!(text("a", &rows, None), expect);
-        assert_eq!(text("a", &[], None), "No pod runs on node a: its loss costs nothing.\n");
+        assert_eq!(text("a", &[], None), "No pod runs on node a: its loss has no impact.\n");
     }
 }

@@ -2,17 +2,17 @@
 
 use skiff_client::ApiError;
 
-/// A failure as kubectl words it: what the server refused, or what went wrong before it was asked.
-pub(super) fn words_for(error: &anyhow::Error) -> String {
-    let Some(refusal) = error.downcast_ref::<ApiError>() else { return format!("error: {error:#}") };
-    let message = refusal.status["message"].as_str().map_or_else(|| refusal.status.to_string(), String::from);
-    match refusal.status["reason"].as_str().filter(|r| !r.is_empty()) {
+/// Formats a server or client error as kubectl does.
+pub(super) fn format_error(error: &anyhow::Error) -> String {
+    let Some(api_error) = error.downcast_ref::<ApiError>() else { return format!("error: {error:#}") };
+    let message = api_error.status["message"].as_str().map_or_else(|| api_error.status.to_string(), String::from);
+    match api_error.status["reason"].as_str().filter(|r| !r.is_empty()) {
         Some(reason) => format!("Error from server ({reason}): {message}"),
         None => format!("Error from server: {message}"),
     }
 }
 
-/// Whether the server said that there is no such thing.
+/// Whether the error is a 404 from the server.
 pub(super) fn is_missing(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ApiError>().is_some_and(|e| e.code == 404)
 }

@@ -1,10 +1,10 @@
-//! `skiff exec`: a command in a container, over a WebSocket.
+//! `skiff exec`: runs a command in a container over a WebSocket.
 //!
-//! Source: the v5.channel.k8s.io protocol. A message is a channel's number and data: 0 in, 1 out, 2 err, 3 the closing Status,
-//! 4 the window's size; 255 closes the channel that its data names.
+//! Source: the v5.channel.k8s.io protocol. Each message is a channel number and data: 0 stdin, 1 stdout, 2 stderr, 3
+//! the final Status, 4 the window size; 255 closes the channel named in its data.
 
-use super::target::{Cluster, encode, flag, query};
-use super::terminal::{Raw, size};
+use super::target::{ClusterArgs, encode, flag, query};
+use super::terminal::{RawMode, size};
 use super::{names, output};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const STDERR: u8 = 2;
 const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
-/// A message of input: what kubectl sends at most.
+/// Maximum size of a stdin message, as in kubectl.
 const INPUT_BYTES_MAX: usize = 32 << 10;
 
 /// Run a command in a container
@@ -32,20 +32,20 @@ const INPUT_BYTES_MAX: usize = 32 << 10;
 pub struct Options {
     /// POD, or TYPE/NAME for one of its pods
     pod: String,
-    /// The container [default: the only one, or the annotated one]
+    /// Container name [default: the only or the annotated default container]
     #[arg(short, long, default_value = "")]
     container: String,
-    /// Pass stdin on
+    /// Pass stdin to the container
     #[arg(short = 'i', long)]
     stdin: bool,
-    /// With a terminal
+    /// Allocate a TTY
     #[arg(short, long)]
     tty: bool,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     command: Vec<String>,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 fn message(channel: u8, data: &[u8]) -> Message {
@@ -67,7 +67,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
     let path = format!("/api/v1/namespaces/{}/pods/{}/exec{query}", encode(&api.namespace), encode(&pod));
     let socket = api.websocket(&path, PROTOCOL).await?;
-    let _raw = if options.tty && options.stdin { Raw::enter()? } else { None };
+    let _raw = if options.tty && options.stdin { RawMode::enter()? } else { None };
     let (mut sink, mut stream) = socket.split();
     let (send, mut outgoing) = mpsc::channel(8);
     if options.stdin {
@@ -77,7 +77,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     if options.tty {
         tokio::spawn(feed_size(send.clone()));
     }
-    // Kept, so that the queue stays open when nothing feeds it.
+    // Hold a sender so that the channel stays open without input.
     let _send = send;
     loop {
         tokio::select! {
@@ -86,9 +86,9 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
                 let message = message.context("the server closed the connection before the command ended")?;
                 match message.context("the connection to the container was lost")? {
                     Message::Binary(data) if !data.is_empty() => match data[0] {
-                        STDOUT => output::say_bytes(&data[1..])?,
+                        STDOUT => output::print_bytes(&data[1..])?,
                         STDERR => std::io::stderr().lock().write_all(&data[1..])?,
-                        STATUS => return ended(&serde_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
+                        STATUS => return exit_code(&serde_json::from_slice(&data[1..]).context("the closing status is not JSON")?),
                         _ => {}
                     },
                     Message::Close(_) => bail!("the server closed the connection before the command ended"),
@@ -99,8 +99,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// How the command ended: its exit code is ours.
-fn ended(status: &Value) -> anyhow::Result<ExitCode> {
+/// Converts the final Status to this process's exit code.
+fn exit_code(status: &Value) -> anyhow::Result<ExitCode> {
     if status["status"] == "Success" {
         return Ok(ExitCode::SUCCESS);
     }
@@ -112,12 +112,12 @@ fn ended(status: &Value) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
         }
         None => {
-            bail!("{}", status["message"].as_str().unwrap_or("the command failed, and the server does not say why"))
+            bail!("{}", status["message"].as_str().unwrap_or("the command failed, and the server gave no reason"))
         }
     }
 }
 
-/// On a thread of its own: a read of stdin cannot be called off, and must not hold up the end of the command.
+/// Runs on a separate thread, because a stdin read cannot be cancelled and must not delay exit.
 fn feed_input(send: &mpsc::Sender<Message>) {
     let mut stdin = std::io::stdin().lock();
     let mut buffer = vec![0; INPUT_BYTES_MAX];
@@ -136,7 +136,7 @@ fn feed_input(send: &mpsc::Sender<Message>) {
     }
 }
 
-/// Tells the window's size now and whenever it changes.
+/// Sends the window size now and whenever it changes.
 async fn feed_size(send: mpsc::Sender<Message>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     loop {
@@ -157,9 +157,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commands_end_is_ours() {
+    fn propagates_exit_code() {
         let check = |status: Value, expect: Result<ExitCode, &str>| {
-            let found = ended(&status).map_err(|e| e.to_string());
+            let found = exit_code(&status).map_err(|e| e.to_string());
             assert_eq!(format!("{found:?}"), format!("{expect:?}"));
         };
         check(json!({"status": "Success"}), Ok(ExitCode::SUCCESS));

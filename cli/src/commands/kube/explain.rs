@@ -1,30 +1,31 @@
-//! `skiff explain pod NAME`: what the scheduler thinks of each node for a pod, as things are now. It is the scheduler itself that is asked, here, over what the API shows.
+//! `skiff explain pod NAME`: shows how the scheduler filters and scores each node for a pod. It runs the real scheduler
+//! locally on the current API state.
 
 use super::discovery::Discovery;
 use super::names;
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use anyhow::{Context as _, bail};
-use skiff_scheduler::{Outlook, Score};
+use skiff_scheduler::{NodeEvaluation, Score};
 use skiff_view::Key;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-/// Show what the scheduler thinks of each node for a pod
+/// Show how the scheduler filters and scores each node for a pod
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// pod NAME or pod/NAME
     #[arg(required = true)]
     resource: Vec<String>,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
-    let (resource, name) = names::one(&discovery, &options.resource)?;
+    let (resource, name) = names::resolve_one(&discovery, &options.resource)?;
     if resource.plural != "pods" {
         bail!("only pods are placed on nodes, {} are not: skiff explain pod NAME", resource.plural);
     }
@@ -32,15 +33,15 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let pod = api.get(&resource.path(Some(&api.namespace), &name)).await?;
     let mut cluster = WhatIf::load(&api).await?;
     cluster.unplace(&key)?;
-    let whose = pod["spec"]["schedulerName"].as_str().unwrap_or_default();
+    let scheduler = pod["spec"]["schedulerName"].as_str().unwrap_or_default();
     let outlooks = cluster.outlooks(&key).with_context(|| {
-        format!("pod {key} is not placed by Skiff's scheduler: it has finished, or another one ({whose}) places it")
+        format!("pod {key} is not placed by Skiff's scheduler: it has finished, or another one ({scheduler}) places it")
     })?;
-    say(&text(&key, pod["spec"]["nodeName"].as_str(), &outlooks))?;
+    print_text(&text(&key, pod["spec"]["nodeName"].as_str(), &outlooks))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn text(pod: &Key, node: Option<&str>, outlooks: &[Outlook]) -> String {
+fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
     let mut text = match node.filter(|node| !node.is_empty()) {
         Some(node) => format!("Pod {pod} is on {node}. If it were placed now:\n\n"),
         None => format!("Pod {pod} has no node.\n\n"),
@@ -53,7 +54,7 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[Outlook]) -> String {
             let _ =
                 writeln!(text, "{:width$}  WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS  IMAGES", "NODE");
         }
-        let Score { wishes, soft_taints, crowding, siblings, neighbours, load, pods, images, .. } = score;
+        let Score { affinity: wishes, soft_taints, crowding, siblings, neighbours, load, pods, images, .. } = score;
         let load = format!("{}.{} %", load / 10, load % 10);
         let node = &outlook.node;
         let _ = writeln!(
@@ -62,12 +63,12 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[Outlook]) -> String {
             wishes.0, images.0
         );
     }
-    let refused: Vec<_> = outlooks.iter().filter(|outlook| outlook.score.is_none()).collect();
-    if !refused.is_empty() {
+    let rejected: Vec<_> = outlooks.iter().filter(|outlook| outlook.score.is_none()).collect();
+    if !rejected.is_empty() {
         let blank = if text.ends_with("\n\n") { "" } else { "\n" };
         let _ = writeln!(text, "{blank}{:width$}  WHY NOT", "NODE");
     }
-    for outlook in refused {
+    for outlook in rejected {
         let _ = writeln!(text, "{:width$}  {}", outlook.node, outlook.against.join(", "));
     }
     if outlooks.is_empty() {
@@ -83,7 +84,7 @@ mod tests {
     use skiff_view::Resource;
 
     #[test]
-    fn each_node_has_its_line() {
+    fn prints_one_row_per_node() {
         let node = |name: &str, cpu: &str| json!({"metadata": {"name": name, "uid": name}, "status": {"allocatable": {"cpu": cpu, "memory": "1Gi", "pods": "9"}}});
         let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
         let pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "p"},

@@ -1,10 +1,10 @@
-//! `skiff get`: what is there, as the server's tables or as objects; with `-w`, what becomes of it.
+//! `skiff get`: lists objects as server-side tables or in full, and watches them with `-w`.
 
 use super::discovery::{Discovery, Resource};
 use super::is_missing;
-use super::names::{Meant, meant};
-use super::output::{self, Format, Table, TableOptions, say};
-use super::target::{Cluster, query};
+use super::names::{ResourceRef, resolve};
+use super::output::{self, OutputFormat, TableOptions, TablePrinter, print_text};
+use super::target::{ClusterArgs, query};
 use anyhow::{Context as _, bail};
 use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
@@ -14,59 +14,59 @@ use skiff_client::{Api, ApiError};
 use std::process::ExitCode;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
-/// Objects a request; the server hands out the rest with a token.
-const PAGE: &str = "500";
+/// Page size of list requests.
+const PAGE_SIZE: &str = "500";
 
-/// Show objects
+/// Display objects
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// TYPE, TYPE NAME..., TYPE/NAME..., or TYPE,TYPE
     #[arg(required = true)]
     resources: Vec<String>,
-    /// Of all namespaces
+    /// List across all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Only objects with these labels (a=b, a!=b, a in (b,c), a, !a)
+    /// Label selector to filter on (a=b, a!=b, a in (b,c), a, !a)
     #[arg(short = 'l', long, default_value = "")]
     selector: String,
-    /// Only objects with these fields (metadata.name=x)
+    /// Field selector to filter on (metadata.name=x)
     #[arg(long, default_value = "")]
     field_selector: String,
-    /// wide, yaml, json, name, or jsonpath=TEMPLATE
+    /// Output format: wide, yaml, json, name, or jsonpath=TEMPLATE
     #[arg(short, long, default_value = "")]
-    output: Format,
-    /// Then show every change
+    output: OutputFormat,
+    /// After listing, watch for changes
     #[arg(short, long)]
     watch: bool,
-    /// Show every change, not what is there now
+    /// Watch for changes without listing first
     #[arg(long)]
     watch_only: bool,
-    /// A table without its head
+    /// Do not print table headers
     #[arg(long)]
     no_headers: bool,
-    /// A column with the labels
+    /// Show labels as the last column
     #[arg(long)]
     show_labels: bool,
-    /// A name that is not there is no error
+    /// Treat a missing object as success
     #[arg(long)]
     ignore_not_found: bool,
     /// Keep metadata.managedFields in YAML and JSON
     #[arg(long)]
     show_managed_fields: bool,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
-    let all = meant(&discovery, &options.resources)?;
+    let all = resolve(&discovery, &options.resources)?;
     if options.watch || options.watch_only {
-        let [one] = all.as_slice() else { bail!("one TYPE, or one object, can be watched at a time") };
+        let [one] = all.as_slice() else { bail!("only one TYPE or one object can be watched at a time") };
         return watch(&api, &options, one).await;
     }
     match &options.output {
-        Format::Table { .. } => tables(&api, &options, &all).await,
+        OutputFormat::TablePrinter { .. } => tables(&api, &options, &all).await,
         _ => objects(&api, &options, &all).await,
     }
 }
@@ -76,9 +76,9 @@ impl Options {
         (!self.all_namespaces).then_some(api.namespace.as_str())
     }
 
-    fn table(&self, resource: &Resource, prefixed: bool) -> Table {
-        Table::new(TableOptions {
-            wide: self.output == Format::Table { wide: true },
+    fn table(&self, resource: &Resource, prefixed: bool) -> TablePrinter {
+        TablePrinter::new(TableOptions {
+            wide: self.output == OutputFormat::TablePrinter { wide: true },
             namespaces: self.all_namespaces && resource.namespaced,
             labels: self.show_labels,
             no_headers: self.no_headers,
@@ -86,13 +86,19 @@ impl Options {
         })
     }
 
-    /// A page of a collection, or one object, in the form `accept`.
-    async fn page(&self, api: &Api, (resource, name): &Meant<'_>, accept: &str, from: &str) -> anyhow::Result<Value> {
+    /// Gets one page of a collection, or one object, as media type `accept`.
+    async fn page(
+        &self,
+        api: &Api,
+        (resource, name): &ResourceRef<'_>,
+        accept: &str,
+        from: &str,
+    ) -> anyhow::Result<Value> {
         let path = resource.path(self.namespace(api), name.as_deref().unwrap_or_default());
         let pairs = [
             ("labelSelector", self.selector.as_str()),
             ("fieldSelector", &self.field_selector),
-            ("limit", PAGE),
+            ("limit", PAGE_SIZE),
             ("continue", from),
         ];
         let query = if name.is_some() { String::new() } else { query(&pairs) };
@@ -100,18 +106,18 @@ impl Options {
     }
 }
 
-/// Where the next page begins; empty at the end.
+/// Returns the continue token, which is empty on the last page.
 fn next(page: &Value) -> String {
     page["metadata"]["continue"].as_str().unwrap_or_default().to_owned()
 }
 
-async fn tables(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Result<ExitCode> {
-    // `gap`: an empty line is due before the next row, because another table stands above it.
+async fn tables(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
+    // `gap` is set when a blank line must separate the next row from the previous table.
     let (mut printed, mut missing, mut gap) = (false, false, false);
     let many_kinds = all.iter().any(|(r, _)| *r != all[0].0);
-    let mut current: Option<(&Resource, Table)> = None;
+    let mut current: Option<(&Resource, TablePrinter)> = None;
     for one in all {
-        // The rows of objects that were named one by one form one table.
+        // Individually named objects of one resource share a table.
         let mut table = match current.take() {
             Some((resource, table)) if resource == one.0 => table,
             _ => {
@@ -125,7 +131,7 @@ async fn tables(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Resu
                 Ok(page) => page,
                 Err(error) if one.1.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", super::words_for(&error));
+                        eprintln!("{}", super::format_error(&error));
                         missing = true;
                     }
                     break;
@@ -133,8 +139,8 @@ async fn tables(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Resu
                 Err(error) => return Err(error),
             };
             if page["rows"].as_array().is_some_and(|rows| !rows.is_empty()) {
-                say(if std::mem::take(&mut gap) { "\n" } else { "" })?;
-                say(&table.text(&page))?;
+                print_text(if std::mem::take(&mut gap) { "\n" } else { "" })?;
+                print_text(&table.text(&page))?;
                 printed = true;
             }
             from = next(&page);
@@ -154,7 +160,7 @@ async fn tables(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Resu
     Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-async fn objects(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Result<ExitCode> {
+async fn objects(api: &Api, options: &Options, all: &[ResourceRef<'_>]) -> anyhow::Result<ExitCode> {
     let mut found = Vec::new();
     let mut missing = false;
     for one in all {
@@ -163,7 +169,7 @@ async fn objects(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Res
             let page = match options.page(api, one, "application/json", &from).await {
                 Err(error) if one.1.is_some() && is_missing(&error) => {
                     if !options.ignore_not_found {
-                        eprintln!("{}", super::words_for(&error));
+                        eprintln!("{}", super::format_error(&error));
                         missing = true;
                     }
                     break;
@@ -176,7 +182,7 @@ async fn objects(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Res
                 page if one.1.is_some() => found.push((one.0, page)),
                 mut page => {
                     for mut item in page["items"].as_array_mut().map(std::mem::take).unwrap_or_default() {
-                        // Items of a list do not say what they are.
+                        // List items have no apiVersion or kind.
                         item["apiVersion"] = api_version.clone().into();
                         item["kind"] = kind.clone().into();
                         found.push((one.0, item));
@@ -188,11 +194,11 @@ async fn objects(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Res
             }
         }
     }
-    if options.output == Format::Name {
+    if options.output == OutputFormat::Name {
         let name = |(r, o): &(&Resource, Value)| {
             format!("{}/{}\n", r.qualified(), o["metadata"]["name"].as_str().unwrap_or_default())
         };
-        say(&found.iter().map(name).collect::<String>())?;
+        print_text(&found.iter().map(name).collect::<String>())?;
     } else {
         let single = matches!(all, [(_, Some(_))]);
         let mut list: Vec<Value> = found.into_iter().map(|(_, o)| o).collect();
@@ -201,24 +207,24 @@ async fn objects(api: &Api, options: &Options, all: &[Meant<'_>]) -> anyhow::Res
         }
         let value = if single { list.pop() } else { Some(output::list_of(list)) };
         if let Some(value) = value {
-            say(&output::object(&options.output, &value))?;
+            print_text(&output::object(&options.output, &value))?;
         }
     }
     Ok(if missing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Lines of a body, as they come.
-pub struct Lines {
+/// Reads a streaming body line by line.
+pub struct LineReader {
     body: Incoming,
     buffer: BytesMut,
 }
 
-impl Lines {
-    pub fn new(body: Incoming) -> Lines {
-        Lines { body, buffer: BytesMut::new() }
+impl LineReader {
+    pub fn new(body: Incoming) -> LineReader {
+        LineReader { body, buffer: BytesMut::new() }
     }
 
-    /// The next line without its end; None when the body has ended.
+    /// Returns the next line without its newline, or `None` at the end of the body.
     pub async fn next(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
         loop {
             if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
@@ -238,8 +244,8 @@ impl Lines {
     }
 }
 
-async fn watch(api: &Api, options: &Options, (resource, name): &Meant<'_>) -> anyhow::Result<ExitCode> {
-    let accept = if matches!(options.output, Format::Table { .. }) { TABLE } else { "application/json" };
+async fn watch(api: &Api, options: &Options, (resource, name): &ResourceRef<'_>) -> anyhow::Result<ExitCode> {
+    let accept = if matches!(options.output, OutputFormat::TablePrinter { .. }) { TABLE } else { "application/json" };
     let by_name = name.as_ref().map(|n| format!("metadata.name={n}"));
     let fields = by_name.as_deref().unwrap_or(&options.field_selector);
     let path = resource.path(options.namespace(api), "");
@@ -248,7 +254,7 @@ async fn watch(api: &Api, options: &Options, (resource, name): &Meant<'_>) -> an
     let mut table = options.table(resource, false);
     if !options.watch_only {
         match accept {
-            TABLE => say(&table.text(&list))?,
+            TABLE => print_text(&table.text(&list))?,
             _ => {
                 for item in list["items"].as_array().into_iter().flatten() {
                     show(options, resource, item)?;
@@ -265,8 +271,8 @@ async fn watch(api: &Api, options: &Options, (resource, name): &Meant<'_>) -> an
             ("resourceVersion", &version),
             ("allowWatchBookmarks", "true"),
         ];
-        let mut lines = Lines::new(api.stream(&format!("{path}{}", query(&pairs)), accept).await?);
-        // A watch ends now and then, by the server's choice; the next one goes on where it ended.
+        let mut lines = LineReader::new(api.stream(&format!("{path}{}", query(&pairs)), accept).await?);
+        // The server closes watches periodically; resume from the last resourceVersion.
         while let Some(line) = lines.next().await? {
             let event: Value = serde_json::from_slice(&line).context("the server's watch event is not JSON")?;
             let object = &event["object"];
@@ -283,23 +289,27 @@ async fn watch(api: &Api, options: &Options, (resource, name): &Meant<'_>) -> an
                 continue;
             }
             match accept {
-                TABLE => say(&table.text(object))?,
+                TABLE => print_text(&table.text(object))?,
                 _ => show(options, resource, object)?,
             }
         }
     }
 }
 
-/// One object of a watch.
+/// Prints one object of a watch.
 fn show(options: &Options, resource: &Resource, item: &Value) -> anyhow::Result<()> {
-    if options.output == Format::Name {
-        return say(&format!("{}/{}\n", resource.qualified(), item["metadata"]["name"].as_str().unwrap_or_default()));
+    if options.output == OutputFormat::Name {
+        return print_text(&format!(
+            "{}/{}\n",
+            resource.qualified(),
+            item["metadata"]["name"].as_str().unwrap_or_default()
+        ));
     }
     let item = if options.show_managed_fields { item.clone() } else { output::without_managed_fields(item.clone()) };
     let text = output::object(&options.output, &item);
     match options.output {
-        Format::Yaml => say(&format!("---\n{text}")),
-        Format::JsonPath(_) => say(&format!("{text}\n")),
-        _ => say(&text),
+        OutputFormat::Yaml => print_text(&format!("---\n{text}")),
+        OutputFormat::JsonPath(_) => print_text(&format!("{text}\n")),
+        _ => print_text(&text),
     }
 }

@@ -1,14 +1,14 @@
-//! `skiff image`: images that the cluster keeps, so that every node can run them without a registry.
+//! `skiff image`: manages images in the cluster registry, which nodes can run without an external registry.
 
-use super::output::say;
+use super::output::print_text;
 use super::push::{self, read_docker_config};
-use super::target::Cluster;
+use super::target::ClusterArgs;
 use skiff_proto::fleet as pb;
 use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Images that the cluster keeps for its nodes
+/// Manage images in the cluster registry
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -17,38 +17,39 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Hand in an archive of images (docker save, or an OCI layout); every node can run them then
+    /// Import an image archive (docker save or OCI layout) for all nodes to use
     Import {
-        /// The archive
+        /// Path to the archive
         file: PathBuf,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Let a server fetch an image from its registry and keep it
+    /// Pull an image from its registry into the cluster
     Pull {
-        /// The image, as a pod would name it
+        /// Image reference, as in a pod spec
         name: String,
-        /// A Docker configuration with the registry's password [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, where there is one]
+        /// Docker config file with registry credentials [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json,
+        /// if present]
         #[arg(long)]
         docker_config: Option<PathBuf>,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Send an image to any registry: one that `skiff build` made on this machine, or else one that the cluster keeps
+    /// Push an image from `skiff build` on this machine, or else from the cluster, to a registry
     Push(push::PushArgs),
-    /// List what the cluster keeps
+    /// List images in the cluster registry
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Take names out; nodes keep what they run
+    /// Remove images from the cluster registry; running pods are unaffected
     #[command(visible_alias = "remove")]
     Rm {
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
@@ -56,7 +57,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
         Verb::Import { file, cluster } => {
             for record in cluster.api()?.put_image(&file).await? {
-                say(&format!("imported {}\n", describe(&record)))?;
+                print_text(&format!("imported {}\n", describe(&record)))?;
             }
         }
         Verb::Pull { name, docker_config, cluster } => {
@@ -65,35 +66,35 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             let credentials =
                 skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
             let docker_config = credentials.map(|found| found.to_docker_config(&image)).unwrap_or_default();
-            let mut meter = Meter { terminal: std::io::stderr().is_terminal(), shown: None };
+            let mut meter = ProgressDisplay { terminal: std::io::stderr().is_terminal(), shown: None };
             let show = |text: &str| drop(std::io::stderr().write_all(text.as_bytes()));
             let record = cluster.api()?.pull_image(&name, docker_config, |progress| show(&meter.step(progress))).await;
             show(meter.end());
             let record = record?;
-            say(&format!("pulled {}\n", describe(&record)))?;
+            print_text(&format!("pulled {}\n", describe(&record)))?;
         }
-        Verb::Push(args) => say(&push::run(args).await?)?,
-        Verb::Ls { cluster } => say(&table(&cluster.api()?.images().await?))?,
+        Verb::Push(args) => print_text(&push::run(args).await?)?,
+        Verb::Ls { cluster } => print_text(&table(&cluster.api()?.images().await?))?,
         Verb::Rm { names, cluster } => {
             let api = cluster.api()?;
             for name in &names {
                 let record = api.remove_image(name).await?;
-                say(&format!("removed {}\n", record.reference))?;
+                print_text(&format!("removed {}\n", record.reference))?;
             }
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// How far a pull has come: on a terminal one line that changes, elsewhere a line for each layer and each tenth.
-struct Meter {
+/// Pull progress display: one updating line on a terminal, otherwise a line per layer and per 10%.
+struct ProgressDisplay {
     terminal: bool,
-    /// Layers and tenths.
+    /// The layer count and tenths of progress last shown.
     shown: Option<(u64, u64)>,
 }
 
-impl Meter {
-    /// What to write.
+impl ProgressDisplay {
+    /// Returns the text to print for an update.
     fn step(&mut self, progress: &pb::PullProgress) -> String {
         let &pb::PullProgress { layers, layers_total, bytes, bytes_total, .. } = progress;
         let Some(percent) = bytes.saturating_mul(100).checked_div(bytes_total) else { return String::new() };
@@ -112,12 +113,12 @@ impl Meter {
     }
 }
 
-/// An image that the cluster has taken in, in a line.
+/// Formats an image record as one line.
 pub fn describe(record: &pb::ImageRecord) -> String {
     format!("{} ({}, {} bytes)", record.reference, record.digest, record.size)
 }
 
-/// The columns of `docker image ls`, for what a name stands for here.
+/// Formats images with the columns of `docker image ls`.
 fn table(images: &[pb::ImageRecord]) -> String {
     let mut rows = vec![["NAME".to_owned(), "IMAGE ID".into(), "CREATED".into(), "SIZE".into()]];
     for image in images {
@@ -143,7 +144,7 @@ fn table(images: &[pb::ImageRecord]) -> String {
     rows.iter().map(line).collect()
 }
 
-/// Bytes for people: decimal units, as image sizes usually are.
+/// Formats a size in decimal units, as is usual for images.
 pub fn size(bytes: u64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
     let mut value = bytes as f64;
@@ -160,9 +161,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_pull_looks_like() {
+    fn formats_pull_progress() {
         let check = |terminal: bool, bytes_total: u64, steps: &[(u64, u64)], expect: &str| {
-            let mut meter = Meter { terminal, shown: None };
+            let mut meter = ProgressDisplay { terminal, shown: None };
             let step = |&(layers, bytes)| {
                 meter.step(&pb::PullProgress { layers, layers_total: 2, bytes, bytes_total, image: None })
             };
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_list_looks_like() {
+    fn formats_image_table() {
         let image = |reference: &str, size| pb::ImageRecord {
             reference: reference.into(),
             digest: "sha256:0123456789abcdef".into(),

@@ -1,16 +1,16 @@
-//! The line of a field in a block of YAML: the server names fields, people look for lines.
+//! Maps field paths in server errors to line numbers in a YAML document.
 
-/// A part of a field's path.
+/// A segment of a field path.
 #[derive(Debug, PartialEq, Eq)]
-enum Part {
+enum PathSegment {
     Key(String),
     Index(usize),
     /// The item of a list with this key and value: `[name="web"]`.
     Item(String, String),
 }
 
-/// `spec.containers[0].image` and `metadata.labels[app]` as parts.
-fn parts(path: &str) -> Vec<Part> {
+/// Splits a path such as `spec.containers[0].image` or `metadata.labels[app]` into segments.
+fn parts(path: &str) -> Vec<PathSegment> {
     let mut found = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
@@ -18,29 +18,29 @@ fn parts(path: &str) -> Vec<Part> {
             let (name, after) = inner.split_once(']').unwrap_or((inner, ""));
             rest = after;
             found.push(match (name.parse(), name.split_once('=')) {
-                (Ok(index), _) => Part::Index(index),
-                (_, Some((key, value))) => Part::Item(key.to_owned(), value.trim_matches('"').to_owned()),
-                _ => Part::Key(name.to_owned()),
+                (Ok(index), _) => PathSegment::Index(index),
+                (_, Some((key, value))) => PathSegment::Item(key.to_owned(), value.trim_matches('"').to_owned()),
+                _ => PathSegment::Key(name.to_owned()),
             });
         } else {
             let (name, after) = rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()));
             rest = after.strip_prefix('.').unwrap_or(after);
             if !name.is_empty() {
-                found.push(Part::Key(name.to_owned()));
+                found.push(PathSegment::Key(name.to_owned()));
             }
         }
     }
     found
 }
 
-/// A line as the search sees it: its number, its indentation, and its text without a dash before it.
+/// A YAML line: its number, indentation and trimmed text.
 struct Line<'t> {
     number: usize,
     indent: usize,
     text: &'t str,
 }
 
-/// The line (from 0) of the deepest part of `path` that the text has. None when not even the first part is there.
+/// Returns the 0-based line of the deepest segment of `path` that exists, or `None` if the first is missing.
 pub fn line_of(text: &str, path: &str) -> Option<usize> {
     let mut scope: Vec<Line<'_>> = text
         .lines()
@@ -57,22 +57,22 @@ pub fn line_of(text: &str, path: &str) -> Option<usize> {
     found
 }
 
-/// The line of a part within its scope, and the scope below it.
-fn narrow<'t>(scope: Vec<Line<'t>>, part: &Part) -> Option<(Option<usize>, Vec<Line<'t>>)> {
+/// Returns a segment's line within `scope`, and the lines nested under it.
+fn narrow<'t>(scope: Vec<Line<'t>>, part: &PathSegment) -> Option<(Option<usize>, Vec<Line<'t>>)> {
     let indent = scope.first()?.indent;
     let at = match part {
-        Part::Key(key) => scope.iter().position(|l| l.indent == indent && is_key(l.text, key))?,
-        Part::Index(index) => {
+        PathSegment::Key(key) => scope.iter().position(|l| l.indent == indent && is_key(l.text, key))?,
+        PathSegment::Index(index) => {
             let mut items = scope.iter().enumerate().filter(|(_, l)| l.indent == indent && l.text.starts_with('-'));
             items.nth(*index)?.0
         }
-        Part::Item(key, value) => {
-            let says = |l: &Line<'_>| {
+        PathSegment::Item(key, value) => {
+            let has_pair = |l: &Line<'_>| {
                 let pair = l.text.trim_start_matches('-').trim_start();
-                let said = pair.split_once(':').map_or("", |(_, said)| said.trim().trim_matches(['"', '\'']));
-                is_key(pair, key) && said == value
+                let actual = pair.split_once(':').map_or("", |(_, actual)| actual.trim().trim_matches(['"', '\'']));
+                is_key(pair, key) && actual == value
             };
-            let line = scope.iter().position(says)?;
+            let line = scope.iter().position(has_pair)?;
             scope[..=line].iter().rposition(|l| l.indent == indent && l.text.starts_with('-'))?
         }
     };
@@ -80,17 +80,17 @@ fn narrow<'t>(scope: Vec<Line<'t>>, part: &Part) -> Option<(Option<usize>, Vec<L
     let mut below = Vec::new();
     let mut lines = scope.into_iter().skip(at);
     let head = lines.next()?;
-    if !matches!(part, Part::Key(_)) {
-        // What follows the dash is the first line of the item.
+    if !matches!(part, PathSegment::Key(_)) {
+        // The text after the dash is the item's first line.
         let inner = head.text.trim_start_matches('-').trim_start();
         if !inner.is_empty() {
             below.push(Line { number, indent: head.indent + head.text.len() - inner.len(), text: inner });
         }
     }
     for line in lines {
-        // A list may stand at the indentation of its key.
-        let belongs =
-            line.indent > indent || matches!(part, Part::Key(_)) && line.indent == indent && line.text.starts_with('-');
+        // A list may have the same indentation as its key.
+        let belongs = line.indent > indent
+            || matches!(part, PathSegment::Key(_)) && line.indent == indent && line.text.starts_with('-');
         if !belongs {
             break;
         }
@@ -104,8 +104,8 @@ fn is_key(line: &str, key: &str) -> bool {
     rest.is_some_and(|r| r == ":" || r.starts_with(": "))
 }
 
-/// What a refusal says, in parts that are about one field each: the field (or nothing), and the words.
-pub fn complaints(status: &serde_json::Value) -> Vec<(String, String)> {
+/// Splits an error Status into (field, message) pairs. The field is empty if unknown.
+pub fn field_errors(status: &serde_json::Value) -> Vec<(String, String)> {
     let message = status["message"].as_str().unwrap_or_default();
     let undeclared = |line: &str| {
         let field = line.trim().strip_suffix(": field not declared in schema")?.trim_start_matches('.');
@@ -117,8 +117,8 @@ pub fn complaints(status: &serde_json::Value) -> Vec<(String, String)> {
     }
     let causes = status["details"]["causes"].as_array().into_iter().flatten();
     let cause = |c: &serde_json::Value| {
-        let (field, words) = (c["field"].as_str().filter(|f| !f.is_empty())?, c["message"].as_str()?);
-        Some((field.to_owned(), format!("{field}: {words}")))
+        let (field, detail) = (c["field"].as_str().filter(|f| !f.is_empty())?, c["message"].as_str()?);
+        Some((field.to_owned(), format!("{field}: {detail}")))
     };
     let fields: Vec<_> = causes.filter_map(cause).collect();
     if !fields.is_empty() {
@@ -151,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_fields() {
+    fn extracts_fields_from_errors() {
         let check = |status: serde_json::Value, expect: &[(&str, &str)]| {
             let expect: Vec<_> = expect.iter().map(|(f, w)| (f.to_string(), w.to_string())).collect();
-            assert_eq!(complaints(&status), expect);
+            assert_eq!(field_errors(&status), expect);
         };
         check(
             json!({"message": "is invalid", "details": {"causes": [{"field": "spec.replicas", "message": "must be positive"}]}}),

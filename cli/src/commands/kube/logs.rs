@@ -1,40 +1,40 @@
-//! `skiff logs`: what a container has printed, and with `-f` what it prints.
+//! `skiff logs`: prints or follows a container's log.
 
 use super::names;
-use super::output::say_bytes;
-use super::target::{Cluster, encode, flag, query};
+use super::output::print_bytes;
+use super::target::{ClusterArgs, encode, flag, query};
 use anyhow::Context as _;
 use http_body_util::BodyExt as _;
 use std::process::ExitCode;
 
-/// Print a container's output
+/// Print the logs of a container
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// POD, or TYPE/NAME for one of its pods
     pod: String,
-    /// The container [default: the only one, or the annotated one]
+    /// Container name [default: the only or the annotated default container]
     #[arg(short, long, default_value = "")]
     container: String,
-    /// Go on as it prints
+    /// Stream new log lines
     #[arg(short, long)]
     follow: bool,
-    /// Only the last lines
+    /// Number of lines to show from the end of the log; -1 for all
     #[arg(long, allow_negative_numbers = true, default_value_t = -1)]
     tail: i64,
-    /// Of the container before its last restart
+    /// Print the logs of the previous container instance
     #[arg(short, long)]
     previous: bool,
-    /// The time before each line
+    /// Include a timestamp on each line
     #[arg(long)]
     timestamps: bool,
-    /// Only what is newer: 30s, 5m, 2h
+    /// Show only logs newer than a duration, such as 30s, 5m or 2h
     #[arg(long)]
     since: Option<String>,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
-/// `90s`, `5m`, `2h` or plain seconds, as seconds.
+/// Parses `90s`, `5m`, `2h` or a plain number into seconds.
 fn seconds(text: &str) -> anyhow::Result<u64> {
     let seconds = skiff_types::duration::parse_or_seconds(text).context("--since")?.as_secs();
     anyhow::ensure!(seconds > 0, "--since {text:?} is out of range");
@@ -58,7 +58,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let mut body = api.stream(&path, "*/*").await?;
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame.context("the connection to the server was lost")?.into_data() {
-            say_bytes(&data)?;
+            print_bytes(&data)?;
         }
     }
     Ok(ExitCode::SUCCESS)

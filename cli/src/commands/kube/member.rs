@@ -1,11 +1,11 @@
-//! `skiff member`: the servers of a cluster, and taking one out that does not come back.
+//! `skiff member`: lists the cluster's servers and removes permanently lost ones.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
 
-/// The servers of the cluster
+/// Manage the cluster's servers
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -14,28 +14,28 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// List them
+    /// List the servers
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Take one out for good; its certificate is refused from then on
+    /// Permanently remove a server; its certificate is rejected from then on
     #[command(visible_alias = "remove")]
     Rm {
-        /// Its name, or its id
+        /// Server name or ID
         name: String,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
-        Verb::Ls { cluster } => say(&table(&cluster.api()?.members().await?))?,
+        Verb::Ls { cluster } => print_text(&table(&cluster.api()?.members().await?))?,
         Verb::Rm { name, cluster } => {
             cluster.api()?.remove_member(&name).await?;
-            say(&format!("removed {name}\n"))?;
+            print_text(&format!("removed {name}\n"))?;
         }
     }
     Ok(ExitCode::SUCCESS)

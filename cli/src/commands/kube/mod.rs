@@ -1,12 +1,12 @@
-//! Skiff's own verbs with kubectl's words and flags, for those who have no kubectl.
+//! Built-in kubectl-compatible commands, and Skiff's cluster administration commands.
 //!
 //! ```text
-//!   words    -> names      which kinds and objects are meant        (discovery of the server)
-//!   files    -> documents  YAML with its file and line              (all are read before anything is sent)
-//!   objects  -> output     tables, YAML, JSON, names, JSONPath
+//!   arguments -> names      resources and objects, by API discovery
+//!   files     -> documents  YAML with file and line, all read before any request
+//!   objects   -> output     tables, YAML, JSON, names, JSONPath
 //! ```
 //!
-//! Each verb is a file with its `Options` and a `run`. What is wrong is said on stderr in kubectl's form; the exit code is 1.
+//! Each command is a module with `Options` and `run`. Errors go to stderr in kubectl's format, with exit code 1.
 
 pub mod apply;
 pub mod ca;
@@ -37,13 +37,13 @@ mod terminal;
 pub mod token;
 mod whatif;
 
-pub(crate) use output::say_bytes;
-pub(crate) use terminal::{Raw, size as window};
+pub(crate) use output::print_bytes;
+pub(crate) use terminal::{RawMode, size as window};
 
-use errors::{is_missing, words_for};
+use errors::{format_error, is_missing};
 use std::process::ExitCode;
 
-/// The verbs.
+/// The subcommands.
 #[derive(clap::Subcommand, Debug)]
 pub enum Verb {
     Apply(apply::Options),
@@ -67,7 +67,7 @@ pub enum Verb {
     Ca(ca::Options),
 }
 
-/// Runs a verb; its failure is told here, so that scripts see kubectl's words.
+/// Runs a subcommand and prints any error in kubectl's format, which scripts expect.
 pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let result = match verb {
         Verb::Apply(options) => apply::run(options).await,
@@ -90,10 +90,10 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Ca(options) => ca::run(options).await,
     };
     Ok(result.unwrap_or_else(|error| {
-        if output::reader_is_gone(&error) {
+        if output::is_broken_pipe(&error) {
             return ExitCode::SUCCESS;
         }
-        eprintln!("{}", words_for(&error));
+        eprintln!("{}", format_error(&error));
         ExitCode::FAILURE
     }))
 }

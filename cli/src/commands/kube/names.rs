@@ -1,27 +1,27 @@
-//! The objects that the words of a command line mean: `pods`, `pod web-1`, `pod/web-1 svc/web`, `pods,services`.
+//! Parses resource arguments such as `pods`, `pod web-1`, `pod/web-1 svc/web` and `pods,services`.
 
 use super::discovery::{Discovery, Resource};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use skiff_client::Api;
 
-/// A kind, and a name in it unless the whole collection is meant.
-pub type Meant<'d> = (&'d Resource, Option<String>);
+/// A resource, and an object name unless the entire collection is selected.
+pub type ResourceRef<'d> = (&'d Resource, Option<String>);
 
-/// Reads the words. None at all is an error: nobody means everything.
-pub fn meant<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<Vec<Meant<'d>>> {
+/// Resolves resource arguments. An empty list is an error.
+pub fn resolve<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<Vec<ResourceRef<'d>>> {
     let Some(first) = words.first() else {
-        bail!("you must say which resource; for example: pods, deployment/web, or svc web");
+        bail!("you must specify a resource; for example: pods, deployment/web, or svc web");
     };
     if words.iter().any(|w| w.contains('/')) {
-        let one = |word: &String| {
+        let resolve_one = |word: &String| {
             let (kind, name) =
                 word.split_once('/').filter(|(k, n)| !k.is_empty() && !n.is_empty()).with_context(|| {
-                    format!("{word:?} stands beside a TYPE/NAME, so it must be written as TYPE/NAME too")
+                    format!("{word:?} is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too")
                 })?;
             anyhow::Ok((discovery.find(kind)?, Some(name.to_owned())))
         };
-        return words.iter().map(one).collect();
+        return words.iter().map(resolve_one).collect();
     }
     let mut kinds = Vec::new();
     for word in first.split(',').filter(|w| !w.is_empty()) {
@@ -33,16 +33,16 @@ pub fn meant<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<V
     Ok(kinds.into_iter().flat_map(|k| words[1..].iter().map(move |n| (k, Some(n.clone())))).collect())
 }
 
-/// Words that must mean one object by its name.
-pub fn one<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<(&'d Resource, String)> {
-    match meant(discovery, words)?.as_slice() {
+/// Resolves arguments that must name exactly one object.
+pub fn resolve_one<'d>(discovery: &'d Discovery, words: &[String]) -> anyhow::Result<(&'d Resource, String)> {
+    match resolve(discovery, words)?.as_slice() {
         [(kind, Some(name))] => Ok((*kind, name.clone())),
-        [(_, None)] => bail!("say which one: TYPE/NAME or TYPE NAME"),
+        [(_, None)] => bail!("specify which one: TYPE/NAME or TYPE NAME"),
         _ => bail!("one object at a time"),
     }
 }
 
-/// The pod that `POD` or `TYPE/NAME` means: a workload or Service stands for the first of its pods that runs.
+/// Resolves `POD` or `TYPE/NAME` to a pod name. A workload or Service resolves to its first running pod.
 pub async fn pod(api: &Api, word: &str) -> anyhow::Result<String> {
     let Some((kind, name)) = word.split_once('/') else { return Ok(word.to_owned()) };
     let discovery = Discovery::load(api).await?;
@@ -79,7 +79,7 @@ mod tests {
         let discovery = sample();
         let check = |words: &[&str], expect: Result<&[&str], &str>| {
             let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            let found = meant(&discovery, &words);
+            let found = resolve(&discovery, &words);
             let found = found.map_err(|e| e.to_string()).map(|list| {
                 list.iter().map(|(r, n)| format!("{} {}", r.plural, n.as_deref().unwrap_or("*"))).collect::<Vec<_>>()
             });
@@ -91,7 +91,7 @@ mod tests {
         check(&["pod", "a", "b"], Ok(&["pods a", "pods b"]));
         check(&["pod/a", "deploy/b"], Ok(&["pods a", "deployments b"]));
         check(&["all"], Ok(&["pods *", "deployments *"]));
-        check(&["pod/a", "b"], Err("\"b\" stands beside a TYPE/NAME, so it must be written as TYPE/NAME too"));
+        check(&["pod/a", "b"], Err("\"b\" is used with TYPE/NAME arguments, so it must be written as TYPE/NAME too"));
         check(&["ship"], Err("the server doesn't have a resource type \"ship\""));
     }
 

@@ -1,55 +1,55 @@
-//! What verbs print: tables of the server, and objects as YAML, JSON, names, or through a JSONPath.
+//! Output formatting: server-side tables, and objects as YAML, JSON, names or JSONPath.
 
 use serde_json::{Value, json};
 use skiff_types::jsonpath::Template;
 use std::io::Write as _;
 use std::str::FromStr;
 
-/// How `-o` was given.
+/// The value of `-o`.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Format {
-    Table { wide: bool },
+pub enum OutputFormat {
+    TablePrinter { wide: bool },
     Yaml,
     Json,
     Name,
     JsonPath(Template),
 }
 
-impl FromStr for Format {
+impl FromStr for OutputFormat {
     type Err = String;
-    fn from_str(text: &str) -> Result<Format, String> {
+    fn from_str(text: &str) -> Result<OutputFormat, String> {
         match text {
-            "" => Ok(Format::Table { wide: false }),
-            "wide" => Ok(Format::Table { wide: true }),
-            "yaml" => Ok(Format::Yaml),
-            "json" => Ok(Format::Json),
-            "name" => Ok(Format::Name),
+            "" => Ok(OutputFormat::TablePrinter { wide: false }),
+            "wide" => Ok(OutputFormat::TablePrinter { wide: true }),
+            "yaml" => Ok(OutputFormat::Yaml),
+            "json" => Ok(OutputFormat::Json),
+            "name" => Ok(OutputFormat::Name),
             other => match other.strip_prefix("jsonpath=") {
-                Some(template) => Template::parse(template).map(Format::JsonPath).map_err(|e| format!("{e:#}")),
+                Some(template) => Template::parse(template).map(OutputFormat::JsonPath).map_err(|e| format!("{e:#}")),
                 None => Err(format!("{other:?} is not one of wide, yaml, json, name, jsonpath=TEMPLATE")),
             },
         }
     }
 }
 
-/// Writes to stdout at once.
-pub fn say(text: &str) -> anyhow::Result<()> {
-    say_bytes(text.as_bytes())
+/// Writes to stdout and flushes.
+pub fn print_text(text: &str) -> anyhow::Result<()> {
+    print_bytes(text.as_bytes())
 }
 
-pub fn say_bytes(bytes: &[u8]) -> anyhow::Result<()> {
+pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(bytes)?;
     out.flush()?;
     Ok(())
 }
 
-/// Whether the error is that nobody reads our output any more (`skiff get pods | head -1`).
-pub fn reader_is_gone(error: &anyhow::Error) -> bool {
+/// Whether the error is a closed stdout pipe (`skiff get pods | head -1`).
+pub fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Takes away what only machines read.
+/// Removes `metadata.managedFields`.
 pub fn without_managed_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("managedFields");
@@ -57,28 +57,28 @@ pub fn without_managed_fields(mut object: Value) -> Value {
     object
 }
 
-/// Several objects as one.
+/// Wraps objects in a `List`.
 pub fn list_of(objects: Vec<Value>) -> Value {
     json!({"apiVersion": "v1", "items": objects, "kind": "List", "metadata": {"resourceVersion": ""}})
 }
 
-/// An object in the format (tables are not made of objects).
-pub fn object(format: &Format, object: &Value) -> String {
+/// Formats an object in a non-table format.
+pub fn object(format: &OutputFormat, object: &Value) -> String {
     match format {
-        Format::Yaml => {
+        OutputFormat::Yaml => {
             let mut out = String::new();
             skiff_types::yaml::write(object, &mut out);
             out
         }
-        Format::JsonPath(template) => template.render(object),
+        OutputFormat::JsonPath(template) => template.render(object),
         _ => format!("{}\n", serde_json::to_string_pretty(object).unwrap_or_default()),
     }
 }
 
-/// A table as it will be printed. Widths grow with the rows and stay for the rows that a watch adds.
+/// A table printer. Column widths only grow, and persist for rows added by a watch.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
-    /// Columns of the server's table that are shown.
+pub struct TablePrinter {
+    /// Indexes of the server's columns to show.
     shown: Vec<usize>,
     head: Vec<String>,
     widths: Vec<usize>,
@@ -91,16 +91,16 @@ pub struct TableOptions {
     pub namespaces: bool,
     pub labels: bool,
     pub no_headers: bool,
-    /// Put before names: `deployment.apps/`.
+    /// A prefix for names, such as `deployment.apps/`.
     pub prefix: String,
 }
 
-impl Table {
-    pub fn new(options: TableOptions) -> Table {
-        Table { options, ..Table::default() }
+impl TablePrinter {
+    pub fn new(options: TableOptions) -> TablePrinter {
+        TablePrinter { options, ..TablePrinter::default() }
     }
 
-    /// The text of a server's table: its head the first time, then its rows.
+    /// Formats a server-side table, with the header on the first call.
     pub fn text(&mut self, table: &Value) -> String {
         let columns = table["columnDefinitions"].as_array().map_or(&[][..], Vec::as_slice);
         let mut lines = Vec::new();
@@ -156,7 +156,7 @@ pub fn labels(labels: &Value) -> String {
     if pairs.is_empty() { "<none>".into() } else { pairs.join(",") }
 }
 
-/// Cells three spaces apart, the last one as it is.
+/// Joins cells with three spaces, without padding the last.
 fn padded(cells: &[String], widths: &[usize]) -> String {
     let mut line = String::new();
     for (index, (cell, width)) in cells.iter().zip(widths).enumerate() {
@@ -177,14 +177,14 @@ mod tests {
     fn tables() {
         let table = json!({"columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "IP", "priority": 1}, {"name": "Age", "priority": 0}],
             "rows": [{"cells": ["web", "10.42.0.3", "5s"], "object": {"metadata": {"namespace": "shop", "labels": {"a": "b"}}}}]});
-        let check = |options: TableOptions, expect: &str| assert_eq!(Table::new(options).text(&table), expect);
+        let check = |options: TableOptions, expect: &str| assert_eq!(TablePrinter::new(options).text(&table), expect);
         check(TableOptions::default(), "NAME   AGE\nweb    5s\n");
         check(
             TableOptions { wide: true, namespaces: true, labels: true, ..Default::default() },
             "NAMESPACE   NAME   IP          AGE   LABELS\nshop        web    10.42.0.3   5s    a=b\n",
         );
         check(TableOptions { no_headers: true, prefix: "pod/".into(), ..Default::default() }, "pod/web   5s\n");
-        let mut watched = Table::new(TableOptions::default());
+        let mut watched = TablePrinter::new(TableOptions::default());
         watched.text(&table);
         let event = json!({"columnDefinitions": null, "rows": [{"cells": ["w", null, "9s"]}]});
         assert_eq!(watched.text(&event), "w      9s\n");
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn formats() {
-        let check = |text: &str, ok: bool| assert_eq!(text.parse::<Format>().is_ok(), ok, "{text}");
+        let check = |text: &str, ok: bool| assert_eq!(text.parse::<OutputFormat>().is_ok(), ok, "{text}");
         for good in ["wide", "yaml", "json", "name", "jsonpath={.a}"] {
             check(good, true);
         }

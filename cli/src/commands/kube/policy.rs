@@ -1,17 +1,17 @@
-//! `skiff policy trace`: whether one pod may connect to another, and which NetworkPolicy says so.
+//! `skiff policy trace`: shows whether one pod may connect to another, and which NetworkPolicy decides.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use skiff_api::meta;
-use skiff_api::network_policy::trace::{Direction, End, Pod, Target, Verdict, verdict};
+use skiff_api::network_policy::trace::{Direction, Pod, Target, TraceEndpoint, Verdict, verdict};
 use skiff_api::network_policy::{Labels, NetworkPolicy};
 use skiff_client::Api;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-/// What NetworkPolicies let through
+/// Inspect the effect of NetworkPolicies
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -20,25 +20,25 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Say whether a connection may be made, and which rule decides; the exit code is 1 if it may not
+    /// Show whether a connection is allowed and which rule decides; exits with 1 if it is denied
     Trace {
-        /// [NAMESPACE/]POD, or an address
+        /// Source: [NAMESPACE/]POD, or an IP address
         from: String,
-        /// The same. For a Service it is a pod behind it
+        /// Destination, in the same form; for a Service, use one of its pods
         to: String,
-        /// The port of the pod: PORT or PORT/PROTOCOL
+        /// Destination port: PORT or PORT/PROTOCOL
         port: String,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
-/// An end with the words for it, and where it is.
-struct Place {
+/// One side of a connection, with its display name and node.
+struct PodOrAddress {
     name: String,
-    end: End,
+    end: TraceEndpoint,
     node: String,
-    /// In its node's own network.
+    /// Whether the pod uses the host network.
     is_host: bool,
 }
 
@@ -46,31 +46,31 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let Verb::Trace { from, to, port, cluster } = options.verb;
     let api = cluster.api()?;
     let target = target(&port)?;
-    let (from, to) = (place(&api, &from).await?, place(&api, &to).await?);
+    let (from, to) = (resolve_endpoint(&api, &from).await?, resolve_endpoint(&api, &to).await?);
     let at = format!("{}/{}", target.port, target.protocol);
-    if let Some(why) = is_always_allowed(&from, &to) {
-        say(&format!("{} may connect to {} on {at}: {why}\n", from.name, to.name))?;
+    if let Some(reason) = is_always_allowed(&from, &to) {
+        print_text(&format!("{} may connect to {} on {at}: {reason}\n", from.name, to.name))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut passes = true;
-    for (direction, own, words) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")] {
-        let said = match &own.end.pod {
+    for (direction, own, preposition) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")] {
+        let outcome = match &own.end.pod {
             None => "no pod network, no policy".to_owned(),
             Some(pod) => {
                 let policies = policies(&api, &pod.namespace).await?;
                 let named = policies.iter().map(|(name, policy)| (name.as_str(), policy));
                 let verdict = verdict(named, direction, &from.end, &to.end, &target);
                 passes &= !matches!(verdict, Verdict::Denied(_));
-                told(&verdict, direction)
+                describe_verdict(&verdict, direction)
             }
         };
-        say(&format!("{words} {}: {said}\n", own.name))?;
+        print_text(&format!("{preposition} {}: {outcome}\n", own.name))?;
     }
-    say(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
+    print_text(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
     Ok(if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn told(verdict: &Verdict, direction: Direction) -> String {
+fn describe_verdict(verdict: &Verdict, direction: Direction) -> String {
     let field = if direction == Direction::Ingress { "ingress" } else { "egress" };
     match verdict {
         Verdict::Open => format!("no policy isolates it for {field}"),
@@ -79,8 +79,8 @@ fn told(verdict: &Verdict, direction: Direction) -> String {
     }
 }
 
-/// What no policy can forbid.
-fn is_always_allowed(from: &Place, to: &Place) -> Option<&'static str> {
+/// Returns the reason if no policy can deny this connection.
+fn is_always_allowed(from: &PodOrAddress, to: &PodOrAddress) -> Option<&'static str> {
     let same_node = !from.node.is_empty() && from.node == to.node;
     match (from.is_host || to.is_host) && same_node {
         true => Some("a node and its own pods always may"),
@@ -93,14 +93,14 @@ fn target(text: &str) -> anyhow::Result<Target> {
     let protocol = protocol.to_uppercase();
     match port.parse() {
         Ok(port) if port > 0 && ["TCP", "UDP", "SCTP"].contains(&protocol.as_str()) => Ok(Target { port, protocol }),
-        _ => bail!("{text:?} is no port: write 80, 53/UDP or 132/SCTP"),
+        _ => bail!("{text:?} is not a port: write 80, 53/UDP or 132/SCTP"),
     }
 }
 
-async fn place(api: &Api, text: &str) -> anyhow::Result<Place> {
+async fn resolve_endpoint(api: &Api, text: &str) -> anyhow::Result<PodOrAddress> {
     if let Ok(ip) = text.parse::<IpAddr>() {
-        let end = End { ip: Some(ip), pod: None };
-        return Ok(Place { name: text.to_owned(), end, node: String::new(), is_host: false });
+        let end = TraceEndpoint { ip: Some(ip), pod: None };
+        return Ok(PodOrAddress { name: text.to_owned(), end, node: String::new(), is_host: false });
     }
     let (namespace, name) = text.split_once('/').unwrap_or((&api.namespace, text));
     let object = api.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
@@ -112,9 +112,10 @@ async fn place(api: &Api, text: &str) -> anyhow::Result<Place> {
         labels: labels(&object),
         ports: ports(&object),
     };
-    let end = End { ip: meta::str_at(&object, &["status", "podIP"]).parse().ok(), pod: (!is_host).then_some(pod) };
+    let end =
+        TraceEndpoint { ip: meta::str_at(&object, &["status", "podIP"]).parse().ok(), pod: (!is_host).then_some(pod) };
     let node = meta::str_at(&object, &["spec", "nodeName"]).to_owned();
-    Ok(Place { name: format!("{namespace}/{name}"), end, node, is_host })
+    Ok(PodOrAddress { name: format!("{namespace}/{name}"), end, node, is_host })
 }
 
 fn labels(object: &Value) -> Labels {

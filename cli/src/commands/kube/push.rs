@@ -1,6 +1,6 @@
-//! Sending an image to a registry, from this machine: for `skiff image push` and `skiff build --push=TO`.
+//! Pushes an image from this machine to a registry, for `skiff image push` and `skiff build --push=TO`.
 
-use super::target::Cluster;
+use super::target::ClusterArgs;
 use anyhow::Context as _;
 use skiff_client::registries::RegistryArgs;
 use skiff_client::transfer;
@@ -11,23 +11,24 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 pub struct PushArgs {
-    /// The image
+    /// Source image
     name: String,
-    /// Its name there: REGISTRY/NAME:TAG
+    /// Destination: REGISTRY/NAME:TAG
     to: String,
-    /// A Docker configuration with the registry's password [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, where there is one]
+    /// Docker config file with registry credentials [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, if
+    /// present]
     #[arg(long)]
     docker_config: Option<PathBuf>,
     #[command(flatten)]
     registries: RegistryArgs,
-    /// Where `skiff build` keeps images
+    /// Data directory of `skiff build`
     #[arg(long, default_value = "/var/lib/skiff/build")]
     data_dir: PathBuf,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
-/// What was done, in a line.
+/// Pushes the image and returns a one-line summary.
 pub async fn run(args: PushArgs) -> anyhow::Result<String> {
     let docker_config = read_docker_config(args.docker_config.clone())?;
     let built = args.data_dir.join("images");
@@ -52,31 +53,31 @@ fn open(dir: &Path, args: &PushArgs) -> anyhow::Result<ImageStore> {
     Ok(store)
 }
 
-/// Fetches what the cluster keeps and sends it on, an image for several platforms as a whole.
+/// Fetches an image from the cluster, with all of its platforms, and pushes it.
 async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> anyhow::Result<Digest> {
     let api = args.cluster.api().with_context(|| format!("{} was not built on this machine", args.name))?;
     let channel = api.grpc()?;
     let request = pb::ImageRequest { reference: args.name.clone(), ..Default::default() };
-    let answer = skiff_client::grpc::client(channel.clone()).images(request).await;
-    let answer = answer.map_err(|status| skiff_client::grpc::explain(api.host(), &status))?;
-    let kept = answer.into_inner().images.into_iter().next().with_context(|| {
-        format!("there is no image {}: it was not built on this machine, and the cluster does not keep it", args.name)
+    let response = skiff_client::grpc::client(channel.clone()).images(request).await;
+    let response = response.map_err(|status| skiff_client::grpc::status_to_error(api.host(), &status))?;
+    let record = response.into_inner().images.into_iter().next().with_context(|| {
+        format!("there is no image {}: it was not built on this machine, and the cluster does not have it", args.name)
     })?;
     let store = open(scratch, args)?;
-    transfer::fetch_packed(&store, channel, &kept).await?;
-    let manifest = Digest::parse(&kept.manifest)?;
+    transfer::fetch_packed(&store, channel, &record).await?;
+    let manifest = Digest::parse(&record.manifest)?;
     send(&store, &manifest, &args.to, docker_config).await?;
     Ok(manifest)
 }
 
-/// Sends a manifest with all that belongs to it to a registry, with the password that a Docker configuration has for it.
+/// Pushes a manifest and its blobs, using credentials from a Docker config.
 pub async fn send(store: &ImageStore, manifest: &Digest, to: &str, docker_config: &[u8]) -> anyhow::Result<()> {
     let to = ImageName::parse(to)?;
     let credentials = Credentials::from_user_config(docker_config, &to);
     Ok(store.push(manifest, &to, credentials.as_ref()).await?)
 }
 
-/// The configuration that was named must be there; the usual one may be absent.
+/// Reads the Docker config. An explicit path must exist; the default may be absent.
 pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
     if let Some(path) = named {
         return std::fs::read(&path).with_context(|| format!("reading the Docker configuration {}", path.display()));

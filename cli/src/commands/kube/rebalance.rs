@@ -1,9 +1,10 @@
-//! `skiff rebalance`: pods that would go elsewhere if they were placed now are moved there, one after the other, as far as budgets let them.
+//! `skiff rebalance`: evicts pods that the scheduler would now place elsewhere, one at a time and within
+//! PodDisruptionBudgets.
 //!
-//! Nothing moves by itself: a scheduler looks at a pod once, and a node that joins stays empty until somebody asks.
+//! Rebalancing is never automatic: the scheduler places a pod once, so existing pods do not move to a new node.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::bail;
@@ -13,26 +14,26 @@ use skiff_view::{Key, Pod};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How long a replacement may take to be ready before nothing more is moved.
-const READY_MAX: Duration = Duration::from_secs(120);
+/// How long to wait for a replacement to become ready before giving up.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Move pods from full nodes to emptier ones, within their disruption budgets
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Only say what would move
+    /// Only print the planned moves
     #[arg(long)]
     dry_run: bool,
-    /// How much emptier the other node must be, percent of its size
+    /// Minimum load difference between the nodes, in percent of node capacity
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(i64).range(1..=100))]
     margin: i64,
-    /// The most pods to move
+    /// Maximum number of pods to move
     #[arg(long, default_value_t = 10)]
     max: usize,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
-/// A pod, and the load of both nodes with it, thousandths.
+/// A planned move, with each node's load including the pod, in thousandths.
 #[derive(Debug, PartialEq)]
 struct Move {
     pod: Key,
@@ -46,13 +47,13 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let moves = plan(&mut WhatIf::load(&api).await?, options.margin * 10, options.max)?;
     if moves.is_empty() {
-        say("No pod would be much better off on another node.\n")?;
+        print_text("No pod would be much better off on another node.\n")?;
     }
     for step in &moves {
         let (before, after) = step.loads;
         let percent = |load: i64| format!("{}.{} %", load / 10, load % 10);
         let word = if options.dry_run { "would move" } else { "moves" };
-        say(&format!(
+        print_text(&format!(
             "{} {word} from {} ({} taken) to {} ({} with it)\n",
             step.pod,
             step.from,
@@ -61,19 +62,19 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             percent(after)
         ))?;
         if !options.dry_run {
-            carry_out(&api, step).await?;
+            execute(&api, step).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether somebody makes another pod in its place, wherever that is.
+/// Whether a controller would recreate the pod on any node.
 fn is_movable(pod: &Pod) -> bool {
     let kinds = ["ReplicaSet", "ReplicationController", "StatefulSet"];
     pod.identity.controller().is_some_and(|owner| kinds.contains(&&*owner.kind))
 }
 
-/// The moves that gain most, each with those before it made.
+/// Plans moves greedily by gain, each assuming the previous ones.
 fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Move>> {
     let mut moves: Vec<Move> = Vec::new();
     let nodes: Vec<String> = cluster.view.nodes.iter().map(|(key, _)| key.name.clone()).collect();
@@ -102,7 +103,7 @@ fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Mov
     Ok(moves)
 }
 
-/// Where the pod would go now, if that is emptier by the margin than where it is.
+/// Returns the pod's best node, if that is less loaded than its current node by the margin.
 fn better(cluster: &WhatIf, pod: &Key, from: &str, margin: i64) -> Option<(String, (i64, i64))> {
     let outlooks = cluster.outlooks(pod)?;
     let here = outlooks.iter().find(|outlook| outlook.node == from)?.score?;
@@ -111,8 +112,8 @@ fn better(cluster: &WhatIf, pod: &Key, from: &str, margin: i64) -> Option<(Strin
     (here.load - there.load >= margin).then(|| (first.node.clone(), (here.load, there.load)))
 }
 
-/// Evicts the pod, and waits until its owner has as many that are ready as before.
-async fn carry_out(api: &Api, step: &Move) -> anyhow::Result<()> {
+/// Evicts the pod and waits until its owner has as many ready pods as before.
+async fn execute(api: &Api, step: &Move) -> anyhow::Result<()> {
     let Key { namespace, name } = &step.pod;
     let path = format!("/api/v1/namespaces/{namespace}/pods");
     let ready = async || {
@@ -127,9 +128,9 @@ async fn carry_out(api: &Api, step: &Move) -> anyhow::Result<()> {
     api.post(&format!("{path}/{name}/eviction"), &eviction).await?;
     let begun = Instant::now();
     while !matches!(ready().await?, (false, now) if now >= before) {
-        if begun.elapsed() > READY_MAX {
+        if begun.elapsed() > READY_TIMEOUT {
             bail!(
-                "{} was evicted, and no other pod is ready in its place after {READY_MAX:?}: nothing more is moved",
+                "{} was evicted, and no other pod is ready in its place after {READY_TIMEOUT:?}: nothing more is moved",
                 step.pod
             );
         }
@@ -144,7 +145,7 @@ mod tests {
     use serde_json::Value;
     use skiff_view::Resource;
 
-    /// Nodes of 4 cores with pods of one core each; which moves are planned.
+    /// Checks the planned moves for 4-core nodes with 1-core pods.
     #[test]
     fn pods_go_from_full_nodes_to_empty_ones() {
         let check = |pods: &[(&str, &str)], margin: i64, expect: &[&str]| {

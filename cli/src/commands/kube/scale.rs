@@ -1,33 +1,33 @@
-//! `skiff scale`: how many pods a workload shall have.
+//! `skiff scale`: sets a workload's replica count.
 
 use super::discovery::Discovery;
 use super::names;
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use anyhow::bail;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Set how many pods a Deployment or ReplicaSet has
+/// Set the replica count of a Deployment or ReplicaSet
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// TYPE NAME or TYPE/NAME
     #[arg(required = true)]
     resource: Vec<String>,
-    /// How many
+    /// Desired number of replicas
     #[arg(long)]
     replicas: u32,
-    /// Only if there are this many now
+    /// Scale only if the current count matches this value
     #[arg(long)]
     current_replicas: Option<u64>,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: ClusterArgs,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = options.cluster.api()?;
     let discovery = Discovery::load(&api).await?;
-    let (resource, name) = names::one(&discovery, &options.resource)?;
+    let (resource, name) = names::resolve_one(&discovery, &options.resource)?;
     let path = format!("{}/scale", resource.path(Some(&api.namespace), &name));
     let mut body = json!({"spec": {"replicas": options.replicas}});
     if let Some(expected) = options.current_replicas {
@@ -36,10 +36,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         if now != expected {
             bail!("{}/{name} has {now} replicas, not {expected}; nothing was changed", resource.qualified());
         }
-        // The version makes the server refuse when somebody was faster.
+        // The resourceVersion makes the server reject the patch after a concurrent change.
         body["metadata"] = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
     }
     api.patch(&path, "application/merge-patch+json", &body).await?;
-    say(&format!("{}/{name} scaled\n", resource.qualified()))?;
+    print_text(&format!("{}/{name} scaled\n", resource.qualified()))?;
     Ok(ExitCode::SUCCESS)
 }

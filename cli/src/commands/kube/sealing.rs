@@ -1,19 +1,19 @@
-//! `skiff sealing`: the keys with which Secrets are encrypted in the store.
+//! `skiff secrets-encrypt`: manages the keys that encrypt Secrets at rest.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 use skiff_client::Api;
-use skiff_server::sealing::orders::{DROP, FORGET, PATH, ROTATE, Report};
+use skiff_server::sealing::admin::{DROP, EncryptionStatus, FORGET, PATH, ROTATE};
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How often it is looked whether an order is carried out.
-const LOOK: Duration = Duration::from_millis(500);
+/// Polling interval while waiting for an operation.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Show and exchange the keys with which Secrets are encrypted in the store
+/// Show and rotate the keys that encrypt Secrets at rest
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -22,43 +22,44 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Show which server has which key, and what is sealed with which
+    /// Show each server's keys and the number of objects encrypted with each key
     Status {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Make a new key, seal everything with it, and wait until that is done
+    /// Create a new key, re-encrypt all objects with it, and wait for completion
     ///
-    /// The old key stays on the servers, so that old snapshots of the store can be read. A server that is away holds the exchange up until it is back or was
-    /// removed.
+    /// The old key stays on the servers so that old store snapshots remain readable. An unavailable server blocks the
+    /// rotation until it returns or is removed.
     Rotate {
-        /// Do not wait
+        /// Do not wait for completion
         #[arg(long)]
         no_wait: bool,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Let every server forget a key that is no longer in use
+    /// Delete an unused key from every server
     ///
-    /// What is sealed with it can be read no more: snapshots of the store from before the exchange, and revisions that are not compacted yet.
+    /// Data encrypted with it becomes unreadable: store snapshots from before the rotation, and revisions that are not
+    /// compacted yet.
     Forget {
-        /// The key's id, as `status` shows it
+        /// Key ID, as shown by `status`
         key: String,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
-    /// Delete what is sealed with a key and does not open, because no server has the key any more or the value is damaged
+    /// Delete objects that cannot be decrypted because their key is lost or their data is corrupt
     Drop {
-        /// The key's id, as the error names it
+        /// Key ID, as shown in the error
         key: String,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let report = match options.verb {
-        Verb::Status { cluster } => ask(&cluster.api()?).await?,
+        Verb::Status { cluster } => fetch_report(&cluster.api()?).await?,
         Verb::Rotate { no_wait, cluster } => {
             let api = cluster.api()?;
             let begun = read(api.post(ROTATE, &json!({})).await?)?;
@@ -67,7 +68,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Verb::Forget { key, cluster } => {
             let api = cluster.api()?;
             read(api.post(&format!("{FORGET}{}", super::target::encode(&key)), &json!({})).await?)?;
-            let forgotten = |report: &Report| {
+            let forgotten = |report: &EncryptionStatus| {
                 report.servers.iter().all(|server| server.keys.iter().all(|id| id.to_string() != key))
             };
             wait(&api, forgotten).await?
@@ -76,43 +77,43 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             read(cluster.api()?.post(&format!("{DROP}{}", super::target::encode(&key)), &json!({})).await?)?
         }
     };
-    say(&shown(&report))?;
+    print_text(&format_report(&report))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(report: serde_json::Value) -> anyhow::Result<Report> {
-    serde_json::from_value(report).context("the server's answer is of another version")
+fn read(report: serde_json::Value) -> anyhow::Result<EncryptionStatus> {
+    serde_json::from_value(report).context("cannot parse the response; the server may run another version")
 }
 
-async fn ask(api: &Api) -> anyhow::Result<Report> {
+async fn fetch_report(api: &Api) -> anyhow::Result<EncryptionStatus> {
     read(api.get(PATH).await?)
 }
 
-/// Waits until it is `done`; whoever it waits for is told once.
-async fn wait(api: &Api, done: impl Fn(&Report) -> bool) -> anyhow::Result<Report> {
-    let mut told = String::new();
+/// Polls until `done` returns true, printing the pending servers when they change.
+async fn wait(api: &Api, done: impl Fn(&EncryptionStatus) -> bool) -> anyhow::Result<EncryptionStatus> {
+    let mut printed = String::new();
     loop {
-        let report = ask(api).await?;
+        let report = fetch_report(api).await?;
         if done(&report) {
             return Ok(report);
         }
         let sealing: Vec<_> = report.servers.iter().filter(|server| server.seals_with.is_some()).collect();
         ensure!(
             sealing.windows(2).all(|pair| pair[0].prefixes == pair[1].prefixes),
-            "the servers are started with different --seal: what one seals another writes in the clear; give all of them the same"
+            "the servers run with different --encrypt-resources values, so one writes in plaintext what another encrypts; use the same value on all of them"
         );
         let late: Vec<_> =
             report.servers.iter().filter(|s| s.seals_with != report.key).map(|s| s.name.as_str()).collect();
         let late = late.join(", ");
-        if !late.is_empty() && late != told {
+        if !late.is_empty() && late != printed {
             eprintln!("waiting for {late}");
-            told = late;
+            printed = late;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn shown(report: &Report) -> String {
+fn format_report(report: &EncryptionStatus) -> String {
     let mut text = String::new();
     let key = report.key.map_or_else(|| "none yet".to_owned(), |id| id.to_string());
     let state = if report.complete {
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_reads_as_a_table() {
+    fn formats_report_as_table() {
         let report = read(json!({
             "key": "0011223344556677", "complete": false, "clear": 1, "sealed": {"0011223344556677": 3},
             "servers": [
@@ -154,6 +155,6 @@ mod tests {
                       server-2  -                 \n\
                       objects sealed with 0011223344556677: 3\n\
                       objects in the clear: 1\n";
-        assert_eq!(shown(&report.unwrap()), expect);
+        assert_eq!(format_report(&report.unwrap()), expect);
     }
 }

@@ -1,28 +1,28 @@
-//! Which cluster and which namespace a verb speaks to, and how its requests are written.
+//! Cluster and namespace selection for CLI commands, and query string encoding.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skiff_client::Api;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-/// Options that every verb has.
+/// Connection flags shared by all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
-pub struct Cluster {
-    /// The kubeconfig [default: $KUBECONFIG, then the local cluster's, then ~/.kube/config]
+pub struct ClusterArgs {
+    /// Path to the kubeconfig [default: $KUBECONFIG, then the local cluster's, then this server's, then ~/.kube/config]
     #[arg(long, help_heading = "Connection")]
     kubeconfig: Option<PathBuf>,
-    /// The namespace [default: the kubeconfig's, or "default"]
+    /// Namespace [default: the kubeconfig's, or "default"]
     #[arg(short, long, help_heading = "Connection")]
     pub namespace: Option<String>,
 }
 
-impl Cluster {
+impl ClusterArgs {
     /// Whether the user named a kubeconfig.
     pub fn is_named(&self) -> bool {
         self.kubeconfig.is_some() || std::env::var_os("KUBECONFIG").is_some()
     }
 
-    /// The API, with the namespace that was asked for.
+    /// Returns the API client with the requested namespace.
     pub fn api(&self) -> anyhow::Result<Api> {
         let mut api = match &self.kubeconfig {
             Some(path) => Api::from_kubeconfig(path)?,
@@ -35,7 +35,7 @@ impl Cluster {
     }
 }
 
-/// A query string from pairs; pairs with an empty value are left out. Empty, or with its `?`.
+/// Builds a query string with its leading `?`, omitting empty values. It is empty if all are omitted.
 pub fn query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
     for (key, value) in pairs.iter().filter(|(_, v)| !v.is_empty()) {
@@ -51,7 +51,7 @@ pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// `true`, or nothing, which [`query`] leaves out.
+/// Returns `true`, or an empty string, which [`query`] omits.
 pub fn flag(on: bool) -> &'static str {
     if on { "true" } else { "" }
 }

@@ -1,13 +1,13 @@
-//! `skiff token create`: what a machine shows in order to join.
+//! `skiff token create`: creates join tokens for agents and servers.
 
-use super::output::say;
-use super::target::Cluster;
+use super::output::print_text;
+use super::target::ClusterArgs;
 use anyhow::{Context as _, bail};
 use jiff::SignedDuration;
 use skiff_identity::Role;
 use std::process::ExitCode;
 
-/// Make tokens with which machines join
+/// Manage join tokens
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -16,20 +16,20 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Make a token, and print it
+    /// Create and print a join token
     Create {
-        /// For a server, which receives the authority's key: keep it as you would keep that key
+        /// Create a server token, which grants access to the CA key; protect it like that key
         #[arg(long)]
         server: bool,
-        /// How long it can be used: 30m, 24h; 0 for ever
+        /// Token lifetime, such as 30m or 24h; 0 for no expiry
         #[arg(long, default_value = "24h")]
         ttl: String,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ClusterArgs,
     },
 }
 
-/// A length of time; None for ever.
+/// Parses a TTL; `None` means no expiry.
 fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
     if text == "0" {
         return Ok(None);
@@ -37,7 +37,7 @@ fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
     let length: SignedDuration =
         text.parse().with_context(|| format!("--ttl {text:?} is not a time such as 30m or 24h"))?;
     if length.is_negative() || length.is_zero() {
-        bail!("--ttl {text:?} must be longer than nothing (0 alone means for ever)");
+        bail!("--ttl {text:?} must be positive (a plain 0 means no expiry)");
     }
     Ok(Some(length))
 }
@@ -48,7 +48,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let api = cluster.api()?;
     let role = if server { Role::Server } else { Role::Agent };
     let token = skiff_client::join::write_token(&api, &api.ca, role, lifetime).await?;
-    say(&format!("{token}\n"))?;
+    print_text(&format!("{token}\n"))?;
     Ok(ExitCode::SUCCESS)
 }
 

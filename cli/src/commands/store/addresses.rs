@@ -3,16 +3,16 @@
 use anyhow::Context as _;
 use skiff_store::Peer;
 
-/// `host:port` from an address or a URL, as etcd's flags have them.
+/// Extracts `host:port` from an address or URL, as accepted by etcd's flags.
 pub(super) fn address(text: &str) -> anyhow::Result<String> {
     let bare = text.trim().trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');
     let port = bare.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then_some(port));
-    let port = port.with_context(|| format!("{text:?} is no address: write host:port"))?;
+    let port = port.with_context(|| format!("{text:?} is not an address: write host:port"))?;
     port.parse::<u16>().with_context(|| format!("the port of {text:?}"))?;
     Ok(bare.to_owned())
 }
 
-/// The members of a new cluster: `name=host:port,...`.
+/// Parses the initial cluster, `name=host:port,...`.
 pub(super) fn peers(text: &str) -> anyhow::Result<Vec<Peer>> {
     text.split(',')
         .filter(|part| !part.trim().is_empty())

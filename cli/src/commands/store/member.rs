@@ -1,4 +1,4 @@
-//! A running member, as commands reach it: its client address and the certificates to show there.
+//! Client connection flags for a running store member: its endpoint and TLS certificates.
 
 use super::address;
 use anyhow::Context as _;
@@ -7,13 +7,13 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 #[derive(clap::Args)]
 pub struct MemberArgs {
-    /// The member's client address
+    /// Client endpoint of the member
     #[arg(long, default_value = "http://127.0.0.1:2379")]
     endpoint: String,
-    /// The authority of the member's certificate (PEM), for https
+    /// CA certificate (PEM) that verifies the member, for https
     #[arg(long)]
     cacert: Option<PathBuf>,
-    /// Our certificate (PEM), with --key
+    /// Client certificate (PEM); requires --key
     #[arg(long, requires = "key")]
     cert: Option<PathBuf>,
     #[arg(long, requires = "cert")]
@@ -45,20 +45,20 @@ impl MemberArgs {
         endpoint.connect().await.with_context(|| format!("connecting to {url}"))
     }
 
-    /// A failed call, down to its cause. `doing` ends before the member's name.
+    /// Formats a failed call with its cause chain. The endpoint is appended to `doing`.
     pub fn failed(&self, doing: &str, status: &tonic::Status) -> anyhow::Error {
         let mut text = status.message().to_owned();
         let mut cause = std::error::Error::source(status);
         while let Some(error) = cause {
-            let said = error.to_string();
-            if !text.contains(&said) {
-                text = format!("{text}: {said}");
+            let message = error.to_string();
+            if !text.contains(&message) {
+                text = format!("{text}: {message}");
             }
             cause = error.source();
         }
-        // In TLS 1.3 whoever is turned away often hears nothing but the end of the connection.
+        // In TLS 1.3, a rejected client often sees only a closed connection.
         if std::error::Error::source(status).is_some() && self.endpoint.starts_with("https://") {
-            text.push_str(" (if the member turned our certificate away, its log says why)");
+            text.push_str(" (if the member rejected the client certificate, its log has the reason)");
         }
         anyhow::anyhow!("{doing} {}: {text}", self.endpoint)
     }

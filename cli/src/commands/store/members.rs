@@ -1,4 +1,4 @@
-//! `skiff store members`: who belongs to the group, and which of them vote from now on.
+//! `skiff store members`: lists the Raft members and changes the voter set.
 
 use super::member::MemberArgs;
 use anyhow::bail;
@@ -9,16 +9,16 @@ use skiff_proto::store::Voters;
 use skiff_proto::store::members_client::MembersClient;
 use tonic::transport::Channel;
 
-/// Show the members of the group; with --vote, change all at once which of them there are and vote
+/// List the members, or atomically replace the set of voters with --vote
 ///
-/// A member is added with `skiff store serve --join` or `etcdctl member add`. To replace one: add the new one as a learner
-/// (`etcdctl member add NAME --learner --peer-urls=...`), start it, and name it here in the old one's place. The old one keeps its vote
-/// until the new one has it.
+/// Add a member with `skiff store serve --join` or `etcdctl member add`. To replace one, add the new member as a
+/// learner (`etcdctl member add NAME --learner --peer-urls=...`), start it, and list it here instead of the old one.
+/// The old member remains a voter until the new one is promoted.
 #[derive(clap::Args)]
 pub struct MembersArgs {
     #[command(flatten)]
     member: MemberArgs,
-    /// From now on exactly these members vote; learners among them are promoted, and voters that are not among them removed, in one step
+    /// Exact set of voters; in one step, listed learners are promoted and unlisted voters are removed
     #[arg(long, value_name = "NAME_OR_ID,...", value_delimiter = ',')]
     vote: Vec<String>,
 }
@@ -38,17 +38,17 @@ pub async fn run(args: MembersArgs) -> anyhow::Result<()> {
 
 async fn list(args: &MembersArgs, channel: Channel) -> anyhow::Result<Vec<pb::Member>> {
     let request = pb::MemberListRequest { linearizable: true };
-    let answer = ClusterClient::new(channel).member_list(request).await;
-    Ok(answer.map_err(|e| args.member.failed("asking for the members at", &e))?.into_inner().members)
+    let response = ClusterClient::new(channel).member_list(request).await;
+    Ok(response.map_err(|e| args.member.failed("listing the members at", &e))?.into_inner().members)
 }
 
-/// A member by its name or its id in hexadecimal.
+/// Finds a member by name or hexadecimal ID.
 fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
     let is = |m: &&pb::Member| m.name == text || format!("{:x}", m.id) == text;
     let mut found = members.iter().filter(is);
     match (found.next(), found.next()) {
         (Some(member), None) => Ok(member.id),
-        (Some(_), Some(_)) => bail!("more than one member is called {text:?}: give its id"),
+        (Some(_), Some(_)) => bail!("more than one member is called {text:?}: use its id"),
         (None, _) => {
             let names: Vec<_> = members.iter().map(|m| format!("{} ({:x})", m.name, m.id)).collect();
             bail!("no member is called {text:?}; there are {}", names.join(", "))
@@ -58,7 +58,7 @@ fn find(members: &[pb::Member], text: &str) -> anyhow::Result<u64> {
 
 async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) -> anyhow::Result<()> {
     let status = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
-    let status = status.map_err(|e| args.member.failed("asking for the state of", &e))?.into_inner();
+    let status = status.map_err(|e| args.member.failed("requesting the status of", &e))?.into_inner();
     let width = members.iter().map(|m| m.name.len()).max().unwrap_or(0).max(4);
     println!("{:<16}  {:<width$}  ROLE      PEER                   CLIENT", "ID", "NAME");
     for m in members {

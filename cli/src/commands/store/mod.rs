@@ -1,4 +1,4 @@
-//! `skiff store`: the key-value store on its own, as an etcd v3 server, and the tools for its data.
+//! `skiff store`: the key-value store as a standalone etcd v3 server, and its maintenance tools.
 
 mod addresses;
 mod bench;
@@ -13,7 +13,7 @@ use addresses::{address, peers};
 use clap::Subcommand;
 use std::process::ExitCode;
 
-/// The replicated key-value store on its own: an etcd v3 server, and tools for its data
+/// Run the replicated key-value store as a standalone etcd v3 server, or maintain its data
 #[derive(clap::Args)]
 pub struct StoreArgs {
     #[command(subcommand)]
@@ -31,7 +31,7 @@ enum StoreCommand {
     Bench(bench::BenchArgs),
 }
 
-/// Runs one of them.
+/// Runs a store subcommand.
 pub fn run(args: StoreArgs) -> anyhow::Result<ExitCode> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     match args.command {

@@ -1,12 +1,12 @@
-//! The files by which a member proves itself to its peers, and what becomes of a change in them: it is taken up while the member runs.
+//! Peer TLS certificate files of a store member, reloaded when they change.
 
 use anyhow::Context as _;
 use skiff_store::{PeerPem, PeerTls};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often it is looked whether the files have changed: three small files are read.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Polling interval; each check reads three small files.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct PeerFiles {
@@ -24,11 +24,11 @@ impl PeerFiles {
         Ok(PeerPem { ca: pem(&self.ca)?, certificate: pem(&self.certificate)?, key: pem(&self.key)? })
     }
 
-    /// Takes up what changes in the files. A change that makes no sense is told once; it may be half written only.
-    pub async fn follow(self, tls: PeerTls, mut current: PeerPem) {
-        let mut told = None;
+    /// Reloads the files when they change. An invalid change is logged once, since it may be partially written.
+    pub async fn watch_for_changes(self, tls: PeerTls, mut current: PeerPem) {
+        let mut logged = None;
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let taken = self.read().and_then(|now| {
                 if now == current {
                     return Ok(None);
@@ -37,18 +37,16 @@ impl PeerFiles {
                 Ok(Some(now))
             });
             match taken {
-                Ok(None) => told = None,
+                Ok(None) => logged = None,
                 Ok(Some(now)) => {
-                    tracing::info!("the certificate for peers was taken anew from {}", self.certificate.display());
-                    (current, told) = (now, None);
+                    tracing::info!("reloaded the peer certificate from {}", self.certificate.display());
+                    (current, logged) = (now, None);
                 }
                 Err(e) => {
                     let problem = format!("{e:#}");
-                    if told.as_ref() != Some(&problem) {
-                        tracing::warn!(
-                            "the certificate for peers has changed and cannot be taken up, trying again: {problem}"
-                        );
-                        told = Some(problem);
+                    if logged.as_ref() != Some(&problem) {
+                        tracing::warn!("the peer certificate has changed and cannot be loaded, retrying: {problem}");
+                        logged = Some(problem);
                     }
                 }
             }

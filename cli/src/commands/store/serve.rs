@@ -1,9 +1,9 @@
-//! `skiff store serve`: a member of the store, with the etcd v3 API for clients.
+//! `skiff store serve`: runs a store member that serves the etcd v3 API.
 
 use super::peer_files::{PeerFiles, pem};
 use super::{address, peers};
 use anyhow::{Context as _, bail, ensure};
-use skiff_etcd::{Api, ClientTls, Settings};
+use skiff_etcd::{ClientTls, EtcdApi, EtcdSettings};
 use skiff_store::{Config, Limits, PeerPem, PeerTls, Store};
 use skiff_types::duration::parse_or_seconds as duration;
 use std::net::{SocketAddr, TcpListener};
@@ -13,100 +13,100 @@ use std::time::Duration;
 /// Run a member of the store and serve the etcd v3 API
 #[derive(clap::Args)]
 pub struct ServeArgs {
-    /// This member's name
+    /// Member name
     #[arg(long, default_value = "default", help_heading = "Member")]
     name: String,
-    /// Where the data lies [default: NAME.skiff-store]
+    /// Data directory [default: NAME.skiff-store]
     #[arg(long, help_heading = "Member")]
     data_dir: Option<PathBuf>,
-    /// Address for clients: gRPC, and /health, /metrics, /version over HTTP
+    /// Listen address for clients: gRPC, and /health, /metrics and /version over HTTP
     #[arg(long, default_value = "127.0.0.1:2379", value_name = "HOST:PORT", help_heading = "Member")]
     listen_client: String,
-    /// Address for the other members
+    /// Listen address for peers
     #[arg(long, default_value = "127.0.0.1:2380", value_name = "HOST:PORT", help_heading = "Member")]
     listen_peer: String,
-    /// Where clients reach this member [default: the client listener]
+    /// Client URL to advertise [default: the client listener]
     #[arg(long, value_name = "URL", help_heading = "Member")]
     advertise_client: Option<String>,
-    /// Where the other members reach this one [default: the peer listener]
+    /// Peer address to advertise [default: the peer listener]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Member")]
     advertise_peer: Option<String>,
-    /// All members of a new cluster, this one too: name=host:port,... Without it this member begins alone; others can join later
+    /// All members of a new cluster, including this one. If unset, this member starts alone and others can join later
     #[arg(long, value_name = "NAME=HOST:PORT,...", conflicts_with = "join", help_heading = "Member")]
     initial_cluster: Option<String>,
-    /// Tells clusters apart that begin with the same addresses
+    /// Token that distinguishes clusters bootstrapped with the same addresses
     #[arg(long, default_value = "skiff", help_heading = "Member")]
     initial_cluster_token: String,
     /// Peer addresses of a running cluster to join
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', help_heading = "Member")]
     join: Vec<String>,
-    /// Join without a vote, until promoted
+    /// Join as a non-voting learner until promoted
     #[arg(long, requires = "join", help_heading = "Member")]
     learner: bool,
-    /// Certificate of the client listener (PEM); with --key-file
+    /// TLS certificate (PEM) of the client listener; requires --key-file
     #[arg(long, requires = "key_file", help_heading = "TLS")]
     cert_file: Option<PathBuf>,
     #[arg(long, requires = "cert_file", help_heading = "TLS")]
     key_file: Option<PathBuf>,
-    /// Clients must show a certificate of this authority (PEM)
+    /// CA certificate (PEM) for verifying required client certificates
     #[arg(long, requires = "cert_file", help_heading = "TLS")]
     trusted_ca_file: Option<PathBuf>,
-    /// Certificate of this member for its peers (PEM); with --peer-key-file and --peer-trusted-ca-file
+    /// Peer TLS certificate (PEM); requires --peer-key-file and --peer-trusted-ca-file
     #[arg(long, requires = "peer_key_file", requires = "peer_trusted_ca_file", help_heading = "TLS")]
     peer_cert_file: Option<PathBuf>,
     #[arg(long, requires = "peer_cert_file", help_heading = "TLS")]
     peer_key_file: Option<PathBuf>,
-    /// The authority of all members' certificates (PEM)
+    /// CA certificate (PEM) for verifying peers
     #[arg(long, requires = "peer_cert_file", help_heading = "TLS")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// The name (a SAN) that every member's certificate carries
+    /// SAN that every member's certificate must contain
     #[arg(long, default_value = "skiff-store", help_heading = "TLS")]
     peer_server_name: String,
-    /// Each member has a key of its own, for good: a certificate of another key does not speak as that member, and one of a removed member's key not at all
+    /// Pin each member to a permanent key: other keys cannot act as that member, and a removed member's key is rejected
     #[arg(long, requires = "peer_cert_file", help_heading = "TLS")]
     peer_own_keys: bool,
-    /// Serve without TLS beyond loopback, too
+    /// Allow serving without TLS on non-loopback addresses
     #[arg(long, help_heading = "TLS")]
     insecure: bool,
-    /// Bytes of all versions together, above which only deletes and compaction are accepted; 0 for no limit
+    /// Total size of all versions in bytes, above which only deletes and compaction are accepted; 0 for no limit
     #[arg(long, default_value_t = 2 << 30, help_heading = "Limits")]
     quota_bytes: usize,
-    /// Revisions of history that automatic compaction keeps at least
+    /// Minimum number of revisions that automatic compaction retains
     #[arg(long, default_value_t = 100_000, help_heading = "Limits")]
     history_revisions: usize,
-    /// Age from which history is dropped, as 90s, 30m or 12h; 0 keeps it
+    /// Age at which history is compacted, such as 90s, 30m or 12h; 0 for no age limit
     #[arg(long, default_value = "0", value_parser = duration, help_heading = "Limits")]
     history_age: Duration,
-    /// Bytes of history above which it is dropped sooner
+    /// History size in bytes above which it is compacted early
     #[arg(long, default_value_t = 256 << 20, help_heading = "Limits")]
     history_bytes: usize,
-    /// Bytes of the largest request
+    /// Maximum request size in bytes
     #[arg(long, default_value_t = 3 << 19, help_heading = "Limits")]
     max_request_bytes: usize,
-    /// Operations in a transaction
+    /// Maximum number of operations in a transaction
     #[arg(long, default_value_t = 128, help_heading = "Limits")]
     max_txn_ops: usize,
-    /// How often watches that asked for it are told their progress
+    /// Interval of watch progress notifications
     #[arg(long, default_value = "10m", value_parser = duration, help_heading = "Limits")]
     watch_progress_interval: Duration,
 }
 
-fn listen(addr: &str, whose: &str, secure: bool) -> anyhow::Result<TcpListener> {
+fn listen(addr: &str, purpose: &str, secure: bool) -> anyhow::Result<TcpListener> {
     let addr = address(addr)?;
-    let listener = TcpListener::bind(&addr).with_context(|| format!("listening for {whose} at {addr}"))?;
+    let listener = TcpListener::bind(&addr).with_context(|| format!("listening for {purpose} at {addr}"))?;
     let loopback = listener.local_addr()?.ip().is_loopback();
     ensure!(
         secure || loopback,
-        "{addr} is not on loopback, and without TLS everyone on the way could read and change the data: give certificates for {whose}, or --insecure"
+        "{addr} is not on loopback, and without TLS anyone on the network could read and change the data: configure certificates for {purpose}, or use --insecure"
     );
     Ok(listener)
 }
 
-/// Where a listener can be dialled, if that can be told from where it listens.
-fn dialled(listens: SocketAddr, flag: &str) -> anyhow::Result<String> {
+/// Returns a listener's address for advertising, unless it is a wildcard.
+fn advertised_address(listens: SocketAddr, flag: &str) -> anyhow::Result<String> {
     ensure!(
         !listens.ip().is_unspecified(),
-        "{listens} is every address of this machine and none that others could dial: say with {flag} where they reach it"
+        "{listens} is a wildcard address that others cannot connect to: set {flag}"
     );
     Ok(listens.to_string())
 }
@@ -130,20 +130,20 @@ impl ServeArgs {
         Ok(Some(ClientTls { certificate: pem(certificate)?, key: pem(key)?, client_ca }))
     }
 
-    /// Where clients reach this member.
+    /// Returns the advertised client URL.
     fn client_url(&self, bound: SocketAddr, tls: bool) -> anyhow::Result<String> {
         let scheme = if tls { "https" } else { "http" };
         match &self.advertise_client {
             Some(url) => Ok(url.clone()),
-            None => Ok(format!("{scheme}://{}", dialled(bound, "--advertise-client")?)),
+            None => Ok(format!("{scheme}://{}", advertised_address(bound, "--advertise-client")?)),
         }
     }
 
-    /// Which member this is, and of which cluster.
+    /// Builds the member's identity and cluster configuration.
     fn member(&self, peers_bound: SocketAddr) -> anyhow::Result<Config> {
         let peer_addr = match &self.advertise_peer {
             Some(addr) => address(addr)?,
-            None => dialled(peers_bound, "--advertise-peer")?,
+            None => advertised_address(peers_bound, "--advertise-peer")?,
         };
         let initial = self.initial_cluster.as_deref().map(peers).transpose()?.unwrap_or_default();
         if !initial.is_empty() && !initial.iter().any(|p| p.addr == peer_addr) {
@@ -169,7 +169,7 @@ impl ServeArgs {
     }
 }
 
-/// Runs the member until it is told to stop.
+/// Runs the member until it receives a stop signal.
 pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (peer_tls, client_tls) = (args.peer_tls()?, args.client_tls()?);
     let peer_listener = listen(&args.listen_peer, "peers", args.insecure || peer_tls.is_some())?;
@@ -188,9 +188,9 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
     })
     .await?;
     if let Some((tls, files, read)) = peer_tls {
-        tokio::spawn(files.follow(tls, read));
+        tokio::spawn(files.watch_for_changes(tls, read));
     }
-    let settings = Settings {
+    let settings = EtcdSettings {
         request_bytes_max: args.max_request_bytes,
         txn_ops_max: args.max_txn_ops,
         progress_every: args.watch_progress_interval,
@@ -203,11 +203,11 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
         "serving the etcd v3 API at {client_url}"
     );
     let mut failure = store.failure();
-    let serving = skiff_etcd::serve(client_listener, Api::new(store.clone(), settings), client_tls);
+    let serving = skiff_etcd::serve(client_listener, EtcdApi::new(store.clone(), settings), client_tls);
     let result = tokio::select! {
         served = serving => served,
         failed = failure.wait_for(Option::is_some) => match failed.as_deref() {
-            Ok(Some(why)) => Err(anyhow::anyhow!("the store stopped: {why}")),
+            Ok(Some(reason)) => Err(anyhow::anyhow!("the store stopped: {reason}")),
             _ => Ok(()),
         },
         signal = stop_signal() => signal,

@@ -1,4 +1,4 @@
-//! `skiff store snapshot`: take a snapshot from a running member, look at one, make a new cluster of one.
+//! `skiff store snapshot`: saves, inspects and restores store snapshots.
 
 use super::member::MemberArgs;
 use super::peers;
@@ -10,12 +10,12 @@ use skiff_store::RestoreOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Take, check and restore snapshots of the store
+/// Save, verify and restore store snapshots
 #[derive(Subcommand)]
 pub enum SnapshotCommand {
     /// Save a snapshot of a running member to a file
     Save(SaveArgs),
-    /// Check a snapshot and say what it holds
+    /// Verify a snapshot and summarize its contents
     Status {
         file: PathBuf,
     },
@@ -29,31 +29,30 @@ pub struct SaveArgs {
     member: MemberArgs,
 }
 
-/// Make the data of a new cluster's member from a snapshot: run it for each member with the same file and the same list
+/// Restore a snapshot as a member of a new cluster; run it for each member with the same file and member list
 #[derive(clap::Args)]
 pub struct RestoreArgs {
     file: PathBuf,
-    /// A directory that does not exist yet
+    /// Data directory to create; it must not exist
     #[arg(long)]
     data_dir: PathBuf,
-    /// This member's name in the list
+    /// This member's name in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// All members of the new cluster [default: this one alone]
+    /// All members of the new cluster [default: only this one]
     #[arg(long, value_name = "NAME=HOST:PORT,...")]
     initial_cluster: Option<String>,
     #[arg(long, default_value = "skiff")]
     initial_cluster_token: String,
-    /// This member's peer address, where it begins alone
+    /// Peer address of this member, if it starts alone
     #[arg(long, default_value = "127.0.0.1:2380")]
     advertise_peer: String,
-    /// Added to the revision, so that no client meets a revision that it has seen with other contents; everything before counts as
-    /// compacted
+    /// Amount added to the revision so that clients never see a revision reused; earlier revisions count as compacted
     #[arg(long, default_value_t = 1_000_000_000)]
     bump_revision: u64,
 }
 
-/// Runs one of them.
+/// Runs a snapshot subcommand.
 pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
         SnapshotCommand::Save(args) => save(args).await,
@@ -103,7 +102,7 @@ async fn save(args: SaveArgs) -> anyhow::Result<()> {
     let failed = |e: &tonic::Status| args.member.failed("taking a snapshot from", e);
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(64 << 20);
     let mut stream = client.snapshot(pb::SnapshotRequest {}).await.map_err(|e| failed(&e))?.into_inner();
-    let unfinished = Unfinished::beside(&args.file);
+    let unfinished = PartialFile::beside(&args.file);
     let path = &unfinished.0;
     let mut file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let (mut size, mut left) = (0, u64::MAX);
@@ -111,26 +110,26 @@ async fn save(args: SaveArgs) -> anyhow::Result<()> {
         file.write_all(&chunk.blob).with_context(|| format!("writing {}", path.display()))?;
         (size, left) = (size + chunk.blob.len(), chunk.remaining_bytes);
     }
-    ensure!(left == 0, "the member ended the snapshot {left} bytes before its end; try again");
+    ensure!(left == 0, "the snapshot stream ended {left} bytes early; try again");
     file.sync_all().with_context(|| format!("writing {}", path.display()))?;
     let status = skiff_store::snapshot_status(path)?;
-    std::fs::rename(path, &args.file).with_context(|| format!("naming the snapshot {}", args.file.display()))?;
+    std::fs::rename(path, &args.file).with_context(|| format!("renaming the snapshot to {}", args.file.display()))?;
     println!("saved {} keys at revision {}, {size} bytes, to {}", status.keys, status.revision, args.file.display());
     Ok(())
 }
 
-/// A file that is being written; what is left of it goes when this does.
-struct Unfinished(PathBuf);
+/// A partially written file, deleted on drop.
+struct PartialFile(PathBuf);
 
-impl Unfinished {
+impl PartialFile {
     fn beside(file: &Path) -> Self {
         let mut name = file.as_os_str().to_owned();
         name.push(".part");
-        Unfinished(name.into())
+        PartialFile(name.into())
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }

@@ -1,7 +1,8 @@
-//! Who may have certificates approved and issued: a right on the signer, beside the one on the request. And when a verdict was given.
+//! CertificateSigningRequest admission: approving and signing require a permission on the signer. Also sets condition
+//! timestamps.
 //!
-//! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests", "Authorization"; "Admission Controllers", CertificateApproval,
-//! CertificateSigning, CertificateSubjectRestriction.
+//! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests", "Authorization"; "Admission
+//! Controllers", CertificateApproval, CertificateSigning, CertificateSubjectRestriction.
 
 use super::{Admission, Operation};
 use crate::auth::authorize;
@@ -20,7 +21,7 @@ fn is_request(admission: &Admission<'_>) -> bool {
     admission.call.kind.is(GROUP, "CertificateSigningRequest")
 }
 
-/// Gives each condition that is new, or has changed its status, its times.
+/// Sets the timestamps of conditions that are new or changed status.
 pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
     let sub = admission.call.info.subresource.as_str();
     if !is_request(admission) || admission.operation != Operation::Update || !matches!(sub, "approval" | "status") {
@@ -40,7 +41,7 @@ pub fn stamp(admission: &Admission<'_>, object: &mut Value, now: Timestamp) {
     }
 }
 
-/// Refuses a verdict or a certificate from somebody without the right on the signer, and a request for what nobody may ask for.
+/// Rejects approval or signing without permission on the signer, and requests for `system:masters`.
 pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
     if !is_request(admission) {
         return Ok(());
@@ -50,9 +51,9 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
     let old = admission.old.cloned().unwrap_or_default();
     let changed = |key: &str| part(object, key) != part(&old, key);
     match (admission.operation, admission.call.info.subresource.as_str()) {
-        (Operation::Create, "") if signer == CLIENT_SIGNER && asks_for_masters(object) => {
-            let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
-            Err(admission.forbidden(meta::name(object), &why))
+        (Operation::Create, "") if signer == CLIENT_SIGNER && requests_masters_group(object) => {
+            let reason = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
+            Err(admission.forbidden(meta::name(object), &reason))
         }
         (Operation::Update, "approval") => require(admission, object, "approve", &signer).await,
         (Operation::Update, "status") if changed("certificate") || changed("conditions") => {
@@ -63,10 +64,10 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
 }
 
 async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: &str) -> Result<(), Status> {
-    // The right may be on one signer or on all of a domain.
+    // The permission may name one signer or all signers of a domain.
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer.to_string()), domain].into_iter().flatten() {
-        let wanted = Attributes {
+        let attributes = Attributes {
             verb: verb.into(),
             group: GROUP.into(),
             version: "v1".into(),
@@ -75,24 +76,24 @@ async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: 
             ..Default::default()
         };
         if let Decision::Allow(_) =
-            authorize::decide(&admission.chain.authorizer, &admission.call.user, &wanted).await?
+            authorize::decide(&admission.chain.authorizer, &admission.call.user, &attributes).await?
         {
             return Ok(());
         }
     }
-    let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
-    Err(admission.forbidden(meta::name(object), &why))
+    let reason = format!("user not permitted to {verb} requests with signerName {signer:?}");
+    Err(admission.forbidden(meta::name(object), &reason))
 }
 
-/// Whether the certificate would make its holder a master.
-fn asks_for_masters(object: &Value) -> bool {
+/// Whether the request names the `system:masters` group.
+fn requests_masters_group(object: &Value) -> bool {
     let pem = skiff_api::base64::decode(meta::str_at(object, &["spec", "request"])).unwrap_or_default();
     let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(&pem) else { return false };
     let Ok((_, request)) = x509_parser::certification_request::X509CertificationRequest::from_der(&pem.contents) else {
         return false;
     };
     let subject = &request.certification_request_info.subject;
-    // One that cannot be read here may be read elsewhere.
+    // Treat an unparsable organization as a match, because another parser may accept it.
     subject
         .iter_organization()
         .any(|organization| organization.as_str().is_ok_and(|name| name == MASTERS) || organization.as_str().is_err())

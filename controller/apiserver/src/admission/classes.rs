@@ -1,15 +1,16 @@
-//! Classes that the cluster defines: what an object gets when it names none, and what a pod gets from its runtime's.
+//! Admission for IngressClass, StorageClass, PriorityClass and RuntimeClass: default classes and the settings that they
+//! imply.
 
 use super::{Admission, Operation};
 use crate::context::Context;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::quantity::Quantity;
 use skiff_api::status::Status;
 
-/// All objects of a kind of the cluster's scope.
+/// All objects of a cluster-scoped kind.
 async fn all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
     let found = context.scan(&keys::prefix_of(group, resource)).await?;
     Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
@@ -31,10 +32,10 @@ async fn default_of(
     Ok(marked.first().map(|class| meta::name(class).to_string()))
 }
 
-/// Ingresses and claims that name no class get the default one.
+/// Assigns the default class to Ingresses and PVCs that specify none.
 pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
     let kind = &admission.call.kind;
-    let (group, resource, mark, field, old_way) = match (kind.group.as_str(), kind.kind.as_str()) {
+    let (group, resource, mark, field, legacy_annotation) = match (kind.group.as_str(), kind.kind.as_str()) {
         ("networking.k8s.io", "Ingress") => (
             "networking.k8s.io",
             "ingressclasses",
@@ -51,7 +52,7 @@ pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Res
         ),
         _ => return Ok(()),
     };
-    let named = meta::at(object, &["spec", field]).is_some() || meta::annotation(object, old_way).is_some();
+    let named = meta::at(object, &["spec", field]).is_some() || meta::annotation(object, legacy_annotation).is_some();
     if named || !object["spec"].is_object() || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
@@ -61,8 +62,8 @@ pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Res
     Ok(())
 }
 
-/// A claim grows only when it has a volume, and only where its class says that its volumes can (`PersistentVolumeClaimResize`).
-pub async fn growth(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
+/// A PVC can only be expanded if it is bound and its StorageClass allows expansion (`PersistentVolumeClaimResize`).
+pub async fn check_expansion(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
     let is_update = admission.operation == Operation::Update && admission.call.info.subresource.is_empty();
     let Some(old) = admission.old.filter(|_| is_update && admission.call.kind.is("", "PersistentVolumeClaim")) else {
         return Ok(());
@@ -74,26 +75,26 @@ pub async fn growth(admission: &Admission<'_>, object: &Value) -> Result<(), Sta
     if size(object) <= size(old) {
         return Ok(());
     }
-    let refuse = |why: &str| Err(admission.forbidden(meta::name(object), why));
+    let reject = |reason: &str| Err(admission.forbidden(meta::name(object), reason));
     if meta::str_at(old, &["status", "phase"]) != "Bound" {
-        return refuse("Only bound persistent volume claims can be expanded");
+        return reject("Only bound persistent volume claims can be expanded");
     }
     let key =
         keys::object_of("storage.k8s.io", "storageclasses", "", meta::str_at(object, &["spec", "storageClassName"]));
-    let class = admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode());
+    let class = admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|class| class.decode());
     match class.is_some_and(|class| meta::bool_at(&class, &["allowVolumeExpansion"])) {
         true => Ok(()),
-        false => refuse(
+        false => reject(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         ),
     }
 }
 
-/// The priority class for pods that name none.
+/// The priority class for pods that do not specify one.
 pub async fn default_priority(context: &Context) -> Result<Option<Value>, Status> {
     let mut marked = all(context, "scheduling.k8s.io", "priorityclasses").await?;
     marked.retain(|class| meta::bool_at(class, &["globalDefault"]));
-    // There should be one; of several, the least important counts.
+    // If several are marked as default, the lowest priority wins.
     Ok(marked.into_iter().min_by_key(|class| meta::i64_at(class, &["value"])))
 }
 
@@ -108,33 +109,33 @@ pub async fn one_default_priority(admission: &Admission<'_>, object: &Value) -> 
     }
     match default_priority(&admission.chain.context).await? {
         Some(other) if meta::name(&other) != meta::name(object) => {
-            let why = format!(
+            let reason = format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",
                 meta::name(&other)
             );
-            Err(admission.forbidden(meta::name(object), &why))
+            Err(admission.forbidden(meta::name(object), &reason))
         }
         _ => Ok(()),
     }
 }
 
-/// A pod's runtime class says where it can run and what it costs on top.
+/// Applies the scheduling constraints and overhead of a pod's RuntimeClass.
 pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {
-    let refuse = |pod: &Value, why: String| Err(admission.forbidden(meta::name(pod), &why));
+    let reject = |pod: &Value, reason: String| Err(admission.forbidden(meta::name(pod), &reason));
     let name = meta::str_at(pod, &["spec", "runtimeClassName"]).to_string();
     let own = meta::at(pod, &["spec", "overhead"]).filter(|o| o.as_object().is_some_and(|m| !m.is_empty())).cloned();
     if name.is_empty() {
         return Ok(());
     }
     let key = keys::object_of("node.k8s.io", "runtimeclasses", "", &name);
-    let Some(class) = admission.chain.context.read_key(&key, Fresh::Linearizable).await? else {
-        return refuse(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
+    let Some(class) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
+        return reject(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     let class = class.decode();
     let overhead = meta::at(&class, &["overhead", "podFixed"]).cloned();
     match (&own, &overhead) {
         (Some(own), Some(fixed)) if own != fixed => {
-            return refuse(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
+            return reject(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
         }
 
         (None, Some(fixed)) => pod["spec"]["overhead"] = fixed.clone(),
@@ -144,12 +145,12 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     for (key, value) in meta::map_at(&class, &["scheduling", "nodeSelector"]).into_iter().flatten() {
         let text = |v: &Value| v.as_str().unwrap_or_default().to_string();
         if let Some(own) = selector.get(key).filter(|own| *own != value) {
-            let why = format!(
+            let reason = format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
                 text(value),
                 text(own)
             );
-            return refuse(pod, why);
+            return reject(pod, reason);
         }
         selector.insert(key.clone(), value.clone());
     }
@@ -178,13 +179,13 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
         "" => None,
         name => {
             let key = keys::object_of("node.k8s.io", "runtimeclasses", "", name);
-            admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode())
+            admission.chain.context.read_key(&key, Consistency::Linearizable).await?.map(|class| class.decode())
         }
     };
-    let why = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
+    let reason = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
         Some(fixed) if fixed == own => return Ok(()),
         Some(_) => "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",
         None => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
     };
-    Err(admission.forbidden(meta::name(pod), why))
+    Err(admission.forbidden(meta::name(pod), reason))
 }

@@ -1,6 +1,8 @@
-//! Records when an Ingress, a Gateway, a ListenerSet or a route first named each of its hosts, which decides who owns the host ([`skiff_routing::ownership`]).
+//! Admission step that timestamps each hostname claim of an Ingress, Gateway, ListenerSet or route, which decides the
+//! namespace that owns the hostname ([`skiff_routing::ownership`]).
 //!
-//! The annotation is recomputed from the stored object on every write, so clients cannot change it. Most objects never get it: their claims are as old as they are.
+//! The annotation is recomputed from the stored object on every write, so clients cannot change it. Most objects never
+//! get it: their claims are as old as they are.
 
 use super::Admission;
 use crate::context::Context;
@@ -14,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NETWORKING: &str = "networking.k8s.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
-/// How far ahead of the clock a run of claims to one host is kept in order.
+/// How far ahead of the clock a claim time may be pushed to keep claims to one host in order.
 const AHEAD_SECONDS_MAX: i64 = 5;
 
 pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
@@ -41,7 +43,7 @@ pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), 
         true => recent_claims(context, admission.call.key_namespace(), now).await?,
         false => BTreeMap::new(),
     };
-    // Times are whole seconds. Within one, the claim that arrives later must still be the younger.
+    // Times have one-second resolution. A later claim in the same second must still get a later time.
     let since = |name: &String| {
         let rivals = wildcards_over(name).chain([name.clone()]).filter_map(|host| recent.get(&host));
         if had.contains(name) { times.since(name) } else { rivals.max().map_or(now, |at| at + 1) }
@@ -104,7 +106,7 @@ async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<B
         let times = times(&other);
         let claims = names("Ingress", &other).into_iter().map(|host| (times.since(&host), host));
         let claims: Vec<_> = claims.filter(|(since, _)| (now..=now + AHEAD_SECONDS_MAX).contains(since)).collect();
-        // The annotation of another class's Ingress is its author's, who must not be able to delay a claim.
+        // Ignore other classes' Ingresses: their annotation is client-controlled and could be used to delay a claim.
         if !claims.is_empty() && meta::namespace(&other) != namespace && is_own_ingress(context, &other).await? {
             for (since, host) in claims {
                 recent.entry(host).and_modify(|at: &mut i64| *at = since.max(*at)).or_insert(since);

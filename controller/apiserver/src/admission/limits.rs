@@ -1,4 +1,4 @@
-//! LimitRanges of the namespace: fill what a new pod leaves open, refuse what is out of bounds.
+//! LimitRanger admission: applies a namespace's LimitRange defaults to new pods, and enforces its limits.
 
 use super::{Admission, Operation};
 use crate::context::Context;
@@ -14,8 +14,8 @@ async fn ranges(context: &Context, namespace: &str) -> Result<Vec<Value>, Status
     Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
 }
 
-/// Whether limits say anything about this write. What a pod asks for changes only by a resize.
-fn concerns(admission: &Admission<'_>) -> bool {
+/// Whether LimitRanges apply to this write. A pod's resources only change through a resize.
+fn applies_to(admission: &Admission<'_>) -> bool {
     let kind = &admission.call.kind;
     match (admission.operation, admission.call.info.subresource.as_str()) {
         (Operation::Create, "") => kind.is("", "Pod") || kind.is("", "PersistentVolumeClaim"),
@@ -25,9 +25,9 @@ fn concerns(admission: &Admission<'_>) -> bool {
     }
 }
 
-pub async fn fill(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
-    // A resize says all that it means.
-    if concerns(admission) && admission.call.kind.is("", "Pod") && admission.operation == Operation::Create {
+pub async fn apply_defaults(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
+    // Defaults are not applied to a resize.
+    if applies_to(admission) && admission.call.kind.is("", "Pod") && admission.operation == Operation::Create {
         let containers: usize =
             ["containers", "initContainers"].iter().map(|list| meta::list_at(object, &["spec", list]).len()).sum();
         let mut added = 0;
@@ -43,7 +43,7 @@ pub async fn fill(admission: &Admission<'_>, object: &mut Value) -> Result<(), S
 }
 
 pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
-    if !concerns(admission) {
+    if !applies_to(admission) {
         return Ok(());
     }
     for range in ranges(&admission.chain.context, admission.call.namespace()).await? {

@@ -1,12 +1,12 @@
-//! What the cluster says to a write that is allowed and well formed: rules that look beyond the object itself.
+//! Admission control: rules for authorized, well-formed writes that look beyond the object itself.
 //!
-//! Two rounds, as in the reference server: [`Admission::mutate`] may complete the object, [`Admission::validate`] only
-//! refuses. Each rule has its file. Then others are asked, whom the cluster's users have named: [`Admission::ask`].
+//! There are two phases, as upstream: [`Admission::mutate`] may change the object, and [`Admission::validate`] may only
+//! reject it. Each rule has its own file. Validating webhooks run last, in [`Admission::call_validating_webhooks`].
 
 mod certificates;
 mod chain;
 mod classes;
-mod grants;
+mod escalation;
 mod host_claims;
 mod limits;
 mod namespace;
@@ -26,16 +26,16 @@ mod webhook;
 use crate::call::Call;
 
 use serde_json::Value;
-use skiff_api::admission::webhook::Rounds;
+use skiff_api::admission::webhook::Reinvocation;
 use skiff_api::status::Status;
 
 pub use chain::AdmissionChain;
-pub use namespace::namespace_of_new;
+pub use namespace::check_target_namespace;
 pub use operation::Operation;
 pub use optional::AdmissionOptions;
 pub use request::Admission;
 
-/// Asks about a stream or a proxy; what webhooks change of its options is asked for from then on.
+/// Runs admission for a stream or proxy request. Webhook changes to its options are applied to the query.
 pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Status> {
     let kind = call.kind.subresource(&call.info.subresource).map(|sub| sub.kind.clone()).unwrap_or_default();
     let before = webhook::options(&kind, &call.query);
@@ -43,9 +43,9 @@ pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Stat
     let mut admission = Admission { chain, call, operation: Operation::Connect, old: None };
     let reviewed = match admission.review(&mut options).await {
         Ok(()) => policy::validate(&mut admission, &options).await,
-        refused => refused,
+        rejected => rejected,
     };
-    call.tell_audit();
+    call.log_audit_annotations();
     reviewed?;
     if options != before {
         webhook::set_options(&kind, &mut call.query, &options);
@@ -54,20 +54,20 @@ pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Stat
 }
 
 impl Admission<'_> {
-    /// Completes the object, and has webhooks change it, or refuses it.
+    /// Runs the mutating phase: built-in defaults, policies and webhooks.
     pub async fn mutate(&mut self, object: &mut Value) -> Result<(), Status> {
-        self.complete(object).await?;
-        // What a policy adds is completed like the rest: a container gets its limits and its token.
+        self.apply_builtin_mutations(object).await?;
+        // Apply defaults to policy additions too, so that an added container gets its limits and token.
         if policy::mutate(self, object, false).await? {
-            self.complete(object).await?;
+            self.apply_builtin_mutations(object).await?;
         }
-        let mut rounds = Rounds::default();
+        let mut rounds = Reinvocation::default();
         webhook::mutate(self, object, &mut rounds).await?;
         if rounds.begin_second() {
             let before = object.clone();
-            self.complete(object).await?;
+            self.apply_builtin_mutations(object).await?;
             if policy::mutate(self, object, true).await? {
-                self.complete(object).await?;
+                self.apply_builtin_mutations(object).await?;
             }
             if *object != before {
                 rounds.changed();
@@ -77,27 +77,28 @@ impl Admission<'_> {
         host_claims::stamp(self, object).await
     }
 
-    /// Asks about what is not stored under the kind of the call: a deletion (null), a Binding, an Eviction, the options of a stream.
+    /// Calls webhooks for an object that is not stored under the call's kind: a deletion (null), a Binding, an Eviction
+    /// or stream options.
     pub async fn review(&mut self, object: &mut Value) -> Result<(), Status> {
-        let mut rounds = Rounds::default();
+        let mut rounds = Reinvocation::default();
         webhook::mutate(self, object, &mut rounds).await?;
         if rounds.begin_second() {
             webhook::mutate(self, object, &mut rounds).await?;
         }
-        self.ask(object).await
+        self.call_validating_webhooks(object).await
     }
 
-    /// Asks others whether what passed [`Admission::validate`] may be written.
-    pub async fn ask(&mut self, object: &Value) -> Result<(), Status> {
+    /// Calls the validating webhooks, after [`Admission::validate`] has passed.
+    pub async fn call_validating_webhooks(&mut self, object: &Value) -> Result<(), Status> {
         webhook::validate(self, object).await
     }
 
-    /// What the cluster itself adds. Applying it twice changes nothing.
-    async fn complete(&mut self, object: &mut Value) -> Result<(), Status> {
+    /// Applies the built-in mutations. Idempotent.
+    async fn apply_builtin_mutations(&mut self, object: &mut Value) -> Result<(), Status> {
         let main = self.call.info.subresource.is_empty();
         let creates = self.operation == Operation::Create;
         namespace::label(self, object);
-        limits::fill(self, object).await?;
+        limits::apply_defaults(self, object).await?;
         certificates::stamp(self, object, self.chain.context.now());
         if main && self.call.kind.is("", "Pod") {
             if creates {
@@ -105,7 +106,7 @@ impl Admission<'_> {
                 pod::priority(self, object).await?;
             }
             pod::default_tolerations(object);
-            optional_steps::complete(self, object).await?;
+            optional_steps::mutate(self, object).await?;
             if creates {
                 classes::runtime_class(self, object).await?;
             }
@@ -115,31 +116,31 @@ impl Admission<'_> {
         }
         if creates {
             classes::default_class(self, object).await?;
-            self.note_requester(object);
+            self.set_requester(object);
         }
         Ok(())
     }
 
-    /// Refuses what may not be. For deletions `object` is null.
+    /// Runs the validating phase. For deletions, `object` is null.
     pub async fn validate(&mut self, object: &Value) -> Result<(), Status> {
         skiff_api::size::check(object, self.old)?;
-        namespace::refuse_immortal(self)?;
+        namespace::protect_system_namespaces(self)?;
         node::restrict(self, object).await?;
         limits::check(self, object).await?;
         pod_secrets::check(self, object).await?;
         pod_security::check(self, object).await?;
         optional_steps::check(self, object)?;
         classes::one_default_priority(self, object).await?;
-        classes::growth(self, object).await?;
+        classes::check_expansion(self, object).await?;
         classes::overhead(self, object).await?;
         networking::check(self, object).await?;
         certificates::check(self, object).await?;
-        grants::refuse_escalation(self, object).await?;
+        escalation::check_escalation(self, object).await?;
         policy::validate(self, object).await
     }
 
-    /// A certificate is asked for in the name of whoever asks, whatever the request says.
-    fn note_requester(&self, object: &mut Value) {
+    /// Sets the requester of a CertificateSigningRequest to the authenticated user, overriding the client's values.
+    fn set_requester(&self, object: &mut Value) {
         if !self.call.kind.is("certificates.k8s.io", "CertificateSigningRequest") || !object["spec"].is_object() {
             return;
         }
@@ -152,8 +153,8 @@ impl Admission<'_> {
         }
     }
 
-    /// The refusal of this write.
-    pub fn forbidden(&self, name: &str, why: &str) -> Status {
-        Status::forbidden(&self.call.kind.group, &self.call.kind.plural, name, why)
+    /// Builds a 403 error for this write.
+    pub fn forbidden(&self, name: &str, reason: &str) -> Status {
+        Status::forbidden(&self.call.kind.group, &self.call.kind.plural, name, reason)
     }
 }

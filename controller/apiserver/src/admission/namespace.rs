@@ -1,10 +1,11 @@
-//! Life of namespaces: nothing new in one that is not there or is going; the cluster's own stay.
+//! NamespaceLifecycle admission: rejects creation in missing or terminating namespaces, and protects system namespaces
+//! from deletion.
 
 use super::{Admission, Operation};
 use crate::call::Call;
 use crate::context::Context;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
@@ -12,21 +13,21 @@ use skiff_api::status::Status;
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
-/// Checks the namespace that something is created in; its key and revision guard the write against a namespace that goes
-/// at the same moment.
-pub async fn namespace_of_new(context: &Context, call: &Call) -> Result<Option<(String, u64)>, Status> {
+/// Checks the namespace of a new object. Returns its key and revision, which guard the write against concurrent
+/// deletion.
+pub async fn check_target_namespace(context: &Context, call: &Call) -> Result<Option<(String, u64)>, Status> {
     let namespace = call.key_namespace();
     if namespace.is_empty() || call.kind.is("", "Namespace") {
         return Ok(None);
     }
     let key = keys::object_of("", "namespaces", "", namespace);
-    let mut found = context.read_key(&key, Fresh::Local).await?;
+    let mut found = context.read_key(&key, Consistency::Local).await?;
     if found.is_none() {
-        found = context.read_key(&key, Fresh::Linearizable).await?;
+        found = context.read_key(&key, Consistency::Linearizable).await?;
     }
     let found = found.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
     if meta::is_being_deleted(&found.decode()) {
-        let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
+        let reason = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let name = match &call.body {
             crate::call::Body::Value(value) => meta::name(value).to_string(),
             crate::call::Body::Raw { bytes, .. } => {
@@ -34,7 +35,7 @@ pub async fn namespace_of_new(context: &Context, call: &Call) -> Result<Option<(
             }
             crate::call::Body::Empty => String::new(),
         };
-        let mut status = Status::forbidden(&call.kind.group, &call.kind.plural, &name, &why);
+        let mut status = Status::forbidden(&call.kind.group, &call.kind.plural, &name, &reason);
         if let Some(details) = &mut status.details {
             details.causes.push(json!({
                 "reason": "NamespaceTerminating",
@@ -58,7 +59,7 @@ pub fn label(admission: &Admission<'_>, object: &mut Value) {
     }
 }
 
-pub fn refuse_immortal(admission: &Admission<'_>) -> Result<(), Status> {
+pub fn protect_system_namespaces(admission: &Admission<'_>) -> Result<(), Status> {
     let name = admission.call.name();
     if admission.operation == Operation::Delete && admission.call.kind.is("", "Namespace") && IMMORTAL.contains(&name) {
         return Err(admission.forbidden(name, "this namespace may not be deleted"));

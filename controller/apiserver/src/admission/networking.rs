@@ -1,6 +1,8 @@
-//! Admission of Services, NetworkPolicies and Ingresses: size limits, addresses that belong to others, and annotations that are not enforced.
+//! Admission checks for Services, NetworkPolicies and Ingresses: size limits, external IPs that are assigned elsewhere,
+//! and unenforced annotations.
 //!
-//! Only what a write changes is checked, so an object that was stored before a limit can still be labelled, finalized and deleted.
+//! Only what a write changes is checked, so an object that was stored before a limit can still be labelled, finalized
+//! and deleted.
 
 use super::Admission;
 use super::host_claims::is_own_ingress;

@@ -1,24 +1,25 @@
-//! A node may speak for itself only: its own Node, the status of its own pods, its own lease.
+//! NodeRestriction admission: a node may only modify its own Node, its own Lease and the status of its own pods.
 //!
-//! Source of the rules and their words: Kubernetes documentation, "NodeRestriction", and what the reference server answers.
+//! Source of the rules and messages: Kubernetes documentation, "NodeRestriction", and upstream's responses.
 
 use super::{Admission, Operation};
 use crate::auth::pod_graph::used_by;
 use crate::auth::user::{NODE_USER_PREFIX, NODES, UserInfo};
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::{Map, Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_types::keys::NODE_KEY_HASH;
 use std::collections::BTreeSet;
 
-/// Labels that say what a node may be trusted with.
+/// The label prefix reserved for workload isolation.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
-/// Nothing is placed on a new node before the node controller has turned its conditions into taints, even if it is created ready.
+/// Taints a new node, even one created as ready, so that nothing is scheduled before the node controller has processed
+/// its conditions.
 pub fn taint_until_ready(node: &mut Value) {
     let mut taints = meta::list_at(node, &["spec", "taints"]).to_vec();
     let has = taints.iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule");
@@ -32,7 +33,7 @@ pub fn taint_until_ready(node: &mut Value) {
     node["spec"]["taints"] = Value::Array(taints);
 }
 
-/// Labels beside its name spaces that a node may set on itself.
+/// Labels that a node may set on itself, in addition to those under the kubelet and node prefixes.
 const OWN_LABELS: &[&str] = &[
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -50,7 +51,7 @@ fn is_below(namespace: &str, parent: &str) -> bool {
     namespace.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-/// Whether only others may set this label on a node: it could draw work there that the node should not get.
+/// Whether a node must not set this label on itself, because it could attract workloads that the node should not run.
 fn is_restricted(label: &str) -> bool {
     let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
     let kubernetes = is_below(namespace, "kubernetes.io") || is_below(namespace, "k8s.io");
@@ -68,7 +69,7 @@ fn changed_labels(old: &Value, new: &Value) -> Vec<String> {
     changed.into_iter().filter(|label| is_restricted(label)).cloned().collect()
 }
 
-/// Refuses what a node may not write. `object` is null for deletions.
+/// Rejects writes that a node may not perform. `object` is null for deletions.
 pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), Status> {
     let Some(node) = admission.call.user.node() else { return Ok(()) };
     let call = &admission.call;
@@ -78,13 +79,17 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         name => name,
     };
     let sub = call.info.subresource.as_str();
-    let why = match (call.kind.group.as_str(), call.kind.kind.as_str()) {
+    let reason = match (call.kind.group.as_str(), call.kind.kind.as_str()) {
         ("", "Node") => node_write(node, admission.operation, name, object, old),
         ("", "Pod") => match (sub, admission.operation) {
             ("", Operation::Create) => {
                 let key = keys::object_of("", "nodes", "", node);
-                let own =
-                    admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|found| found.decode());
+                let own = admission
+                    .chain
+                    .context
+                    .read_key(&key, Consistency::Linearizable)
+                    .await?
+                    .map(|found| found.decode());
                 mirror_pod(node, object, own.as_ref().map(meta::uid))
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),
@@ -99,9 +104,9 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         ("certificates.k8s.io", "CertificateSigningRequest") => certificate(node, object),
         _ => None,
     };
-    match why {
+    match reason {
         None => Ok(()),
-        Some(why) => Err(Status::forbidden(&call.kind.group, &call.kind.plural, name, &why)),
+        Some(reason) => Err(Status::forbidden(&call.kind.group, &call.kind.plural, name, &reason)),
     }
 }
 
@@ -119,7 +124,7 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
         |path: &[&str]| meta::at(new, path).filter(|v| !v.is_null()) != meta::at(old, path).filter(|v| !v.is_null());
     match operation {
         Operation::Delete => Some(format!("node {node:?} is not allowed to delete itself")),
-        // By it the cluster knows whose name this is: a stolen certificate must not hand the name on.
+        // The hash proves ownership of the name, so a stolen certificate must not be able to change it.
         _ if meta::annotation(new, NODE_KEY_HASH) != meta::annotation(old, NODE_KEY_HASH) => {
             Some(format!("node {node:?} is not allowed to modify the annotation {NODE_KEY_HASH}"))
         }
@@ -127,7 +132,7 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
         Operation::Create if !labels.is_empty() => {
             Some(format!("node {node:?} is not allowed to set the following labels: {labels}"))
         }
-        // Before the leader has given it one, it could name another's, and be sent that one's packets.
+        // Before the leader assigns a CIDR, a node could otherwise claim another node's and receive its traffic.
         _ if differs(&["spec", "podCIDR"]) || differs(&["spec", "podCIDRs"]) => {
             Some(format!("node {node:?} is not allowed to set podCIDR"))
         }
@@ -141,15 +146,15 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
     }
 }
 
-/// A node makes pods only as mirrors of what it runs by itself; they lead to nothing else in the cluster.
+/// A node may only create mirror pods, and they must not reference other API objects.
 fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> {
     if meta::annotation(pod, "kubernetes.io/config.mirror").is_none() {
         return Some(format!(
             "pod does not have \"kubernetes.io/config.mirror\" annotation, node {node:?} can only create mirror pods"
         ));
     }
-    if let Some(why) = on_node(node, pod, "create pods") {
-        return Some(why);
+    if let Some(reason) = on_node(node, pod, "create pods") {
+        return Some(reason);
     }
     let only =
         |what: &str| Some(format!("node {node:?} can only create pods with {what} owner reference set to itself"));
@@ -168,12 +173,12 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
     if owner["blockOwnerDeletion"] == true {
         return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
     }
-    let Some(own_uid) = own_uid else { return Some(format!("node {node:?} is not there, so it owns no pods")) };
+    let Some(own_uid) = own_uid else { return Some(format!("node {node:?} does not exist, so it cannot own pods")) };
     if !is("uid", own_uid) {
         let got = meta::str_at(owner, &["uid"]);
         return Some(format!("node {node} UID mismatch: expected {own_uid} got {got}"));
     }
-    // Without its annotation, all that the pod names is found.
+    // Remove the mirror annotation, which would hide the pod's references.
     let mut bare = pod.clone();
     meta::unset(&mut bare, "annotations");
     let mut named: Vec<&str> = used_by("", &bare).into_iter().map(|(resource, ..)| resource).collect();
@@ -196,8 +201,8 @@ fn mirror_pod(node: &str, pod: &Value, own_uid: Option<&str>) -> Option<String> 
 }
 
 fn pod_status(node: &str, new: &Value, old: &Value) -> Option<String> {
-    if let Some(why) = on_node(node, old, "update pod status for pods") {
-        return Some(why);
+    if let Some(reason) = on_node(node, old, "update pod status for pods") {
+        return Some(reason);
     }
     let map = |v: Option<&Map<String, Value>>| v.cloned().unwrap_or_default();
     if map(meta::labels(new)) != map(meta::labels(old)) {
@@ -240,18 +245,18 @@ fn claim_status(node: &str, sub: &str, new: &Value, old: &Value) -> Option<Strin
     })
 }
 
-/// A node asks for certificates of its own name only, from the two signers that make them.
+/// A node may only request certificates for its own name, from the two kubelet signers.
 fn certificate(node: &str, request: &Value) -> Option<String> {
     let signer = meta::str_at(request, &["spec", "signerName"]);
     if !matches!(signer, "kubernetes.io/kube-apiserver-client-kubelet" | "kubernetes.io/kubelet-serving") {
-        return Some(format!("node {node:?} can not ask the signer {signer:?} for certificates"));
+        return Some(format!("node {node:?} cannot request certificates from signer {signer:?}"));
     }
     let mine = subject_of(request)
         .is_some_and(|(name, groups)| name.strip_prefix(NODE_USER_PREFIX) == Some(node) && groups == [NODES]);
-    (!mine).then(|| format!("node {node:?} can only ask for certificates of {NODE_USER_PREFIX}{node} in {NODES}"))
+    (!mine).then(|| format!("node {node:?} can only request certificates for {NODE_USER_PREFIX}{node} in {NODES}"))
 }
 
-/// Common name and organizations that a certificate is asked for.
+/// The common name and organizations in a certificate request.
 pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
     use x509_parser::prelude::{FromDer, X509CertificationRequest};
     let pem = skiff_api::base64::decode(meta::str_at(request, &["spec", "request"]))?;
@@ -263,58 +268,60 @@ pub fn subject_of(request: &Value) -> Option<(String, Vec<String>)> {
     Some((name, groups))
 }
 
-/// A pod that a node evicts runs on it.
+/// A node may only evict its own pods.
 pub fn eviction(user: &UserInfo, pod: &Value) -> Result<(), Status> {
     let Some(node) = user.node() else { return Ok(()) };
     if meta::str_at(pod, &["spec", "nodeName"]) == node {
         return Ok(());
     }
-    let why = format!("node {node} can only evict pods with spec.nodeName set to itself");
-    Err(Status::forbidden("", "pods", meta::name(pod), &why))
+    let reason = format!("node {node} can only evict pods with spec.nodeName set to itself");
+    Err(Status::forbidden("", "pods", meta::name(pod), &reason))
 }
 
-/// A node gets tokens for its pods only: `request` names one by uid that runs here and asks for this audience.
+/// A node may only request tokens that are bound by UID to one of its pods, for an audience that the pod uses.
 ///
-/// `pod` is the pod that the request is bound to, where there is one; `of_drivers` are the audiences that the drivers of its volumes ask for.
+/// `pod` is the bound pod, if it exists. `driver_audiences` are the audiences that its CSI drivers request.
 pub fn token(
     user: &UserInfo,
     account: &str,
     request: &Value,
     pod: Option<&Value>,
-    of_drivers: &[String],
+    driver_audiences: &[String],
 ) -> Result<(), Status> {
     let Some(node) = user.node() else { return Ok(()) };
-    let refuse = |why: &str| Err(Status::forbidden("", "serviceaccounts", account, why));
+    let reject = |reason: &str| Err(Status::forbidden("", "serviceaccounts", account, reason));
     let bound = |key: &str| meta::str_at(request, &["spec", "boundObjectRef", key]);
     if bound("kind") != "Pod" || bound("apiVersion") != "v1" || bound("name").is_empty() {
-        return refuse("node requested token not bound to a pod");
+        return reject("node requested token not bound to a pod");
     }
     if bound("uid").is_empty() {
-        return refuse("node requested token with a pod binding without a uid");
+        return reject("node requested token with a pod binding without a uid");
     }
     let Some(pod) = pod else { return Err(Status::not_found("", "pods", bound("name"))) };
     if meta::uid(pod) != bound("uid") {
-        return refuse(&format!(
+        return reject(&format!(
             "the UID in the bound object reference ({}) does not match the UID in record. The object might have been deleted and then \
              recreated",
             bound("uid")
         ));
     }
     if meta::str_at(pod, &["spec", "nodeName"]) != node {
-        return refuse("node requested token bound to a pod scheduled on a different node");
+        return reject("node requested token bound to a pod scheduled on a different node");
     }
     let wanted = match meta::list_at(request, &["spec", "audiences"]) {
         [] => "",
         [one] => one.as_str().unwrap_or_default(),
-        _ => return refuse("node may only request 0 or 1 audiences"),
+        _ => return reject("node may only request 0 or 1 audiences"),
     };
     let sources =
         meta::list_at(pod, &["spec", "volumes"]).iter().flat_map(|v| meta::list_at(v, &["projected", "sources"]));
     let mut tokens = sources.filter_map(|s| s.get("serviceAccountToken").filter(|t| t.is_object()));
-    if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted) || of_drivers.iter().any(|one| one == wanted) {
+    if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted)
+        || driver_audiences.iter().any(|one| one == wanted)
+    {
         return Ok(());
     }
-    refuse(&format!(
+    reject(&format!(
         "audience {wanted:?} not found in pod spec volume, {} is not authorized to request service account tokens for this audience",
         user.name
     ))
@@ -325,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_that_only_others_set() {
+    fn identifies_restricted_labels() {
         for (label, expect) in [
             ("kubernetes.io/hostname", false),
             ("topology.kubernetes.io/zone", false),
@@ -399,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_leads_to_nothing() {
+    fn mirror_pod_cannot_reference_objects() {
         let pod = |spec: Value, owner: Value| {
             let mut spec = spec;
             spec["nodeName"] = json!("n1");
@@ -449,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_for_pods_here() {
+    fn node_gets_tokens_only_for_its_pods() {
         let user = UserInfo::new("system:node:n1", [NODES]);
         let pod = |node: &str| {
             json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": node, "volumes": [{"projected": {"sources": [

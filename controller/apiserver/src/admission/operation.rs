@@ -1,16 +1,16 @@
-//! The operation of an admission request.
+//! The `Operation` type of an admission request: create, update, delete or connect.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Create,
     Update,
     Delete,
-    /// A stream to a container, or a way through a proxy.
+    /// A stream to a container, or a proxy connection.
     Connect,
 }
 
 impl Operation {
-    /// As rules of webhooks and policies name it.
+    /// The name used in webhook and policy rules.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Create => "CREATE",

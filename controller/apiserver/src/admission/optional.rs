@@ -1,7 +1,7 @@
-//! Rules that hold only where the server's options ask for them, with the names that they have for a kube-apiserver: `AlwaysPullImages`, `ExtendedResourceToleration`,
+//! Opt-in admission plugins, named as in kube-apiserver: `AlwaysPullImages`, `ExtendedResourceToleration` and
 //! `PodNodeSelector`. Source: Kubernetes documentation, "Admission Controllers Reference".
 
-use crate::settings;
+use crate::config_file;
 use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -9,8 +9,8 @@ use skiff_api::meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Those that are always in force here. Who asks for one of them gets what is wanted.
-const ALWAYS: [&str; 21] = [
+/// Plugins that are always enabled. Naming one in the options is accepted and has no effect.
+const ALWAYS_ENABLED: [&str; 21] = [
     "CertificateApproval",
     "CertificateSigning",
     "CertificateSubjectRestriction",
@@ -33,15 +33,15 @@ const ALWAYS: [&str; 21] = [
     "ValidatingAdmissionPolicy",
     "ValidatingAdmissionWebhook",
 ];
-/// Where a pod has its containers.
+/// The container lists of a pod spec.
 pub(super) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 pub(super) const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 const VERSIONS: [&str; 1] = ["apiserver.config.k8s.io/v1"];
 
-/// What a server is told of such rules.
+/// Admission plugin options.
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionOptions {
-    /// Their names.
+    /// Names of the plugins to enable.
     pub plugins: Vec<String>,
     /// An AdmissionConfiguration, YAML or JSON.
     pub configuration: Option<PathBuf>,
@@ -50,12 +50,13 @@ pub struct AdmissionOptions {
 /// Labels that a node must have.
 type Labels = BTreeMap<String, String>;
 
-/// What is in force.
+/// The enabled optional plugins.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Optional {
+pub struct OptionalPlugins {
     pub(super) pulls_always: bool,
     tolerates_extended: bool,
-    /// By namespace what its pods may ask for, and for `clusterDefaultNodeSelector` what they get where their namespace says nothing.
+    /// The allowed selector per namespace. The key `clusterDefaultNodeSelector` holds the default for namespaces
+    /// without the annotation.
     pub(super) node_selectors: Option<BTreeMap<String, Labels>>,
 }
 
@@ -80,17 +81,17 @@ struct NodeSelectors {
     pod_node_selector_plugin_config: BTreeMap<String, String>,
 }
 
-impl Optional {
+impl OptionalPlugins {
     /// # Errors
-    /// A name is unknown, or the configuration is wrong.
-    pub fn load(options: &AdmissionOptions) -> anyhow::Result<Optional> {
-        let mut found = Optional::default();
+    /// A plugin name is unknown, or the configuration is invalid.
+    pub fn load(options: &AdmissionOptions) -> anyhow::Result<OptionalPlugins> {
+        let mut found = OptionalPlugins::default();
         for name in &options.plugins {
             match name.as_str() {
                 "AlwaysPullImages" => found.pulls_always = true,
                 "ExtendedResourceToleration" => found.tolerates_extended = true,
                 "PodNodeSelector" => found.node_selectors = Some(BTreeMap::new()),
-                name if ALWAYS.contains(&name) => {}
+                name if ALWAYS_ENABLED.contains(&name) => {}
                 name => anyhow::bail!(
                     "enable-admission-plugins plugin {name:?} is unknown; AlwaysPullImages, ExtendedResourceToleration and PodNodeSelector can be enabled"
                 ),
@@ -98,7 +99,7 @@ impl Optional {
         }
         if let Some(path) = &options.configuration {
             let config: AdmissionConfiguration =
-                settings::load(path, |text| settings::parse(text, "AdmissionConfiguration", &VERSIONS))?;
+                config_file::load(path, |text| config_file::parse(text, "AdmissionConfiguration", &VERSIONS))?;
             for plugin in config.plugins {
                 let name = plugin.name.clone();
                 let selectors = plugin.selectors(path).with_context(|| format!("plugins: {name}"))?;
@@ -110,9 +111,9 @@ impl Optional {
         Ok(found)
     }
 
-    /// What holds by itself: no other object is needed. `old` is the pod that changes.
-    pub(super) fn complete(&self, pod: &mut Value, old: Option<&Value>) {
-        if self.pulls_always && brings_image(pod, old) {
+    /// Applies the mutations that need no other object. `old` is the pod before an update.
+    pub(super) fn mutate(&self, pod: &mut Value, old: Option<&Value>) {
+        if self.pulls_always && adds_image(pod, old) {
             each_container(pod, |container| drop(container.insert("imagePullPolicy".into(), json!("Always"))));
         }
         if self.tolerates_extended {
@@ -122,14 +123,14 @@ impl Optional {
 }
 
 impl PluginConfiguration {
-    /// `from` is the file that names another one.
+    /// `from` is the parent configuration file, against which relative paths are resolved.
     fn selectors(self, from: &Path) -> anyhow::Result<BTreeMap<String, Labels>> {
-        anyhow::ensure!(self.name == "PodNodeSelector", "only PodNodeSelector takes a configuration here");
+        anyhow::ensure!(self.name == "PodNodeSelector", "only PodNodeSelector accepts a configuration");
         let config = match (self.configuration, self.path) {
             (Some(config), _) => config,
             (None, Some(path)) => {
                 let path = from.parent().unwrap_or(Path::new(".")).join(path);
-                settings::load(&path, |text| serde_yaml::from_str(text).map_err(|error| error.to_string()))?
+                config_file::load(&path, |text| serde_yaml::from_str(text).map_err(|error| error.to_string()))?
             }
             (None, None) => NodeSelectors::default(),
         };
@@ -151,8 +152,9 @@ pub(super) fn labels(text: &str) -> Result<Labels, String> {
     parts.map(one).collect()
 }
 
-/// Whether a write brings an image that the pod did not have. Without one there is nothing to pull, and the policy of a pod that is there cannot change.
-pub(super) fn brings_image(pod: &Value, old: Option<&Value>) -> bool {
+/// Whether a write adds an image to the pod. Otherwise there is nothing to pull, and an existing pod's pull policy is
+/// immutable.
+pub(super) fn adds_image(pod: &Value, old: Option<&Value>) -> bool {
     let images = |pod| -> BTreeSet<&str> {
         let containers = CONTAINERS.iter().flat_map(|list| meta::list_at(pod, &["spec", list]));
         containers.map(|container| meta::str_at(container, &["image"])).collect()
@@ -167,7 +169,8 @@ fn each_container(pod: &mut Value, mut act: impl FnMut(&mut Map<String, Value>))
     }
 }
 
-/// Nodes with special devices are kept free by taints called as the device; who asks for one may go there.
+/// Adds a toleration for each requested extended resource. Nodes with such devices are tainted with the resource's
+/// name.
 fn tolerate_extended(pod: &mut Value) {
     let mut wanted = BTreeSet::new();
     for list in ["containers", "initContainers"] {
@@ -191,17 +194,17 @@ fn tolerate_extended(pod: &mut Value) {
     }
 }
 
-/// Joins what the namespace demands of nodes and what the pod does.
+/// Merges the namespace's node selector with the pod's.
 pub(super) fn select_nodes(
     pod: &Value,
-    demanded: &Labels,
+    required: &Labels,
     allowed: &Labels,
 ) -> Result<Map<String, Value>, &'static str> {
     let mut own = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
-    if demanded.iter().any(|(key, value)| own.get(key).is_some_and(|own| own != value)) {
+    if required.iter().any(|(key, value)| own.get(key).is_some_and(|own| own != value)) {
         return Err("pod node label selector conflicts with its namespace node label selector");
     }
-    own.extend(demanded.iter().map(|(key, value)| (key.clone(), json!(value))));
+    own.extend(required.iter().map(|(key, value)| (key.clone(), json!(value))));
     let is_allowed = |(key, value): (&String, &Value)| allowed.get(key).is_some_and(|allowed| value == allowed);
     match allowed.is_empty() || own.iter().all(is_allowed) {
         true => Ok(own),
@@ -214,10 +217,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_enabled() {
+    fn parses_enabled_plugins() {
         let check = |plugins: &[&str], expect: Result<(bool, bool, bool), &str>| {
             let plugins = plugins.iter().map(ToString::to_string).collect();
-            let found = Optional::load(&AdmissionOptions { plugins, configuration: None });
+            let found = OptionalPlugins::load(&AdmissionOptions { plugins, configuration: None });
             let found = found.map(|all| (all.pulls_always, all.tolerates_extended, all.node_selectors.is_some()));
             match expect {
                 Ok(expect) => assert_eq!(found.unwrap(), expect),
@@ -231,29 +234,29 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_completed() {
-        let rules = Optional { pulls_always: true, tolerates_extended: true, node_selectors: None };
+    fn mutates_pull_policy_and_tolerations() {
+        let rules = OptionalPlugins { pulls_always: true, tolerates_extended: true, node_selectors: None };
         let requests = json!({"cpu": "1", "example.com/gpu": "1", "requests.example.com/x": "1"});
         let mut pod = json!({"spec": {"containers": [{"image": "a:1", "imagePullPolicy": "Never", "resources": {"requests": requests}}]}});
-        rules.complete(&mut pod, None);
+        rules.mutate(&mut pod, None);
         let once = pod.clone();
-        rules.complete(&mut pod, None);
+        rules.mutate(&mut pod, None);
         assert_eq!(pod, once, "twice");
         assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], "Always");
         let expect = json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]);
         assert_eq!(pod["spec"]["tolerations"], expect);
-        Optional::default().complete(&mut pod, None);
+        OptionalPlugins::default().mutate(&mut pod, None);
         assert_eq!(pod, once);
-        rules.complete(&mut json!({"spec": 1}), None);
+        rules.mutate(&mut json!({"spec": 1}), None);
     }
 
     #[test]
     fn only_new_images_are_pulled_always() {
-        let rules = Optional { pulls_always: true, ..Optional::default() };
+        let rules = OptionalPlugins { pulls_always: true, ..OptionalPlugins::default() };
         let pod = |image: &str| json!({"spec": {"containers": [{"image": image, "imagePullPolicy": "Never"}]}});
         let check = |old: Option<Value>, expect: &str| {
             let mut pod = pod("a:1");
-            rules.complete(&mut pod, old.as_ref());
+            rules.mutate(&mut pod, old.as_ref());
             assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], expect, "{old:?}");
         };
         check(None, "Always");
@@ -263,11 +266,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_selected_by_both() {
-        let check = |own: Value, demanded: &str, allowed: &str, expect: Result<Value, &str>| {
+    fn merges_pod_and_namespace_node_selectors() {
+        let check = |own: Value, required: &str, allowed: &str, expect: Result<Value, &str>| {
             let pod = json!({"spec": {"nodeSelector": own}});
-            let found = select_nodes(&pod, &labels(demanded).unwrap(), &labels(allowed).unwrap());
-            assert_eq!(found.map(Value::Object), expect, "{own} {demanded} {allowed}");
+            let found = select_nodes(&pod, &labels(required).unwrap(), &labels(allowed).unwrap());
+            assert_eq!(found.map(Value::Object), expect, "{own} {required} {allowed}");
         };
         check(json!({"a": "1"}), "b=2", "", Ok(json!({"a": "1", "b": "2"})));
         check(json!({"a": "1"}), "a=1, b=2", "a=1,b=2", Ok(json!({"a": "1", "b": "2"})));

@@ -1,10 +1,10 @@
-//! What a new pod gets from the cluster: its service account and token, tolerations, priority.
+//! Built-in mutations of new pods: service account and token, default tolerations, and priority.
 
 use super::Admission;
 use crate::auth::pod_graph::used_by;
+use crate::environment::Environment;
 use crate::metadata::random_suffix;
-use crate::outside::Outside;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_api::meta;
@@ -16,7 +16,7 @@ pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 /// A little over an hour: the kubelet's rotation works on the hour.
 const TOKEN_SECONDS: i64 = 3607;
 
-/// The account of the pod must be there; its token is mounted unless pod or account say no.
+/// Requires the pod's service account to exist, and mounts its token unless the pod or the account opts out.
 pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
     if meta::annotation(pod, MIRROR).is_some() {
         // The node restriction has stricter rules for a node's own mirror pods.
@@ -35,20 +35,20 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
     pod["spec"]["serviceAccount"] = json!(account_name);
     let namespace = admission.call.namespace().to_string();
     let Some(kind) = kinds::by_resource("", "v1", "serviceaccounts") else { return Ok(()) };
-    let mut account = admission.chain.context.read(&kind, &namespace, &account_name, Fresh::Local).await?;
+    let mut account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Local).await?;
     if account.is_none() {
-        account = admission.chain.context.read(&kind, &namespace, &account_name, Fresh::Linearizable).await?;
+        account = admission.chain.context.read(&kind, &namespace, &account_name, Consistency::Linearizable).await?;
     }
     let Some(account) = account else {
-        let why = format!(
+        let reason = format!(
             "error looking up service account {namespace}/{account_name}: serviceaccount {account_name:?} not found"
         );
-        return Err(admission.forbidden(&name, &why));
+        return Err(admission.forbidden(&name, &reason));
     };
     let account = account.decode();
-    let says = |object: &Value, path: &[&str]| meta::at(object, path).and_then(Value::as_bool);
-    let automount = says(pod, &["spec", "automountServiceAccountToken"])
-        .or_else(|| says(&account, &["automountServiceAccountToken"]))
+    let flag_at = |object: &Value, path: &[&str]| meta::at(object, path).and_then(Value::as_bool);
+    let automount = flag_at(pod, &["spec", "automountServiceAccountToken"])
+        .or_else(|| flag_at(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
     if automount {
         mount_token(pod, &admission.chain.context.config.outside);
@@ -61,7 +61,7 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
 }
 
 /// Adds the volume with token, CA and namespace, and mounts it where nothing is mounted yet.
-fn mount_token(pod: &mut Value, outside: &Outside) {
+fn mount_token(pod: &mut Value, outside: &Environment) {
     let volumes = meta::list_at(pod, &["spec", "volumes"]).to_vec();
     let own = volumes
         .iter()
@@ -98,7 +98,7 @@ fn mount_token(pod: &mut Value, outside: &Outside) {
     pod["spec"]["volumes"] = Value::Array(volumes);
 }
 
-/// A pod stays on a lost node for five minutes unless it says otherwise.
+/// Adds the default five-minute tolerations for not-ready and unreachable nodes.
 pub fn default_tolerations(pod: &mut Value) {
     if !pod["spec"].is_object() {
         return;
@@ -119,7 +119,7 @@ pub fn default_tolerations(pod: &mut Value) {
     }
 }
 
-/// The priority that the pod's class stands for; a pod may not make up its own.
+/// Sets the priority from the pod's PriorityClass. A conflicting value in the pod is rejected.
 pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
     if !pod["spec"].is_object() {
         return Ok(());
@@ -144,9 +144,9 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         "system-cluster-critical" => (2_000_000_000, "PreemptLowerPriority".to_string()),
         name => {
             let key = crate::storage::keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
-            let Some(found) = admission.chain.context.read_key(&key, Fresh::Linearizable).await? else {
-                let why = format!("no PriorityClass with name {name} was found");
-                return Err(admission.forbidden(meta::name(pod), &why));
+            let Some(found) = admission.chain.context.read_key(&key, Consistency::Linearizable).await? else {
+                let reason = format!("no PriorityClass with name {name} was found");
+                return Err(admission.forbidden(meta::name(pod), &reason));
             };
             of_class(&found.decode())
         }
@@ -154,21 +154,21 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
     if let Some(given) = meta::i64_at(pod, &["spec", "priority"])
         && given != value
     {
-        let why = format!(
+        let reason = format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed \
              {value} from the given PriorityClass name"
         );
-        return Err(admission.forbidden(meta::name(pod), &why));
+        return Err(admission.forbidden(meta::name(pod), &reason));
     }
     pod["spec"]["priority"] = json!(value);
     if let Some(given) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
         && given != policy
     {
-        let why = format!(
+        let reason = format!(
             "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
              computed {policy} from the given PriorityClass name"
         );
-        return Err(admission.forbidden(meta::name(pod), &why));
+        return Err(admission.forbidden(meta::name(pod), &reason));
     }
     pod["spec"]["preemptionPolicy"] = json!(policy);
     Ok(())
@@ -176,7 +176,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
 
 /// The kind of credentials that a pod refers to, if any.
 fn credentials_of(pod: &Value) -> Option<&'static str> {
-    // Without the annotation of a mirror pod, whose references are ignored.
+    // Leave out the mirror annotation, which would hide the pod's references.
     let bare = json!({"spec": pod["spec"]});
     let volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
     let mut sources = volumes.flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));

@@ -1,16 +1,18 @@
-//! The Secrets that a pod may use: none for a mirror pod, and only the listed ones where its service account enforces that.
+//! Admission check of the Secrets that a pod references: none for a mirror pod, and only the listed ones if its
+//! ServiceAccount enforces mountable Secrets.
 
 use super::Admission;
 use super::pod::MIRROR;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
 use skiff_api::status::Status;
 use skiff_api::{meta, reads};
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
-/// Checks a new pod, or new ephemeral containers. It runs after all mutations, so a webhook cannot add a Secret unchecked.
+/// Checks a new pod, or new ephemeral containers. It runs after all mutations, so a webhook cannot add a Secret
+/// unchecked.
 pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
     let is_checked = match admission.call.info.subresource.as_str() {
         "" => admission.old.is_none(),
@@ -24,9 +26,9 @@ pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status>
         mirror_problem(pod).map(String::from)
     } else {
         let key = keys::object_of("", "serviceaccounts", admission.call.namespace(), account);
-        let mut found = admission.chain.context.read_key(&key, Fresh::Local).await?;
+        let mut found = admission.chain.context.read_key(&key, Consistency::Local).await?;
         if found.is_none() {
-            found = admission.chain.context.read_key(&key, Fresh::Linearizable).await?;
+            found = admission.chain.context.read_key(&key, Consistency::Linearizable).await?;
         }
         found.and_then(|account| unlisted_secret(pod, &account.decode()))
     };

@@ -1,17 +1,18 @@
-//! Pod Security levels of a namespace: enforced on its pods, told of templates, and judged when the level is raised.
+//! Pod Security admission: enforces a namespace's level on pods, and warns about templates and about existing pods when
+//! the level is raised.
 
 use super::{Admission, Operation};
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
-use skiff_api::admission::pod_security::{Policy, Violation};
+use skiff_api::admission::pod_security::{SecurityPolicy, Violation};
 use skiff_api::meta;
 use skiff_api::status::Status;
 
-/// How many pods are looked at when a namespace's level is raised, as upstream.
+/// Maximum number of pods checked when a namespace's level is raised, as upstream.
 const PODS_MAX: usize = 3000;
 
-/// Refuses a pod that its namespace does not allow; warns of what it asks to be warned of.
+/// Rejects a pod that violates the `enforce` level, and warns about violations of the `warn` level.
 pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
     if admission.operation == Operation::Delete {
         return Ok(());
@@ -20,7 +21,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     let kind = admission.call.kind.clone();
     if kind.is("", "Namespace") && sub.is_empty() {
         if let Some(old) = admission.old {
-            raised(admission, old, object).await?;
+            warn_about_existing_pods(admission, old, object).await?;
         }
         return Ok(());
     }
@@ -36,23 +37,24 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     };
     let Some(template) = template.filter(|_| is_pod || sub.is_empty()) else { return Ok(()) };
     let key = keys::object_of("", "namespaces", "", admission.call.namespace());
-    let Some(namespace) = admission.chain.context.read_key(&key, Fresh::Local).await? else { return Ok(()) };
+    let Some(namespace) = admission.chain.context.read_key(&key, Consistency::Local).await? else { return Ok(()) };
     let namespace = namespace.decode();
-    let enforced = Policy::of(&namespace, "enforce");
+    let enforced = SecurityPolicy::of(&namespace, "enforce");
     let violations = enforced.violations(template);
     if is_pod && !violations.is_empty() {
-        let why = format!("violates {}", enforced.told(&violations));
-        return Err(admission.forbidden(meta::name(object), &why));
+        let reason = format!("violates {}", enforced.describe(&violations));
+        return Err(admission.forbidden(meta::name(object), &reason));
     }
-    let warned = Policy::of(&namespace, "warn");
+    let warned = SecurityPolicy::of(&namespace, "warn");
     let violations = warned.violations(template);
     if !violations.is_empty() {
-        admission.call.warn(format!("would violate {}", warned.told(&violations)));
+        admission.call.warn(format!("would violate {}", warned.describe(&violations)));
     }
     Ok(())
 }
 
-/// Whether an update changes what a pod runs, or its profiles. Other updates pass, so that a pod from before the policy can be relabelled and deleted.
+/// Whether an update changes what a pod runs, or its profiles. Other updates pass, so that a pod from before the policy
+/// can be relabelled and deleted.
 fn changes_code(old: &Value, new: &Value) -> bool {
     let images = |pod| {
         let all =
@@ -68,15 +70,15 @@ fn changes_code(old: &Value, new: &Value) -> bool {
         || annotations.any(|(key, value)| is_profile(key) && meta::annotation(old, key) != value.as_str())
 }
 
-/// Warns of pods that are there already and would not be let in any more.
-async fn raised(admission: &mut Admission<'_>, old: &Value, new: &Value) -> Result<(), Status> {
-    let policy = Policy::of(new, "enforce");
-    if !policy.is_stricter_than(&Policy::of(old, "enforce")) {
+/// Warns about existing pods that violate a stricter new level.
+async fn warn_about_existing_pods(admission: &mut Admission<'_>, old: &Value, new: &Value) -> Result<(), Status> {
+    let policy = SecurityPolicy::of(new, "enforce");
+    if !policy.is_stricter_than(&SecurityPolicy::of(old, "enforce")) {
         return Ok(());
     }
     let name = meta::name(new).to_string();
     let pods = admission.chain.context.scan(&format!("{}{name}/", keys::prefix_of("", "pods"))).await?;
-    // Pods with the same faults are told together, under the first one's name.
+    // Pods with the same violations are reported together, under the first one's name.
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for kv in pods.kvs.iter().take(PODS_MAX) {
         let Ok(pod) = serde_json::from_slice::<Value>(&kv.value) else { continue };

@@ -1,4 +1,4 @@
-//! ResourceQuotas of the namespace: what a write uses is noted in the same transaction, or the write is refused.
+//! ResourceQuota admission: usage is charged in the same transaction as the write, or the write is rejected.
 
 use crate::call::Call;
 use crate::context::Context;
@@ -11,8 +11,8 @@ use skiff_api::meta;
 use skiff_api::status::Status;
 use std::borrow::Cow;
 
-/// The object as it counts. What its node said of an earlier resize says nothing of this one.
-fn asked<'o>(call: &Call, new: &'o Value) -> Cow<'o, Value> {
+/// The object as it is charged. A pending condition from an earlier resize does not apply to this one.
+fn chargeable<'o>(call: &Call, new: &'o Value) -> Cow<'o, Value> {
     let mut new = Cow::Borrowed(new);
     if call.info.subresource == "resize"
         && let Some(Value::Array(conditions)) = new.to_mut().pointer_mut("/status/conditions")
@@ -26,16 +26,16 @@ fn asked<'o>(call: &Call, new: &'o Value) -> Cow<'o, Value> {
 pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Value>) -> Result<Vec<Put>, Status> {
     let namespace = call.key_namespace();
     let main = matches!(call.info.subresource.as_str(), "" | "resize");
-    // What exists changes its use only where it can grow.
+    // An update only matters for kinds whose usage can grow.
     if namespace.is_empty() || !main || old.is_some() && !call.kind.rules.usage_grows() {
         return Ok(Vec::new());
     }
     let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
-    let new = &*asked(call, new);
+    let new = &*chargeable(call, new);
     let mut puts = Vec::new();
     for kv in &found.kvs {
-        let Ok(held) = serde_json::from_slice::<Value>(&kv.value) else { continue };
-        let charged = quota::charge(&held, &call.kind, new, old)
+        let Ok(current) = serde_json::from_slice::<Value>(&kv.value) else { continue };
+        let charged = quota::charge(&current, &call.kind, new, old)
             .map_err(|why| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &why.0))?;
         if let Some(charged) = charged.filter(|_| !skiff_api::bug!("quota_not_charged")) {
             puts.push(Put {

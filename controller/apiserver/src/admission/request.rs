@@ -1,15 +1,15 @@
-//! One request on its way through the admission chain.
+//! The `Admission` type: the context of one API request that is passed to each admission plugin.
 
 use super::AdmissionChain;
 use super::operation::Operation;
 use crate::call::Call;
 use serde_json::Value;
 
-/// One write on its way.
+/// One write that is going through admission.
 pub struct Admission<'a> {
     pub chain: &'a AdmissionChain,
     pub call: &'a mut Call,
     pub operation: Operation,
-    /// The object as it is, for all but creations.
+    /// The current object, for all operations except create.
     pub old: Option<&'a Value>,
 }

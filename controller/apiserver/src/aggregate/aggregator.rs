@@ -2,25 +2,25 @@
 
 use super::{ApiServices, Documents, FrontProxy};
 use crate::context::Context;
-use crate::reach::Reach;
-use skiff_api::asked::Answers;
+use crate::dialer::Dialer;
+use skiff_api::hpa_queries::QueryResults;
 use std::sync::{Arc, RwLock};
 
 pub struct Aggregator {
     pub(super) context: Arc<Context>,
-    pub(super) reach: Reach,
+    pub(super) reach: Dialer,
     pub services: ApiServices,
     /// Discovery and OpenAPI documents of the extension servers.
     pub(super) documents: Documents,
     /// The client certificate for extension servers.
     pub front_proxy: FrontProxy,
     /// Latest custom and external metric values for HPAs.
-    pub answers: RwLock<Answers>,
+    pub answers: RwLock<QueryResults>,
 }
 
 impl Aggregator {
     /// Starts the watch of APIServices.
-    pub fn start(context: Arc<Context>, reach: Reach) -> Aggregator {
+    pub fn start(context: Arc<Context>, reach: Dialer) -> Aggregator {
         let services = ApiServices::default();
         tokio::spawn(services.clone().follow(context.store.clone()));
         let (documents, front_proxy, answers) = Default::default();

@@ -1,50 +1,54 @@
-//! What is known of the groups that other servers answer.
+//! Cache of the discovery and OpenAPI documents of aggregated API groups.
 
 use serde_json::Value;
 use skiff_api::aggregation::ApiService;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What is known of a group's version.
+/// The documents of one group version.
 #[derive(Debug, Default)]
-pub struct Document {
-    /// As clients get them that ask for all groups at once.
+pub struct GroupDocuments {
+    /// The resources, in the aggregated discovery format.
     pub resources: Vec<Value>,
-    /// Where the OpenAPI document of version 3 is, on that server as on this one.
+    /// The path of the OpenAPI v3 document, the same on both servers.
     pub openapi: Option<String>,
-    /// What its document of version 2 has of the group: `paths` and `definitions`; null where there is none.
+    /// The group's `paths` and `definitions` from the OpenAPI v2 document, or null.
     pub openapi_v2: Value,
-    /// Changes with that.
+    /// Hash of `openapi_v2`.
     pub tag: String,
 }
 
-/// A group's version that another server answers; without a document where that one has not answered.
+/// An aggregated group version. It has no document if its server did not respond.
 #[derive(Clone, Debug)]
-pub struct Elsewhere {
+pub struct AggregatedGroup {
     pub service: Arc<ApiService>,
-    pub document: Option<Arc<Document>>,
+    pub document: Option<Arc<GroupDocuments>>,
 }
 
-/// Those that were asked, by the APIService's name; None where it did not answer.
-pub type Kept = BTreeMap<String, Option<Arc<Document>>>;
+/// Documents by APIService name. `None` if the server did not respond.
+pub type DocumentMap = BTreeMap<String, Option<Arc<GroupDocuments>>>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Documents(Arc<RwLock<Kept>>);
+pub struct Documents(Arc<RwLock<DocumentMap>>);
 
 impl Documents {
-    /// All that were asked now.
-    pub fn replace(&self, fresh: Kept) {
+    /// Replaces the cache's content.
+    pub fn replace(&self, fresh: DocumentMap) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
     }
 
-    /// What is known of a server; None where it was not asked yet.
-    pub fn known(&self, service: &ApiService) -> Option<Option<Arc<Document>>> {
+    /// The cached result for a server, or `None` if it has not been queried yet.
+    pub fn get(&self, service: &ApiService) -> Option<Option<Arc<GroupDocuments>>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&service.name).cloned()
     }
 
-    /// Takes an answer, unless there is one already; what is known from then on.
-    pub fn learn(&self, service: &ApiService, document: Option<Arc<Document>>) -> Option<Arc<Document>> {
-        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        kept.entry(service.name.clone()).or_insert(document).clone()
+    /// Stores a result unless one is already cached, and returns the cached one.
+    pub fn get_or_insert(
+        &self,
+        service: &ApiService,
+        document: Option<Arc<GroupDocuments>>,
+    ) -> Option<Arc<GroupDocuments>> {
+        let mut cache = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        cache.entry(service.name.clone()).or_insert(document).clone()
     }
 }

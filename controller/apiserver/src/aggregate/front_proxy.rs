@@ -1,97 +1,98 @@
-//! The authority by which extension servers know the servers of this cluster, and believe them who asks.
+//! The front proxy CA, by which extension servers authenticate API servers and trust the user headers that they send.
 //!
-//! It is not the cluster's: an extension server that finds a certificate of this one takes the sender for a proxy, and users' certificates must not be mistaken for
-//! that (Kubernetes documentation, "CA reusage and conflicts"). Its key lies in the store, where every server finds the same one; each server makes a certificate
-//! of its own with it.
+//! It is separate from the cluster CA, so that a user certificate is never mistaken for a proxy's (Kubernetes
+//! documentation, "CA reusage and conflicts"). Its key is in the store, and each server issues its own client
+//! certificate from it.
 
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
 use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
-use skiff_identity::{Ca, Own, Pair, Subject, Trust};
+use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
 use skiff_store::{Compare, KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Where the authority is kept in the store; outside of the API's objects, so that no right to read Secrets reaches it. It holds a key, so it should lie sealed.
+/// The store key of the CA. It is not an API object, so permission to read Secrets does not expose it. It holds a
+/// private key and should be encrypted at rest.
 pub const FRONT_PROXY_KEY: &str = "/skiff/front-proxy/authority";
-/// The common name of every front proxy's certificate, and the only one that is believed.
+/// The common name of all front proxy certificates. No other name is accepted.
 pub const NAME: &str = "front-proxy-client";
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// As the store has it: PEM.
+/// The stored CA, in PEM.
 #[derive(Serialize, Deserialize)]
 struct Record {
     certificate: String,
     key: String,
 }
 
-/// What this server shows to extension servers.
+/// The credentials that this server presents to extension servers.
 #[derive(Debug)]
-pub struct Shown {
-    /// The authority's certificate, PEM.
+pub struct ProxyCredentials {
+    /// The CA certificate, in PEM.
     pub authority: String,
-    pub own: Own,
+    pub own: ReloadableCert,
 }
 
-/// What this server shows, made when it is first needed, and again at half of its life; clones are the same one.
+/// The front proxy credentials, issued on first use and renewed at half their lifetime. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct FrontProxy(Arc<Mutex<Option<Arc<Shown>>>>);
+pub struct FrontProxy(Arc<Mutex<Option<Arc<ProxyCredentials>>>>);
 
 impl FrontProxy {
-    pub async fn shown(&self, store: &Objects) -> Result<Arc<Shown>, Status> {
-        let mut kept = self.0.lock().await;
-        if let Some(shown) = kept.as_ref().filter(|shown| !shown.own.pair().renewal_due()) {
-            return Ok(shown.clone());
+    pub async fn credentials(&self, store: &ObjectStore) -> Result<Arc<ProxyCredentials>, Status> {
+        let mut cached = self.0.lock().await;
+        if let Some(credentials) = cached.as_ref().filter(|credentials| !credentials.own.pair().renewal_due()) {
+            return Ok(credentials.clone());
         }
         let failed = |error: &dyn std::fmt::Display| {
-            Status::service_unavailable(format!("this server has no front proxy's certificate: {error}"))
+            Status::service_unavailable(format!("failed to issue the front proxy certificate: {error}"))
         };
         let ca = Ca::load(authority(store).await.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
         let pair = ca.issue(&Subject::User { name: NAME.into(), group: None }).map_err(|error| failed(&error))?;
-        let own = Own::new(pair).map_err(|error| failed(&error))?;
-        let shown = Arc::new(Shown { authority: ca.certificate().to_owned(), own });
-        *kept = Some(shown.clone());
-        Ok(shown)
+        let own = ReloadableCert::new(pair).map_err(|error| failed(&error))?;
+        let credentials = Arc::new(ProxyCredentials { authority: ca.certificate().to_owned(), own });
+        *cached = Some(credentials.clone());
+        Ok(credentials)
     }
 
-    /// Tells the listener by whose certificates it knows front proxies, as soon as the store says it.
-    pub async fn introduce(self, store: Objects, trust: Trust) {
+    /// Adds the front proxy CA to the listener's trust roots, once the store is readable.
+    pub async fn add_to_trust(self, store: ObjectStore, trust: Trust) {
         loop {
-            let known = match self.shown(&store).await {
-                Ok(shown) => trust.know_proxies(&shown.authority).map_err(|error| error.to_string()),
+            let known = match self.credentials(&store).await {
+                Ok(credentials) => trust.set_proxy_cas(&credentials.authority).map_err(|error| error.to_string()),
                 Err(status) => Err(status.message),
             };
             match known {
                 Ok(()) => return,
-                Err(why) => tracing::debug!("front proxies are not known yet: {why}"),
+                Err(why) => tracing::debug!("front proxy CA is not available yet: {why}"),
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// The authority of the cluster's front proxies; whichever server looks first makes it. One that is sealed with a key that nobody has any more is made anew: nothing
-/// but trust for a moment hangs on it.
-async fn authority(store: &Objects) -> anyhow::Result<Pair> {
+/// Loads the front proxy CA, or creates it if it is missing. A CA whose encryption key is lost is regenerated, which
+/// only interrupts trust briefly.
+async fn authority(store: &ObjectStore) -> anyhow::Result<CertPair> {
     loop {
-        // Before it is read: what does not open then, opens never.
+        // Check before the read: if the keys were already loaded, a decryption failure is permanent.
         let has_keys = store.has_keys();
         let request = RangeRequest { range: KeyRange::key(FRONT_PROXY_KEY), ..Default::default() };
         let found = store.store().range(request).await?;
         let known = found.kvs.first();
-        match known.map(|kv| store.opened(kv)) {
+        match known.map(|kv| store.decrypt(kv)) {
             Some(Ok(value)) => {
                 let Record { certificate, key } = serde_json::from_slice(&value)?;
-                return Ok(Pair { certificate, key });
+                return Ok(CertPair { certificate, key });
             }
             Some(Err(why)) if !has_keys => return Err(why.into()),
-            Some(Err(why)) => tracing::warn!("{why}; front proxies get a new authority"),
+            Some(Err(why)) => tracing::warn!("{why}; generating a new front proxy CA"),
             None => {}
         }
-        let Pair { certificate, key } = Ca::generate()?.pair().clone();
+        let CertPair { certificate, key } = Ca::generate()?.pair().clone();
         let put = Op::put(FRONT_PROXY_KEY, serde_json::to_vec(&Record { certificate, key })?);
-        // Where another server was faster, its authority is found in the next round.
+        // If another server wins the race, the next iteration loads its CA.
         let unchanged = Compare::mod_revision(FRONT_PROXY_KEY, known.map_or(0, |kv| kv.mod_revision));
         store.txn(Txn { compare: vec![unchanged], ..Txn::of(put) }).await?;
     }

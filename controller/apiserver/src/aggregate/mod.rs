@@ -1,36 +1,36 @@
-//! Groups that other servers answer, as if they were this server's own.
+//! The API aggregation layer: API groups that extension servers serve through this server.
 //!
 //! ```text
-//!   APIServices in the store ─► table: who answers for what                                (every server)
-//!   a request                ─► pass ─► ask: a connection to that server, with the name of who asks
-//!   discovery, OpenAPI       ─► survey: what the others say of themselves                  (every server)
-//!   keep: the APIServices of what this cluster answers itself                              (where the store is led)
-//!     judge: whether the others answer
-//!   figures: what others measure, for autoscalers                                         (where the store is led)
-//!   content: what they keep in a namespace that ends                                       (where the store is led)
-//!   front_proxy: the authority by which the others know a server of this cluster
+//!   table              cache of APIServices                                  (every server)
+//!   proxy, backend     forward a request, with the user's identity           (every server)
+//!   discovery          fetches discovery and OpenAPI documents               (every server)
+//!   reconcile          maintains the APIServices of local groups             (leader)
+//!   availability       probes extension servers                              (leader)
+//!   custom_metrics     fetches metrics for HPAs                              (leader)
+//!   namespace_cleanup  deletes aggregated objects of a terminating namespace (leader)
+//!   front_proxy        the CA by which extension servers authenticate this server
 //! ```
 //!
-//! What an APIService means is decided in [`skiff_api::aggregation`].
+//! The APIService rules are in [`skiff_api::aggregation`].
 
 mod aggregator;
-mod ask;
-mod content;
+mod availability;
+mod backend;
+mod custom_metrics;
+mod discovery;
 mod documents;
-mod figures;
 mod front_proxy;
-mod judge;
-mod keep;
-mod pass;
-mod survey;
+mod namespace_cleanup;
+mod proxy;
+mod reconcile;
 mod table;
 
 pub use aggregator::Aggregator;
-pub use content::delete_content;
-pub use documents::{Documents, Elsewhere};
-pub use figures::ask_all;
+pub use custom_metrics::fetch_all;
+pub use discovery::{aggregated_groups, refresh_documents};
+pub use documents::{AggregatedGroup, Documents};
 pub use front_proxy::{FRONT_PROXY_KEY, FrontProxy, NAME as FRONT_PROXY};
-pub use keep::{keep, register};
-pub use pass::{pass, who};
-pub use survey::{elsewhere, keep_documents};
+pub use namespace_cleanup::delete_content;
+pub use proxy::{backend_for, forward};
+pub use reconcile::{register, run};
 pub use table::ApiServices;

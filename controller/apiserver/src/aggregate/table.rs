@@ -1,8 +1,8 @@
-//! The APIServices of the store, as this server knows them.
+//! In-memory cache of APIServices.
 
-use crate::storage::follow::{Followed, Index};
 use crate::storage::keys;
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
+use crate::storage::watch_cache::{Index, WatchCache};
 use serde_json::Value;
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::status::Status;
@@ -13,89 +13,92 @@ use tokio::sync::watch;
 #[derive(Default)]
 struct Table {
     all: BTreeMap<String, Arc<ApiService>>,
-    /// Those that others answer: few, and looked through by every request.
-    elsewhere: Vec<Arc<ApiService>>,
+    /// The APIServices of extension servers. Every request scans this short list.
+    aggregated: Vec<Arc<ApiService>>,
 }
 
 impl Index for Table {
-    fn take(&mut self, name: &str, object: Option<&[u8]>) {
+    fn apply(&mut self, name: &str, object: Option<&[u8]>) {
         match object.map(serde_json::from_slice::<Value>) {
             None => drop(self.all.remove(name)),
             Some(Ok(object)) => drop(self.all.insert(name.to_owned(), Arc::new(ApiService::read(&object)))),
-            Some(Err(error)) => return tracing::error!("reading the APIService {name}: {error}; it stays as it was"),
+            Some(Err(error)) => {
+                return tracing::error!("failed to parse APIService {name}: {error}; keeping the previous version");
+            }
         }
-        let is_elsewhere = |service: &&Arc<ApiService>| service.behind.is_some() && service.group != aggregation::FIRST;
-        self.elsewhere = self.all.values().filter(is_elsewhere).cloned().collect();
+        let is_aggregated =
+            |service: &&Arc<ApiService>| service.backend.is_some() && service.group != aggregation::REGISTRATION_GROUP;
+        self.aggregated = self.all.values().filter(is_aggregated).cloned().collect();
     }
 }
 
-/// Who answers for what; clones are the same one.
+/// The APIService cache. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct ApiServices {
-    table: Followed<Table>,
-    /// Changes with every APIService that is another than before.
-    news: Arc<watch::Sender<()>>,
+    table: WatchCache<Table>,
+    /// Signals each change to an APIService.
+    changed: Arc<watch::Sender<()>>,
 }
 
 impl ApiServices {
-    /// Follows the store until it stops.
-    pub async fn follow(self, store: Objects) {
+    /// Watches the store until it stops.
+    pub async fn follow(self, store: ObjectStore) {
         let prefix = keys::prefix_of("apiregistration.k8s.io", "apiservices");
-        tokio::join!(self.table.clone().follow(store, prefix), self.tell());
+        tokio::join!(self.table.clone().follow(store, prefix), self.notify_changes());
     }
 
-    async fn tell(&self) {
+    async fn notify_changes(&self) {
         let mut reached = self.table.reached();
-        let mut told = BTreeMap::new();
+        let mut previous = BTreeMap::new();
         while reached.changed().await.is_ok() {
             let is_same = self.table.with(|table| {
-                let same = table.all == told;
+                let same = table.all == previous;
                 if !same {
-                    told.clone_from(&table.all);
+                    previous.clone_from(&table.all);
                 }
                 same
             });
             if !is_same {
-                self.news.send_replace(());
+                self.changed.send_replace(());
             }
         }
     }
 
     pub fn changes(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+        self.changed.subscribe()
     }
 
-    /// Returns once every APIService is known that was written before the call, on whichever server.
-    pub async fn reach(&self, store: &Objects) -> Result<(), Status> {
-        self.table.reach(store).await
+    /// Waits until the cache reflects all earlier writes on any server.
+    pub async fn reach(&self, store: &ObjectStore) -> Result<(), Status> {
+        self.table.catch_up(store).await
     }
 
-    /// Returns once every APIService is known that this member of the store has.
-    pub async fn reach_local(&self, store: &Objects) -> Result<(), Status> {
-        self.table.reach_local(store).await
+    /// Waits until the cache has caught up with this store member.
+    pub async fn reach_local(&self, store: &ObjectStore) -> Result<(), Status> {
+        self.table.catch_up_local(store).await
     }
 
     pub fn all(&self) -> Vec<Arc<ApiService>> {
         self.table.with(|table| table.all.values().cloned().collect())
     }
 
-    /// Those that other servers answer.
-    pub fn elsewhere(&self) -> Vec<Arc<ApiService>> {
-        self.table.with(|table| table.elsewhere.clone())
+    /// The APIServices of extension servers.
+    pub fn aggregated(&self) -> Vec<Arc<ApiService>> {
+        self.table.with(|table| table.aggregated.clone())
     }
 
-    /// Who answers for a group's version, where that is not this server.
-    pub fn who(&self, group: &str, version: &str) -> Option<Arc<ApiService>> {
+    /// The APIService of a group version, if an extension server serves it.
+    pub fn backend_for(&self, group: &str, version: &str) -> Option<Arc<ApiService>> {
         let is_it = |service: &&Arc<ApiService>| service.group == group && service.version == version;
-        self.table.with(|table| table.elsewhere.iter().find(is_it).cloned())
+        self.table.with(|table| table.aggregated.iter().find(is_it).cloned())
     }
 
-    /// The same for a path that is of no resource: what a group's version consists of, and its OpenAPI document.
-    pub fn who_by_path(&self, path: &str) -> Option<Arc<ApiService>> {
+    /// The same lookup for a discovery or OpenAPI path.
+    pub fn backend_for_path(&self, path: &str) -> Option<Arc<ApiService>> {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match parts[..] {
-            ["api", version] | ["openapi", "v3", "api", version] => self.who("", version),
-            ["apis", group, version] | ["openapi", "v3", "apis", group, version] => self.who(group, version),
+            ["api", version] | ["openapi", "v3", "api", version] => self.backend_for("", version),
+            ["apis", group, version] | ["openapi", "v3", "apis", group, version] => self.backend_for(group, version),
             _ => None,
         }
     }

@@ -1,4 +1,4 @@
-//! One event, as Kubernetes defines it. Its fields stand in upstream's order.
+//! The audit event, with fields in upstream's order.
 //!
 //! Source: Kubernetes API reference, audit.k8s.io/v1 `Event`.
 
@@ -20,7 +20,7 @@ pub struct Event {
     #[serde(rename = "requestURI")]
     pub request_uri: String,
     pub verb: String,
-    /// Empty where nobody knows who it was.
+    /// Empty if the request was not authenticated.
     pub user: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<Value>,

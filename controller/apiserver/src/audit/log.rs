@@ -1,7 +1,8 @@
-//! The audit's log: one event a line, appended to a file. A file that is full gets a name with its time, and another begins; the oldest of them go.
+//! The audit log backend: appends one event per line to a file. A full file is renamed with a timestamp, and the oldest
+//! backups are deleted.
 
 use super::options::Rotation;
-use super::queue::{Line, Lost};
+use super::queue::{DroppedEvents, Line};
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use std::fs::{self, File, OpenOptions};
@@ -10,13 +11,13 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// As many lines are written at once as are there, up to this much.
+/// Maximum size of one batched write.
 const BATCH_BYTES: usize = 256 << 10;
-/// How the time stands in the name of a file that was full.
+/// The timestamp format in backup file names.
 const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// Where lines go.
-enum Place {
+enum Destination {
     Stdout,
     File(Log),
 }
@@ -28,23 +29,28 @@ struct Log {
     bytes: u64,
 }
 
-/// Opens the log, and writes from now on whatever comes, on a thread of its own: disks take their time.
+/// Opens the log and starts a dedicated writer thread, because disk writes block.
 ///
 /// # Errors
-/// The file cannot be written to.
-pub fn start(path: &Path, rotation: Rotation, lines: UnboundedReceiver<Line>, lost: Lost) -> anyhow::Result<()> {
-    let place = match path.to_str() {
-        Some("-") => Place::Stdout,
-        _ => {
-            Place::File(Log::open(path, rotation).with_context(|| format!("opening the audit log {}", path.display()))?)
-        }
+/// The file is not writable.
+pub fn start(
+    path: &Path,
+    rotation: Rotation,
+    lines: UnboundedReceiver<Line>,
+    lost: DroppedEvents,
+) -> anyhow::Result<()> {
+    let destination = match path.to_str() {
+        Some("-") => Destination::Stdout,
+        _ => Destination::File(
+            Log::open(path, rotation).with_context(|| format!("opening the audit log {}", path.display()))?,
+        ),
     };
     let thread = std::thread::Builder::new().name("audit-log".into());
-    thread.spawn(move || write(lines, place, &lost)).context("starting the thread that writes the audit log")?;
+    thread.spawn(move || write(lines, destination, &lost)).context("starting the thread that writes the audit log")?;
     Ok(())
 }
 
-fn write(mut lines: UnboundedReceiver<Line>, mut place: Place, lost: &Lost) {
+fn write(mut lines: UnboundedReceiver<Line>, mut destination: Destination, lost: &DroppedEvents) {
     while let Some(first) = lines.blocking_recv() {
         let (mut batch, mut events, mut next) = (Vec::new(), 0, Some(first));
         while let Some(line) = next {
@@ -53,9 +59,9 @@ fn write(mut lines: UnboundedReceiver<Line>, mut place: Place, lost: &Lost) {
             events += 1;
             next = if batch.len() < BATCH_BYTES { lines.try_recv().ok() } else { None };
         }
-        let written = match &mut place {
-            Place::Stdout => io::stdout().lock().write_all(&batch),
-            Place::File(log) => log.append(&batch),
+        let written = match &mut destination {
+            Destination::Stdout => io::stdout().lock().write_all(&batch),
+            Destination::File(log) => log.append(&batch),
         };
         if let Err(error) = written {
             lost.add(events, &error.to_string());
@@ -80,8 +86,8 @@ impl Log {
     fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         let is_full = self.bytes > 0 && self.bytes + lines.len() as u64 > self.rotation.bytes_max;
         if is_full && let Err(error) = self.rotate(Timestamp::now()) {
-            // Once for each log's worth: what is told is worth more than the bound.
-            tracing::warn!(file = %self.path.display(), %error, "the audit log is full and cannot begin anew; it grows on");
+            // Retry after another full log's worth. Keeping events matters more than the size limit.
+            tracing::warn!(file = %self.path.display(), %error, "failed to rotate the audit log; it will exceed its size limit");
             self.bytes = 0;
         }
         self.file.write_all(lines)?;
@@ -90,35 +96,35 @@ impl Log {
     }
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
-        let (folder, stem, ending) = parts(&self.path);
+        let (folder, stem, extension) = parts(&self.path);
         let names = (0..).map(|later| now + SignedDuration::from_millis(later));
-        let mut full = names.map(|at| folder.join(format!("{stem}-{}{ending}", at.strftime(STAMP))));
+        let mut full = names.map(|at| folder.join(format!("{stem}-{}{extension}", at.strftime(STAMP))));
         if let Some(free) = full.find(|name| !name.exists()) {
             fs::rename(&self.path, free)?;
         }
         self.file = open(&self.path)?;
         self.bytes = 0;
         let names = fs::read_dir(&folder)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        for name in outdated(names.collect(), (&stem, &ending), self.rotation, now) {
+        for name in outdated(names.collect(), (&stem, &extension), self.rotation, now) {
             fs::remove_file(folder.join(name))?;
         }
         Ok(())
     }
 }
 
-/// The folder, and the name before and from its last dot.
+/// Splits a path into directory, stem and extension.
 fn parts(path: &Path) -> (PathBuf, String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let ending = text(path.extension());
-    let ending = if ending.is_empty() { ending } else { format!(".{ending}") };
-    (folder.to_owned(), text(path.file_stem()), ending)
+    let extension = text(path.extension());
+    let extension = if extension.is_empty() { extension } else { format!(".{extension}") };
+    (folder.to_owned(), text(path.file_stem()), extension)
 }
 
-/// Which of the files that were full are too many, or too old.
-fn outdated(names: Vec<String>, (stem, ending): (&str, &str), rotation: Rotation, now: Timestamp) -> Vec<String> {
+/// The backups that exceed the count or age limit.
+fn outdated(names: Vec<String>, (stem, extension): (&str, &str), rotation: Rotation, now: Timestamp) -> Vec<String> {
     let time = |name: &String| {
-        let stamp = name.strip_prefix(stem)?.strip_prefix('-')?.strip_suffix(ending)?;
+        let stamp = name.strip_prefix(stem)?.strip_prefix('-')?.strip_suffix(extension)?;
         let at = jiff::civil::DateTime::strptime(STAMP, stamp).ok()?;
         Some(at.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
     };
@@ -136,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_many_or_too_old_goes() {
+    fn prunes_backups_by_count_and_age() {
         let names = [
             "audit-2026-01-01T00-00-00.000.log",
             "audit-2026-01-03T00-00-00.500.log",
@@ -156,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_makes_room_for_another() {
+    fn rotates_full_file() {
         let folder = std::env::temp_dir().join(format!("skiff-audit-log-{}", std::process::id()));
         let path = folder.join("deep/audit.log");
         let mut log = Log::open(&path, Rotation { bytes_max: 10, backups_max: 2, days_max: 0 }).unwrap();

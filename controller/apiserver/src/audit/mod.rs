@@ -1,26 +1,26 @@
-//! The audit: who asked for what, and what came of it, as the cluster's policy wants it told. Without a policy there is none, and nothing is done for it.
+//! Audit logging according to the cluster's audit policy. Without a policy it is disabled and costs nothing.
 //!
 //! ```text
-//!   options   what the server is told to keep, and where
-//!   policy    how much is told of which request                        (a function)
-//!   noted     what the verbs keep of a request's body for it
-//!   record    one request: its event, told anew at every stage  ─► sink ─► queue ─► log   a file with its backups
-//!   event     the event as Kubernetes defines it                               └─► queue ─► hook  a server, in batches
+//!   options   policy file and backends
+//!   policy    the audit level of a request (a pure function)
+//!   capture   the parts of the request body that the audit needs
+//!   record    one request's event, emitted at each stage ─► sink ─► queue ─► log      a rotated file
+//!   event     the audit.k8s.io/v1 Event                          └─► queue ─► webhook  batched
 //! ```
 //!
-//! Requests never write themselves: they leave a line in a queue that has a bound, and wait for room in it for a moment at most.
+//! Requests never write directly. They add a line to a bounded queue, and wait only briefly for capacity.
 
+mod capture;
 mod event;
-mod hook;
 mod log;
-mod noted;
 mod options;
 mod policy;
 mod queue;
 mod record;
 mod sink;
+mod webhook;
 
-pub use noted::Noted;
+pub use capture::CapturedBody;
 pub use options::{AuditOptions, Rotation};
-pub use record::{Origin, Record};
+pub use record::{AuditRecord, Origin};
 pub use sink::Audit;

@@ -1,8 +1,8 @@
-//! What a server is told of its audit.
+//! Configuration of the API server's audit log and audit webhook.
 
 use std::path::PathBuf;
 
-/// A policy, and at least one place for what it wants told.
+/// An audit policy and at least one backend.
 #[derive(Clone, Debug, Default)]
 pub struct AuditOptions {
     /// A Policy of audit.k8s.io/v1, YAML or JSON.
@@ -10,17 +10,17 @@ pub struct AuditOptions {
     /// The file that events are appended to, one a line; `-` for standard output.
     pub log: Option<PathBuf>,
     pub rotation: Rotation,
-    /// A kubeconfig that leads to the server that is sent events.
+    /// A kubeconfig for the audit webhook.
     pub webhook: Option<PathBuf>,
 }
 
-/// When a log begins anew, and what is kept of those before.
+/// Log rotation and retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
     pub bytes_max: u64,
-    /// 0: all.
+    /// 0 means unlimited.
     pub backups_max: usize,
-    /// 0: however old.
+    /// 0 means unlimited.
     pub days_max: u32,
 }
 

@@ -1,4 +1,4 @@
-//! How much is told of which request: the first rule that fits decides, and where none does nothing is told.
+//! The audit policy. The first matching rule sets a request's level; a request that matches none is not logged.
 //!
 //! Source: Kubernetes API reference, audit.k8s.io/v1 `Policy`; documentation, "Auditing".
 
@@ -7,7 +7,7 @@ use crate::http::request::RequestInfo;
 use serde::{Deserialize, Serialize};
 use skiff_api::validate::FieldError;
 
-/// How much is told, least first.
+/// The audit level, in increasing order of detail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     #[default]
@@ -17,11 +17,11 @@ pub enum Level {
     RequestResponse,
 }
 
-/// When it is told.
+/// The stage at which an event is emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     RequestReceived,
-    /// Of watches, streams and the like only.
+    /// Only for long-running requests, such as watches and streams.
     ResponseStarted,
     ResponseComplete,
     Panic,
@@ -64,20 +64,20 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What the policy wants of one request.
+/// The audit settings that apply to one request.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Ruling {
+pub struct AuditSettings {
     pub level: Level,
     pub omitted: Vec<Stage>,
     pub omits_managed_fields: bool,
 }
 
 impl Policy {
-    /// What is wrong with it beyond its form.
+    /// Validation errors beyond those of parsing.
     pub fn problems(&self) -> Vec<FieldError> {
         let mut found = Vec::new();
         if self.rules.is_empty() {
-            found.push(FieldError::required("rules", "a policy without rules tells nothing"));
+            found.push(FieldError::required("rules", "an audit policy needs at least one rule"));
         }
         for (index, rule) in self.rules.iter().enumerate() {
             let at = |field: &str| format!("rules[{index}].{field}");
@@ -105,9 +105,11 @@ impl Policy {
         found
     }
 
-    pub fn judge(&self, user: &UserInfo, info: &RequestInfo) -> Ruling {
-        let Some(rule) = self.rules.iter().find(|rule| rule.fits(user, info)) else { return Ruling::default() };
-        Ruling {
+    pub fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> AuditSettings {
+        let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, info)) else {
+            return AuditSettings::default();
+        };
+        AuditSettings {
             level: rule.level,
             omitted: self.omit_stages.iter().chain(&rule.omit_stages).copied().collect(),
             omits_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -115,21 +117,21 @@ impl Policy {
     }
 }
 
-fn fits_any(wanted: &[String], found: &str) -> bool {
+fn matches_any(wanted: &[String], found: &str) -> bool {
     wanted.is_empty() || wanted.iter().any(|one| one == found)
 }
 
 impl Rule {
-    fn fits(&self, user: &UserInfo, info: &RequestInfo) -> bool {
-        let is_theirs = fits_any(&self.users, &user.name)
+    fn matches(&self, user: &UserInfo, info: &RequestInfo) -> bool {
+        let matches_user = matches_any(&self.users, &user.name)
             && (self.user_groups.is_empty() || self.user_groups.iter().any(|group| user.is_in(group)));
-        if !is_theirs || !fits_any(&self.verbs, &info.verb) {
+        if !matches_user || !matches_any(&self.verbs, &info.verb) {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
             return info.is_resource
-                && fits_any(&self.namespaces, &info.namespace)
-                && (self.resources.is_empty() || self.resources.iter().any(|of| of.fits(info)));
+                && matches_any(&self.namespaces, &info.namespace)
+                && (self.resources.is_empty() || self.resources.iter().any(|of| of.matches(info)));
         }
         let is_path =
             |url: &String| url == &info.path || url.strip_suffix('*').is_some_and(|p| info.path.starts_with(p));
@@ -138,7 +140,7 @@ impl Rule {
 }
 
 impl GroupResources {
-    fn fits(&self, info: &RequestInfo) -> bool {
+    fn matches(&self, info: &RequestInfo) -> bool {
         if self.group != info.group {
             return false;
         }
@@ -151,22 +153,23 @@ impl GroupResources {
                     && (sub == "*" || sub == info.subresource)
             }
         };
-        self.resources.is_empty() || fits_any(&self.resource_names, &info.name) && self.resources.iter().any(is_named)
+        self.resources.is_empty()
+            || matches_any(&self.resource_names, &info.name) && self.resources.iter().any(is_named)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config_file;
     use crate::http::request::Query;
-    use crate::settings;
 
     fn policy(text: &str) -> Policy {
-        settings::parse(text, "Policy", &["audit.k8s.io/v1"]).unwrap()
+        config_file::parse(text, "Policy", &["audit.k8s.io/v1"]).unwrap()
     }
 
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_rule_wins() {
         let policy = policy(
             "apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -186,7 +189,7 @@ rules:
         let check = |user: &str, request: &str, expect: Level| {
             let (method, path) = request.split_once(' ').unwrap();
             let info = RequestInfo::parse(method, path, &Query::default()).unwrap();
-            let ruling = policy.judge(&UserInfo::new(user, ["devs"]), &info);
+            let ruling = policy.evaluate(&UserInfo::new(user, ["devs"]), &info);
             assert_eq!(ruling.level, expect, "{user} {request}");
             ruling
         };
@@ -205,10 +208,10 @@ rules:
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
+    fn errors_name_the_invalid_field() {
         let check = |rules: &str, expect: &str| {
             let text = format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: {rules}}}");
-            let read = settings::parse::<Policy>(&text, "Policy", &["audit.k8s.io/v1"]);
+            let read = config_file::parse::<Policy>(&text, "Policy", &["audit.k8s.io/v1"]);
             let told =
                 read.map(|policy| policy.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "));
             let told = told.unwrap_or_else(|why| why);

@@ -1,4 +1,5 @@
-//! What waits to be written: as much as has room, so that a disk or a server that has stopped costs the server a bounded amount of memory, and requests a bounded time.
+//! Bounded queue of audit events. A stalled backend costs a bounded amount of memory, and delays each request by a
+//! bounded time.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -7,44 +8,44 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What all lines of a queue may hold: a minute and more of a busy server's events without objects.
-const ROOM_BYTES: usize = 32 << 20;
-/// What room is counted in.
+/// The queue's capacity: over a minute of a busy server's events without objects.
+const CAPACITY_BYTES: usize = 32 << 20;
+/// The granularity of accounting.
 const UNIT_BYTES: usize = 1024;
-/// What a request waits to be there: more than most events need.
+/// The free capacity that a request waits for, which is more than most events need.
 const FREE_UNITS: u32 = 64;
-/// How long a request waits for it. Then it goes on, and what has no room is lost, and counted.
+/// How long a request waits for capacity. After that, events that do not fit are dropped and counted.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The end that requests have.
+/// The sending side of the queue.
 #[derive(Debug)]
 pub struct Queue {
     lines: UnboundedSender<Line>,
-    room: Arc<Semaphore>,
-    lost: Lost,
+    capacity: Arc<Semaphore>,
+    lost: DroppedEvents,
 }
 
-/// One event; it holds its part of the room until it is dropped.
+/// One encoded event. It holds its share of the capacity until dropped.
 #[derive(Debug)]
 pub struct Line {
     pub text: Bytes,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// How many events reached nobody, and whom they did not reach.
+/// Counts the events that one backend dropped.
 #[derive(Clone, Debug)]
-pub struct Lost {
+pub struct DroppedEvents {
     count: Arc<AtomicU64>,
     backend: &'static str,
 }
 
-impl Lost {
-    /// Counts, and says so in the log now and then: at the first, the second, the fourth...
-    pub fn add(&self, events: u64, why: &str) {
+impl DroppedEvents {
+    /// Adds to the count, and logs each time it passes a power of two.
+    pub fn add(&self, events: u64, reason: &str) {
         let before = self.count.fetch_add(events, Ordering::Relaxed);
         let after = before + events;
         if before == 0 || before.ilog2() != after.ilog2() {
-            tracing::error!(backend = self.backend, lost = after, %why, "events of the audit are lost");
+            tracing::error!(backend = self.backend, lost = after, %reason, "dropped audit events");
         }
     }
 
@@ -57,34 +58,34 @@ impl Lost {
     }
 }
 
-/// A queue, and the end of whoever writes.
+/// Creates a queue and its receiver.
 pub fn queue(backend: &'static str) -> (Queue, UnboundedReceiver<Line>) {
     let (lines, receiver) = mpsc::unbounded_channel();
-    let lost = Lost { count: Arc::default(), backend };
-    (Queue { lines, room: Arc::new(Semaphore::new(ROOM_BYTES / UNIT_BYTES)), lost }, receiver)
+    let lost = DroppedEvents { count: Arc::default(), backend };
+    (Queue { lines, capacity: Arc::new(Semaphore::new(CAPACITY_BYTES / UNIT_BYTES)), lost }, receiver)
 }
 
 impl Queue {
     pub fn put(&self, text: Bytes) {
         let units = u32::try_from(text.len() / UNIT_BYTES + 1).unwrap_or(u32::MAX);
-        match self.room.clone().try_acquire_many_owned(units) {
-            Ok(room) => {
-                if self.lines.send(Line { text, _room: room }).is_err() {
-                    self.lost.add(1, "whoever writes them has ended");
+        match self.capacity.clone().try_acquire_many_owned(units) {
+            Ok(capacity) => {
+                if self.lines.send(Line { text, _permit: capacity }).is_err() {
+                    self.lost.add(1, "the backend has stopped");
                 }
             }
-            Err(_) => self.lost.add(1, "they come faster than they can be written"),
+            Err(_) => self.lost.add(1, "the queue is full"),
         }
     }
 
-    /// Returns when there is room for another request's events, or when it took too long.
+    /// Waits until there is capacity for another request's events, or until the timeout.
     pub async fn wait(&self) {
-        if self.room.available_permits() < FREE_UNITS as usize {
-            let _ = tokio::time::timeout(WAIT_MAX, self.room.acquire_many(FREE_UNITS)).await;
+        if self.capacity.available_permits() < FREE_UNITS as usize {
+            let _ = tokio::time::timeout(WAIT_MAX, self.capacity.acquire_many(FREE_UNITS)).await;
         }
     }
 
-    pub fn lost(&self) -> &Lost {
+    pub fn lost(&self) -> &DroppedEvents {
         &self.lost
     }
 }
@@ -94,17 +95,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_writer_that_has_stopped_holds_nobody_up_for_ever() {
+    async fn stalled_writer_does_not_block_requests_forever() {
         let (queue, mut lines) = queue("log");
         let line = Bytes::from(vec![b'x'; 1 << 20]);
         (0..40).for_each(|_| queue.put(line.clone()));
-        assert_eq!(queue.lost().count(), 9, "31 have room, as each has a line's end");
+        assert_eq!(queue.lost().count(), 9, "31 fit, because each includes a newline");
         let began = tokio::time::Instant::now();
-        queue.room.clone().acquire_many_owned(queue.room.available_permits() as u32).await.unwrap().forget();
+        queue.capacity.clone().acquire_many_owned(queue.capacity.available_permits() as u32).await.unwrap().forget();
         queue.wait().await;
         assert_eq!(began.elapsed(), WAIT_MAX);
         drop(lines.recv().await);
         queue.wait().await;
-        assert_eq!(began.elapsed(), WAIT_MAX, "there is room again");
+        assert_eq!(began.elapsed(), WAIT_MAX, "the queue has capacity again");
     }
 }

@@ -1,28 +1,30 @@
-//! One request as the audit tells it: its event grows with what becomes known, and is told at every stage that the policy wants.
+//! The audit record of one request. Its event is filled in as the request proceeds, and is emitted at each stage that
+//! the policy requires.
 //!
-//! A record that is dropped tells the end of its request, whatever ended it: an answer that was read, a client that left, a panic.
+//! Dropping the record emits the final stage, whether the response completed, the client disconnected or the handler
+//! panicked.
 
+use super::capture::CapturedBody;
 use super::event::{Event, ObjectReference};
-use super::noted::Noted;
-use super::policy::{Level, Ruling, Stage};
+use super::policy::{AuditSettings, Level, Stage};
 use super::sink::{Audit, EVENT_BYTES_MAX, TRUNCATED};
 use crate::auth::rbac::Decision;
 use crate::auth::user::UserInfo;
 use crate::decode;
+use crate::environment::Environment;
 use crate::http::protobuf;
 use crate::http::request::RequestInfo;
-use crate::outside::Outside;
-use crate::under_way;
+use crate::in_flight;
 use axum::response::Response;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use skiff_api::meta;
 use std::collections::BTreeMap;
 
-/// Resources below objects whose requests may last, as upstream counts them.
-const LONG: [&str; 5] = ["attach", "exec", "proxy", "log", "portforward"];
+/// Subresources that upstream treats as long-running.
+const LONG_RUNNING: [&str; 5] = ["attach", "exec", "proxy", "log", "portforward"];
 
-/// Where a request comes from, and how it can be found again.
+/// A request's audit ID, URI and source.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     pub id: String,
@@ -33,20 +35,20 @@ pub struct Origin {
 }
 
 #[derive(Debug)]
-pub struct Record {
+pub struct AuditRecord {
     audit: Audit,
-    outside: Outside,
+    environment: Environment,
     info: RequestInfo,
-    ruling: Ruling,
+    settings: AuditSettings,
     event: Event,
-    /// Whether an answer was given.
-    is_answered: bool,
+    /// Whether a response was started.
+    has_response: bool,
 }
 
-impl Record {
-    /// Of a request that has just come; nothing is told yet.
-    pub fn new(audit: &Audit, outside: &Outside, origin: Origin, info: &RequestInfo) -> Record {
-        let now = meta::format_micro_time(outside.now());
+impl AuditRecord {
+    /// Creates the record of a new request, without emitting anything.
+    pub fn new(audit: &Audit, environment: &Environment, origin: Origin, info: &RequestInfo) -> AuditRecord {
+        let now = meta::format_micro_time(environment.now());
         let object_ref = info.is_resource.then(|| ObjectReference {
             resource: info.resource.clone(),
             namespace: info.namespace.clone(),
@@ -77,45 +79,52 @@ impl Record {
             request_received_timestamp: now,
             annotations: BTreeMap::new(),
         };
-        let (audit, outside) = (audit.clone(), outside.clone());
-        Record { audit, outside, info: info.clone(), ruling: Ruling::default(), event, is_answered: false }
+        let (audit, environment) = (audit.clone(), environment.clone());
+        AuditRecord {
+            audit,
+            environment,
+            info: info.clone(),
+            settings: AuditSettings::default(),
+            event,
+            has_response: false,
+        }
     }
 
-    /// Whose request it is: None where the policy wants nothing told of it.
-    pub async fn of(mut self, user: &UserInfo) -> Option<Record> {
+    /// Sets the authenticated user. Returns `None` if the policy does not audit the request.
+    pub async fn for_user(mut self, user: &UserInfo) -> Option<AuditRecord> {
         if !self.is_wanted(user) {
             return None;
         }
         self.event.user = user.to_value();
         self.audit.wait().await;
-        self.tell(Stage::RequestReceived);
+        self.emit(Stage::RequestReceived);
         Some(self)
     }
 
     fn is_wanted(&mut self, user: &UserInfo) -> bool {
-        self.ruling = self.audit.judge(user, &self.info);
-        self.event.level = self.ruling.level;
-        self.ruling.level > Level::None
+        self.settings = self.audit.evaluate(user, &self.info);
+        self.event.level = self.settings.level;
+        self.settings.level > Level::None
     }
 
-    fn tell(&mut self, stage: Stage) {
-        if self.ruling.omitted.contains(&stage) {
+    fn emit(&mut self, stage: Stage) {
+        if self.settings.omitted.contains(&stage) {
             return;
         }
         self.event.stage = stage;
         if stage != Stage::RequestReceived {
-            self.event.stage_timestamp = meta::format_micro_time(self.outside.now());
+            self.event.stage_timestamp = meta::format_micro_time(self.environment.now());
         }
-        self.audit.tell(&mut self.event);
+        self.audit.emit(&mut self.event);
     }
 
     /// `constraint`: the verb of constrained impersonation that allows it.
-    pub fn acts_as(&mut self, user: &UserInfo, constraint: Option<&str>) {
+    pub fn set_impersonated(&mut self, user: &UserInfo, constraint: Option<&str>) {
         self.event.impersonated_user = Some(user.to_value());
         self.event.authentication_metadata = constraint.map(|verb| json!({"impersonationConstraint": verb}));
     }
 
-    pub fn decided(&mut self, decision: &Decision) {
+    pub fn set_decision(&mut self, decision: &Decision) {
         let (word, reason) = match decision {
             Decision::Allow(reason) => ("allow", reason),
             Decision::NoOpinion(reason) | Decision::Deny(reason) => ("forbid", reason),
@@ -129,16 +138,16 @@ impl Record {
         self.event.annotations.entry(key).or_insert(value);
     }
 
-    /// What the verbs are to note of the body.
-    pub fn notes(&self) -> Noted {
-        Noted::at(self.ruling.level)
+    /// An empty body capture at this request's level.
+    pub fn body_capture(&self) -> CapturedBody {
+        CapturedBody::at(self.settings.level)
     }
 
-    pub fn noted(&mut self, noted: Noted) {
+    pub fn captured(&mut self, captured: CapturedBody) {
         if let Some(reference) = &mut self.event.object_ref {
             let fill = |field: &mut String, key: &str| {
                 if field.is_empty() {
-                    *field = meta::str_at(&noted.metadata, &[key]).to_owned();
+                    *field = meta::str_at(&captured.metadata, &[key]).to_owned();
                 }
             };
             fill(&mut reference.namespace, "namespace");
@@ -146,28 +155,28 @@ impl Record {
             fill(&mut reference.uid, "uid");
             fill(&mut reference.resource_version, "resourceVersion");
         }
-        self.event.request_object = noted.object;
-        if let (true, Some(object)) = (self.ruling.omits_managed_fields, &mut self.event.request_object) {
+        self.event.request_object = captured.object;
+        if let (true, Some(object)) = (self.settings.omits_managed_fields, &mut self.event.request_object) {
             without_managed_fields(object);
         }
     }
 
-    /// Whether the answer's object is to be told.
-    pub fn wants_answer(&self) -> bool {
-        self.ruling.level == Level::RequestResponse && self.info.is_resource
+    /// Whether the audit level includes the response object.
+    pub fn wants_response(&self) -> bool {
+        self.settings.level == Level::RequestResponse && self.info.is_resource
     }
 
-    /// The answer's object, in whichever form. One that no event has room for is not kept in memory either.
-    pub fn answer(&mut self, body: &[u8]) {
+    /// Records the response object from any encoding. One that exceeds the event size limit is not retained.
+    pub fn set_response(&mut self, body: &[u8]) {
         if body.len() > EVENT_BYTES_MAX {
             return self.annotate(TRUNCATED.into(), "true".into());
         }
-        let omits = self.ruling.omits_managed_fields;
+        let omits = self.settings.omits_managed_fields;
         let as_it_is = std::str::from_utf8(body).ok().filter(|_| !omits);
         let as_it_is = as_it_is.and_then(|text| RawValue::from_string(text.trim_end().to_owned()).ok());
         self.event.response_object = as_it_is.or_else(|| {
             let mut object = match protobuf::decode(body) {
-                Err(protobuf::Problem::Magic) => {
+                Err(protobuf::DecodeError::Magic) => {
                     serde_json::from_slice(body).ok().or_else(|| Some(decode::yaml(body).ok()?.value))
                 }
                 found => found.ok(),
@@ -179,46 +188,46 @@ impl Record {
         });
     }
 
-    /// The answer says by itself how it went: a refusal, or the success of a deletion.
+    /// Records a response that is a Status: an error or a successful deletion.
     pub fn status(&mut self, status: &Value) {
         let fields = ["status", "message", "reason", "details", "code"];
         let found = fields.iter().filter_map(|key| Some((key.to_string(), status.get(*key)?.clone())));
         let all: Map<String, Value> = std::iter::once(("metadata".to_string(), json!({}))).chain(found).collect();
         self.event.response_status = Some(Value::Object(all));
-        if self.wants_answer() {
-            self.answer(status.to_string().as_bytes());
+        if self.wants_response() {
+            self.set_response(status.to_string().as_bytes());
         }
     }
 
-    /// With which code the answer begins.
-    pub fn begins(&mut self, code: u16) {
-        self.is_answered = true;
+    /// Records the start of the response, with its status code.
+    pub fn response_started(&mut self, code: u16) {
+        self.has_response = true;
         self.event.response_status.get_or_insert_with(|| json!({"metadata": {}}))["code"] = json!(code);
         if self.event.level == Level::None {
-            // Nobody knows who it was: upstream tells this once, and by this stage.
+            // Authentication failed. Upstream emits a single event, at this stage.
             if code == 401 && self.is_wanted(&UserInfo::default()) {
-                self.tell(Stage::ResponseStarted);
+                self.emit(Stage::ResponseStarted);
             }
-            self.ruling = Ruling::default();
-        } else if self.info.verb == "watch" || LONG.contains(&self.info.subresource.as_str()) {
-            self.tell(Stage::ResponseStarted);
+            self.settings = AuditSettings::default();
+        } else if self.info.verb == "watch" || LONG_RUNNING.contains(&self.info.subresource.as_str()) {
+            self.emit(Stage::ResponseStarted);
         }
     }
 
-    /// The answer with this record, which ends when the answer does.
-    pub fn within(mut self, response: Response) -> Response {
-        self.begins(response.status().as_u16());
-        under_way::while_told(response, self)
+    /// Attaches the record to the response, so that it completes when the response does.
+    pub fn attach_to(mut self, response: Response) -> Response {
+        self.response_started(response.status().as_u16());
+        in_flight::hold_while_streaming(response, self)
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
-        if self.ruling.level == Level::None {
+        if self.settings.level == Level::None {
             return;
         }
-        if self.is_answered {
-            return self.tell(Stage::ResponseComplete);
+        if self.has_response {
+            return self.emit(Stage::ResponseComplete);
         }
         let ended = match std::thread::panicking() {
             true => (
@@ -232,11 +241,11 @@ impl Drop for Record {
             }
         };
         self.event.response_status = Some(ended.1);
-        self.tell(ended.0);
+        self.emit(ended.0);
     }
 }
 
-/// Of an object, of a list's, of a table's rows.
+/// Removes managedFields from an object, a list's items or a table's rows.
 fn without_managed_fields(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.shift_remove("managedFields");
@@ -256,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn managed_fields_go_wherever_they_are() {
+    fn strips_managed_fields_from_lists_and_tables() {
         let one = |more: Value| json!({"metadata": {"name": "a", "managedFields": [1]}, "spec": more});
         let check = |mut object: Value| {
             without_managed_fields(&mut object);

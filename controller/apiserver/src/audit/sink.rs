@@ -1,26 +1,26 @@
-//! The audit of one server: its policy, and the places that hear of events.
+//! The audit sink of one API server, which combines the audit policy with the log and webhook backends.
 
 use super::event::Event;
-use super::hook::Delivery;
 use super::log;
 use super::options::AuditOptions;
-use super::policy::{Policy, Ruling};
+use super::policy::{AuditSettings, Policy};
 use super::queue::{Queue, queue};
+use super::webhook::Delivery;
 use crate::auth::user::UserInfo;
+use crate::config_file;
+use crate::dialer::ReloadingEndpoint;
 use crate::http::request::RequestInfo;
-use crate::reach::Followed;
-use crate::settings;
 use bytes::Bytes;
 use skiff_daemon::metrics::{self, labels};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What one event may hold; one that holds more is told without its objects.
+/// Maximum event size. A larger event is logged without its objects.
 pub const EVENT_BYTES_MAX: usize = 10 << 20;
-/// By which it says so, in upstream's words.
+/// Upstream's annotation for a truncated event.
 pub const TRUNCATED: &str = "audit.k8s.io/truncated";
 
-/// Clones are the same one.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Audit(Arc<Sink>);
 
@@ -33,19 +33,17 @@ struct Sink {
 }
 
 impl Audit {
-    /// Reads the policy, and opens the places. A server that is told of events needs the Delivery to be run.
+    /// Loads the policy and opens the backends. With a webhook, the caller must run the returned `Delivery`.
     ///
     /// # Errors
-    /// Which file is wrong, and why.
+    /// A file is invalid; the error names it.
     pub fn start(options: &AuditOptions) -> anyhow::Result<(Audit, Option<Delivery>)> {
-        let policy = settings::load(&options.policy, |text| {
-            let policy: Policy = settings::parse(text, "Policy", &["audit.k8s.io/v1"])?;
-            settings::refuse(&policy.problems()).map(|()| policy)
+        let policy = config_file::load(&options.policy, |text| {
+            let policy: Policy = config_file::parse(text, "Policy", &["audit.k8s.io/v1"])?;
+            config_file::fail_on_problems(&policy.problems()).map(|()| policy)
         })?;
         if options.log.is_none() && options.webhook.is_none() {
-            anyhow::bail!(
-                "there is an audit policy, but nobody to hear: name a log (--audit-log-path) or a webhook (--audit-webhook-config-file)"
-            );
+            anyhow::bail!("the audit policy has no backend; set --audit-log-path or --audit-webhook-config-file");
         }
         let log = options.log.as_ref().map(|path| {
             let (queue, lines) = queue("log");
@@ -53,7 +51,7 @@ impl Audit {
         });
         let hook = options.webhook.as_ref().map(|path| {
             let (queue, lines) = queue("webhook");
-            let endpoint = Followed::load(path)?;
+            let endpoint = ReloadingEndpoint::load(path)?;
             anyhow::Ok((Delivery { endpoint, lines, lost: queue.lost().clone() }, queue))
         });
         let (delivery, hook) = hook.transpose()?.unzip();
@@ -61,18 +59,18 @@ impl Audit {
         Ok((Audit(Arc::new(sink)), delivery))
     }
 
-    pub fn judge(&self, user: &UserInfo, info: &RequestInfo) -> Ruling {
-        self.0.policy.judge(user, info)
+    pub fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> AuditSettings {
+        self.0.policy.evaluate(user, info)
     }
 
-    /// Holds a request back for a moment where the log does not follow. A server that does not is not waited for.
+    /// Applies brief backpressure if the log is behind. The webhook never delays requests.
     pub async fn wait(&self) {
         if let Some(log) = &self.0.log {
             log.wait().await;
         }
     }
 
-    pub fn tell(&self, event: &mut Event) {
+    pub fn emit(&self, event: &mut Event) {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let mut text = serde_json::to_vec(event).unwrap_or_default();
         if text.len() > EVENT_BYTES_MAX {
@@ -84,7 +82,7 @@ impl Audit {
         [&self.0.log, &self.0.hook].into_iter().flatten().for_each(|queue| queue.put(text.clone()));
     }
 
-    /// What is counted, by upstream's names, in the Prometheus text format.
+    /// Audit metrics with upstream's names, in the Prometheus text format.
     pub fn metrics(&self) -> String {
         let lost = [&self.0.log, &self.0.hook].into_iter().flatten().map(|queue| queue.lost());
         let lost = lost.map(|lost| (labels(&[("plugin", lost.backend())]), lost.count() as f64));

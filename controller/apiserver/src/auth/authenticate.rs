@@ -1,15 +1,15 @@
-//! From credentials to a user: client certificates, and bearer tokens: static ones, those of service accounts, of joining machines, of trusted issuers, and those that a
-//! webhook knows.
+//! Request authentication by client certificate or bearer token: static, service account, bootstrap, OIDC and webhook
+//! tokens.
 
 use super::jwt;
-use super::oidc::{Issuers, Trusted};
+use super::oidc::{IssuerSettings, Issuers};
 use super::token_file::TokenFile;
 use super::user::{AUTHENTICATED, UserInfo};
 use super::webhooks::TokenWebhook;
 use crate::context::Context;
-use crate::reach::Reach;
+use crate::dialer::Dialer;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use base64::Engine;
 use http::HeaderMap;
 use jiff::Timestamp;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The sources of identity besides client certificates and the cluster's own tokens.
 pub struct Authenticator {
     context: Arc<Context>,
-    reach: Reach,
+    reach: Dialer,
     token_file: TokenFile,
     issuers: Issuers,
     token_webhook: Option<TokenWebhook>,
@@ -29,13 +29,13 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Loads the configuration and starts fetching the keys of OIDC issuers.
-    pub fn start(context: Arc<Context>, reach: Reach) -> anyhow::Result<Authenticator> {
+    pub fn start(context: Arc<Context>, reach: Dialer) -> anyhow::Result<Authenticator> {
         let config = &context.config;
         let token_file = config.token_file.as_deref().map(TokenFile::load).transpose()?.unwrap_or_default();
-        let trusted = Trusted::load(config)?;
-        let token_webhook = TokenWebhook::load(&config.sign_in)?;
+        let trusted = IssuerSettings::load(config)?;
+        let token_webhook = TokenWebhook::load(&config.authentication)?;
         let issuers = Issuers::default();
-        issuers.keep(config, trusted);
+        issuers.activate(config, trusted);
         Ok(Authenticator { context, reach, token_file, issuers, token_webhook })
     }
 }
@@ -43,7 +43,8 @@ impl Authenticator {
 /// The subprotocol by which browsers send a token: `base64url.bearer.authorization.k8s.io.TOKEN`.
 const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Who sent this request. `certificate` is the user of a client certificate that TLS has verified; `path` is what is asked for, on which it may depend whether strangers are let in.
+/// Authenticates a request. `certificate` is the user of a client certificate that TLS has verified. Anonymous access
+/// may depend on `path`.
 pub async fn authenticate(
     auth: &Authenticator,
     headers: &HeaderMap,
@@ -56,14 +57,14 @@ pub async fn authenticate(
     match bearer(headers) {
         Some(token) => {
             let (user, audiences) = user_of_token(auth, &token).await?.ok_or_else(Status::unauthorized)?;
-            // A token that was made for somebody else is no key here, however well signed.
+            // Reject a token for another audience, even if its signature is valid.
             let ours = default_audiences(auth);
             match audiences.iter().any(|audience| ours.contains(audience)) {
                 true => Ok(user),
                 false => Err(Status::unauthorized()),
             }
         }
-        None if auth.context.config.anonymous && auth.issuers.lets_strangers_in(path) => Ok(UserInfo::anonymous()),
+        None if auth.context.config.anonymous && auth.issuers.allows_anonymous(path) => Ok(UserInfo::anonymous()),
         None => Err(Status::unauthorized()),
     }
 }
@@ -79,12 +80,12 @@ fn bearer(headers: &HeaderMap) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The user of a token, with the audiences that the token is for; None when no one knows it.
+/// The user and audiences of a token, or `None` if no authenticator accepts it.
 pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
     if let Some(user) = auth.token_file.user(token) {
         return Ok(Some((user.clone(), default_audiences(auth))));
     }
-    if auth.context.config.tokens.is_mine(token) {
+    if auth.context.config.tokens.is_own_issuer(token) {
         return account_of_token(auth, token).await;
     }
     let ours = default_audiences(auth);
@@ -94,7 +95,7 @@ pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(
     match auth.issuers.user(token, auth.context.now().as_second()).await {
         Some(Ok(user)) => return Ok(Some((user, ours))),
         Some(Err(why)) => {
-            tracing::debug!(%why, "a token of a trusted issuer is not taken");
+            tracing::debug!(%why, "rejected a token from a trusted issuer");
             return Ok(None);
         }
         None => {}
@@ -105,7 +106,7 @@ pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(
     }
 }
 
-/// What tokens are for when they do not say.
+/// The audiences of tokens that specify none.
 pub fn default_audiences(auth: &Authenticator) -> Vec<String> {
     match auth.context.config.audiences.is_empty() {
         true => vec![auth.context.config.tokens.issuer().to_string()],
@@ -113,7 +114,7 @@ pub fn default_audiences(auth: &Authenticator) -> Vec<String> {
     }
 }
 
-/// A service account token is good while its account, and the pod or secret it is bound to, are the same as then.
+/// A service account token is valid while its account and its bound pod or Secret still exist with the same UIDs.
 async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
     let claims = match auth.context.config.tokens.verify(token, auth.context.now().as_second()) {
         Ok(claims) => claims,
@@ -137,12 +138,14 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
         return Ok(None);
     }
     let account = keys::object_of("", "serviceaccounts", &namespace, &name);
-    if !is_same(auth, &account, &uid).await? {
+    if !exists_with_uid(auth, &account, &uid).await? {
         return Ok(None);
     }
     for (claim, resource) in [("pod", "pods"), ("secret", "secrets")] {
         let (bound, bound_uid) = (private(&[claim, "name"]), private(&[claim, "uid"]));
-        if !bound.is_empty() && !is_same(auth, &keys::object_of("", resource, &namespace, &bound), &bound_uid).await? {
+        if !bound.is_empty()
+            && !exists_with_uid(auth, &keys::object_of("", resource, &namespace, &bound), &bound_uid).await?
+        {
             return Ok(None);
         }
     }
@@ -166,15 +169,15 @@ async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(U
     Ok(Some((user, audiences)))
 }
 
-async fn is_same(auth: &Authenticator, key: &str, uid: &str) -> Result<bool, Status> {
-    let mut found = auth.context.read_key(key, Fresh::Local).await?;
+async fn exists_with_uid(auth: &Authenticator, key: &str, uid: &str) -> Result<bool, Status> {
+    let mut found = auth.context.read_key(key, Consistency::Local).await?;
     if found.is_none() {
-        found = auth.context.read_key(key, Fresh::Linearizable).await?;
+        found = auth.context.read_key(key, Consistency::Linearizable).await?;
     }
     Ok(found.is_some_and(|f| meta::uid(&f.decode()) == uid))
 }
 
-/// Tokens of the form `abcdef.0123456789abcdef`, kept in secrets of `kube-system` until they expire.
+/// Bootstrap tokens of the form `abcdef.0123456789abcdef`, stored in `kube-system` Secrets until they expire.
 async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<UserInfo>, Status> {
     let Some((id, secret)) = token.split_once('.') else { return Ok(None) };
     let fits = |text: &str, len: usize| {
@@ -184,17 +187,17 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
         return Ok(None);
     }
     let key = keys::object_of("", "secrets", "kube-system", &format!("bootstrap-token-{id}"));
-    let Some(found) = auth.context.read_key(&key, Fresh::Linearizable).await? else { return Ok(None) };
+    let Some(found) = auth.context.read_key(&key, Consistency::Linearizable).await? else { return Ok(None) };
     let object = found.decode();
     let data = |name: &str| {
         let encoded = meta::str_at(&object, &["data", name]);
         let bytes = skiff_api::base64::decode(encoded).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()
     };
-    let expired = is_over(&object, auth.context.now());
+    let expired = is_expired(&object, auth.context.now());
     let usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
         && data("token-id") == id
-        && same_text(&data("token-secret"), secret)
+        && constant_time_eq(&data("token-secret"), secret)
         && data("usage-bootstrap-authentication") == "true"
         && !expired
         && !meta::is_being_deleted(&object);
@@ -209,10 +212,12 @@ async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<User
     Ok(Some(user))
 }
 
-/// Whether a bootstrap token has ended. One that says when, in words that nobody can read, has.
-fn is_over(secret: &Value, now: Timestamp) -> bool {
-    let Some(said) = meta::at(secret, &["data", "expiration"]).filter(|said| !said.is_null()) else { return false };
-    let bytes = skiff_api::base64::decode(said.as_str().unwrap_or("?"));
+/// Whether a bootstrap token has expired. An unparsable expiration counts as expired.
+fn is_expired(secret: &Value, now: Timestamp) -> bool {
+    let Some(expiration) = meta::at(secret, &["data", "expiration"]).filter(|expiration| !expiration.is_null()) else {
+        return false;
+    };
+    let bytes = skiff_api::base64::decode(expiration.as_str().unwrap_or("?"));
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
     match text.as_deref() {
         Some("") => false,
@@ -221,8 +226,8 @@ fn is_over(secret: &Value, now: Timestamp) -> bool {
     }
 }
 
-/// Compares in time that does not depend on where the texts differ.
-fn same_text(a: &str, b: &str) -> bool {
+/// Constant-time string comparison.
+fn constant_time_eq(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
 
@@ -230,7 +235,7 @@ fn same_text(a: &str, b: &str) -> bool {
 pub fn user_of_certificate(der: &[u8]) -> Option<UserInfo> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let subject = certificate.subject();
-    // Of several, the last counts, as for programs in Go.
+    // If there are several common names, the last one is used, as in Go.
     let name = subject.iter_common_name().last()?.as_str().ok()?.to_string();
     let mut user = UserInfo::new(name, []);
     user.groups = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(String::from).collect();
@@ -244,7 +249,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_end_that_nobody_can_read_is_past() {
+    fn unparsable_expiration_counts_as_expired() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let encode = |text: &str| json!(base64::engine::general_purpose::STANDARD.encode(text));
         for (expiration, expect) in [
@@ -258,7 +263,7 @@ mod tests {
             (json!("***"), true),
             (json!(7), true),
         ] {
-            assert_eq!(is_over(&json!({"data": {"expiration": expiration}}), now), expect, "{expiration}");
+            assert_eq!(is_expired(&json!({"data": {"expiration": expiration}}), now), expect, "{expiration}");
         }
     }
 }

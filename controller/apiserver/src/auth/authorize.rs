@@ -1,4 +1,5 @@
-//! May this user do this? Masters may do anything, nodes what their pods need, everybody what roles grant, and what else the configured authorizers say.
+//! Request authorization. `system:masters` is always allowed; other users go through the configured chain of Node, RBAC
+//! and webhook authorizers.
 
 use super::impersonation_modes::LastModes;
 use super::node_rules;
@@ -9,15 +10,15 @@ use super::user::{MASTERS, UserInfo};
 use super::webhooks::Authorizer;
 use super::webhooks::Authorizers;
 use crate::context::Context;
+use crate::dialer::Dialer;
 use crate::http::request::RequestInfo;
-use crate::reach::Reach;
 use skiff_api::status::Status;
 use std::sync::Arc;
 
 /// The configured authorizers, with the caches that the RBAC and node authorizers decide from.
 pub struct AuthorizerChain {
     context: Arc<Context>,
-    reach: Reach,
+    reach: Dialer,
     pub authorizers: Authorizers,
     pub policy: PolicyCache,
     pub pods: PodGraphCache,
@@ -26,7 +27,7 @@ pub struct AuthorizerChain {
 
 impl AuthorizerChain {
     /// Loads the configuration and starts the watches that fill the caches.
-    pub fn start(context: Arc<Context>, reach: Reach) -> anyhow::Result<AuthorizerChain> {
+    pub fn start(context: Arc<Context>, reach: Dialer) -> anyhow::Result<AuthorizerChain> {
         let authorizers = Authorizers::load(&context.config.authorizers)?;
         let (policy, pods) = (PolicyCache::default(), PodGraphCache::default());
         tokio::spawn(policy.clone().follow(context.store.clone()));
@@ -54,8 +55,8 @@ impl From<&RequestInfo> for Attributes {
     }
 }
 
-/// The decision, on what is committed: the first authorizer that has an opinion has decided.
-pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, wanted: &Attributes) -> Result<Decision, Status> {
+/// Runs the chain against committed state. The first authorizer with an opinion decides.
+pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attributes) -> Result<Decision, Status> {
     if user.is_in(MASTERS) {
         return Ok(Decision::Allow(String::new()));
     }
@@ -64,13 +65,13 @@ pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, wanted: &Attribute
         let decision = match (authorizer, user.node()) {
             (Authorizer::Node, None) => continue,
             (Authorizer::Node, Some(node)) => {
-                match node_rules::decide(&chain.context, &chain.pods, node, wanted).await? {
+                match node_rules::decide(&chain.context, &chain.pods, node, attributes).await? {
                     Ok(()) => Decision::Allow(String::new()),
-                    Err(why) => Decision::NoOpinion(why),
+                    Err(message) => Decision::NoOpinion(message),
                 }
             }
-            (Authorizer::Rbac, _) => by_roles(chain, user, wanted).await?,
-            (Authorizer::Webhook(webhook), _) => webhook.decide(&chain.reach, user, wanted).await,
+            (Authorizer::Rbac, _) => decide_rbac(chain, user, attributes).await?,
+            (Authorizer::Webhook(webhook), _) => webhook.decide(&chain.reach, user, attributes).await,
         };
         match decision {
             Decision::NoOpinion(reason) => reasons.extend(Some(reason).filter(|reason| !reason.is_empty())),
@@ -80,33 +81,33 @@ pub async fn decide(chain: &AuthorizerChain, user: &UserInfo, wanted: &Attribute
     Ok(Decision::NoOpinion(reasons.join(", ")))
 }
 
-/// A no is only given when all that was committed is known.
-async fn by_roles(chain: &AuthorizerChain, user: &UserInfo, wanted: &Attributes) -> Result<Decision, Status> {
-    let decision = chain.policy.decide(user, wanted);
+/// Catches up with the store before denying, so that a stale cache never causes a denial.
+async fn decide_rbac(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attributes) -> Result<Decision, Status> {
+    let decision = chain.policy.decide(user, attributes);
     if matches!(decision, Decision::Allow(_)) {
         return Ok(decision);
     }
     chain.policy.refresh(&chain.context.store).await?;
-    Ok(chain.policy.decide(user, wanted))
+    Ok(chain.policy.decide(user, attributes))
 }
 
-/// Lets a request pass, or says no as the reference server does.
-pub async fn require(chain: &AuthorizerChain, user: &UserInfo, wanted: &Attributes) -> Result<(), Status> {
-    enforce(decide(chain, user, wanted).await?, user, wanted)
+/// Authorizes a request, or fails with upstream's 403 message.
+pub async fn require(chain: &AuthorizerChain, user: &UserInfo, attributes: &Attributes) -> Result<(), Status> {
+    enforce(decide(chain, user, attributes).await?, user, attributes)
 }
 
-/// The refusal of what was not allowed.
-pub fn enforce(decision: Decision, user: &UserInfo, wanted: &Attributes) -> Result<(), Status> {
+/// Turns any decision other than Allow into a 403 error.
+pub fn enforce(decision: Decision, user: &UserInfo, attributes: &Attributes) -> Result<(), Status> {
     match decision {
         Decision::Allow(_) => Ok(()),
         Decision::NoOpinion(reason) | Decision::Deny(reason) => {
-            let mut why = wanted.denial(&user.name);
+            let mut message = attributes.denial(&user.name);
             if !reason.is_empty() {
-                why.push_str(": ");
-                why.push_str(&reason);
+                message.push_str(": ");
+                message.push_str(&reason);
             }
-            let mut status = Status::forbidden(&wanted.group, &wanted.resource, &wanted.name, &why);
-            if wanted.path.is_some() {
+            let mut status = Status::forbidden(&attributes.group, &attributes.resource, &attributes.name, &message);
+            if attributes.path.is_some() {
                 status.details = Some(Default::default());
             }
             Err(status)

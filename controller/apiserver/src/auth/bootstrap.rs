@@ -1,7 +1,7 @@
-//! What a new cluster begins with: the default namespaces, and upstream's default roles and bindings.
+//! Bootstrap objects of a new cluster: the default namespaces, and upstream's default roles and bindings.
 //!
-//! The roles are data (`data/bootstrap-rbac.json`), as Kubernetes documents them under "Default roles and role bindings".
-//! A role that is there and carries the auto-update annotation is brought up to the data; what people added stays.
+//! The roles are in `data/bootstrap-rbac.json`, as Kubernetes documents them under "Default roles and role bindings".
+//! An existing role with the auto-update annotation is updated to match; objects that users added are left alone.
 
 use super::user::UserInfo;
 use crate::client::{Client, Select};
@@ -16,7 +16,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 pub const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
 
-/// Makes what is missing; safe to run on every server at every start.
+/// Creates the missing objects. Safe to run on every server at every start.
 pub async fn run(client: &Client) -> Result<(), Status> {
     for name in NAMESPACES {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
@@ -100,7 +100,7 @@ fn subject(text: &str) -> Option<Value> {
     })
 }
 
-/// Creates what is missing; brings rules that are the server's own up to date.
+/// Creates the object if it is missing, and updates its rules if it has the auto-update annotation.
 async fn ensure(client: &Client, group: &str, resource: &str, namespace: &str, object: Value) -> Result<(), Status> {
     let Some(kind) = kinds::by_resource(group, "v1", resource) else { return Ok(()) };
     let name = meta::name(&object).to_string();
@@ -126,21 +126,22 @@ async fn ensure(client: &Client, group: &str, resource: &str, namespace: &str, o
     }
 }
 
-/// The classes for volumes on nodes' own disks and for Ingresses that the nodes serve, where they are missing. One that is there is its cluster's to change.
+/// Creates the built-in StorageClass for local volumes and the built-in IngressClass, if missing. Existing ones are not
+/// modified.
 pub async fn classes(client: &Client) -> Result<(), Status> {
     ensure(client, "storage.k8s.io", "storageclasses", "", local_volumes::class()).await?;
     let kind = kinds::by_resource("networking.k8s.io", "v1", "ingressclasses").ok_or_else(Status::no_such_resource)?;
-    let there = client.list(&kind, &Select::all()).await?.items;
+    let existing = client.list(&kind, &Select::all()).await?.items;
     let is_default = |class: &Value| meta::annotation(class, ingress::DEFAULT) == Some("true");
     let mut class = ingress::class();
-    // A cluster that has a default keeps it.
-    if there.iter().any(is_default) {
+    // Do not replace an existing default class.
+    if existing.iter().any(is_default) {
         meta::set_annotation(&mut class, ingress::DEFAULT, "false");
     }
     ensure(client, "networking.k8s.io", "ingressclasses", "", class).await
 }
 
-/// The user that makes these things.
+/// The user that creates the bootstrap objects.
 pub fn user() -> UserInfo {
     UserInfo::apiserver()
 }

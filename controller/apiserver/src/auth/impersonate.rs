@@ -1,11 +1,11 @@
-//! Acting as somebody else: what the `Impersonate-*` headers ask for, and whether the user may ask for it.
+//! User impersonation: parses and authorizes the `Impersonate-*` headers.
 //!
-//! Each part (the name, each group, the UID, each value of an extra field) is a right of its own, so a right that is limited to names of resources is limited to
-//! these. Source: Kubernetes documentation, "User impersonation".
+//! The name, each group, the UID and each extra value are authorized separately, so `resourceNames` can restrict each
+//! of them. Source: Kubernetes documentation, "User impersonation".
 
 use super::authorize;
 use super::authorize::AuthorizerChain;
-use super::impersonation_modes::{Demand, Wanted};
+use super::impersonation_modes::{ImpersonationTarget, Requirement};
 use super::rbac::{Attributes, Decision};
 use super::user::UserInfo;
 use crate::http::request::percent_decode;
@@ -13,20 +13,20 @@ use http::{HeaderMap, HeaderValue};
 use skiff_api::status::Status;
 use std::collections::BTreeMap;
 
-/// As whom a request is done.
+/// The identity that a request impersonates.
 #[derive(Debug)]
-pub struct Other {
+pub struct Impersonation {
     pub user: UserInfo,
-    /// The verb of constrained impersonation by which that is allowed; None where it is by `impersonate`.
+    /// The constrained impersonation verb that allowed it. `None` if the `impersonate` verb did.
     pub constraint: Option<String>,
 }
 
-impl Wanted {
-    /// A header that cannot be read is refused: left out, the request would be done as the one who sent it, who has more rights.
-    fn read(headers: &HeaderMap) -> Result<Wanted, Status> {
+impl ImpersonationTarget {
+    /// An unreadable header is an error. Ignoring it would run the request as the more privileged sender.
+    fn read(headers: &HeaderMap) -> Result<ImpersonationTarget, Status> {
         let text = |name: &str, value: &HeaderValue| {
             let text = std::str::from_utf8(value.as_bytes()).map(String::from);
-            text.map_err(|_| Status::bad_request(format!("the header {name} is not UTF-8: send a name in UTF-8")))
+            text.map_err(|_| Status::bad_request(format!("the header {name} is not valid UTF-8")))
         };
         let texts = |name: &str| -> Result<Vec<String>, Status> {
             headers.get_all(name).iter().map(|value| text(name, value)).collect()
@@ -39,20 +39,20 @@ impl Wanted {
             }
         }
         let (name, uid) = (first("impersonate-user")?, first("impersonate-uid")?);
-        Ok(Wanted { name, uid, groups: texts("impersonate-group")?, extra })
+        Ok(ImpersonationTarget { name, uid, groups: texts("impersonate-group")?, extra })
     }
 }
 
-/// The other user as whom the headers ask to do `request`, where `user` may; None where they ask for nobody.
+/// Authorizes the impersonation that the headers request. Returns `None` if they request none.
 pub async fn impersonate(
     chain: &AuthorizerChain,
     user: &UserInfo,
     headers: &HeaderMap,
     request: &Attributes,
-) -> Result<Option<Other>, Status> {
-    let wanted = Wanted::read(headers)?;
-    if wanted.name.is_empty() {
-        let Wanted { uid, groups, extra, .. } = wanted;
+) -> Result<Option<Impersonation>, Status> {
+    let target = ImpersonationTarget::read(headers)?;
+    if target.name.is_empty() {
+        let ImpersonationTarget { uid, groups, extra, .. } = target;
         if uid.is_empty() && groups.is_empty() && extra.is_empty() {
             return Ok(None);
         }
@@ -62,25 +62,25 @@ pub async fn impersonate(
              impersonating a user name"
         )));
     }
-    let mut refusal = None;
-    for mode in chain.last_modes.order(&user.name).into_iter().filter(|mode| mode.fits(user, &wanted)) {
-        match allow(chain, user, mode.demands(&wanted, request)).await {
+    let mut first_error = None;
+    for mode in chain.last_modes.order(&user.name).into_iter().filter(|mode| mode.applies_to(user, &target)) {
+        match allow(chain, user, mode.requirements(&target, request)).await {
             Ok(()) => {
-                chain.last_modes.acted(&user.name, mode);
-                return Ok(Some(Other { user: mode.user(wanted), constraint: mode.constraint() }));
+                chain.last_modes.record(&user.name, mode);
+                return Ok(Some(Impersonation { user: mode.user(target), constraint: mode.constraint() }));
             }
-            Err(status) => drop(refusal.get_or_insert(status)),
+            Err(status) => drop(first_error.get_or_insert(status)),
         }
     }
-    Err(refusal.unwrap_or_else(|| Status::internal_error("there is no way to act as another user")))
+    Err(first_error.unwrap_or_else(|| Status::internal_error("no impersonation mode applies to this request")))
 }
 
-/// Whether the user has all that is demanded; the refusal is that of the first that is not there.
-async fn allow(chain: &AuthorizerChain, user: &UserInfo, demands: Vec<Demand>) -> Result<(), Status> {
-    for demand in demands {
-        match demand {
-            Demand::Right(right) => authorize::require(chain, user, &right).await?,
-            Demand::Never(what, why) => authorize::enforce(Decision::Deny(why), user, &what)?,
+/// Checks that the user meets all requirements, and returns the first failure.
+async fn allow(chain: &AuthorizerChain, user: &UserInfo, requirements: Vec<Requirement>) -> Result<(), Status> {
+    for requirement in requirements {
+        match requirement {
+            Requirement::Permission(right) => authorize::require(chain, user, &right).await?,
+            Requirement::Forbidden(what, why) => authorize::enforce(Decision::Deny(why), user, &what)?,
         }
     }
     Ok(())
@@ -92,21 +92,25 @@ mod tests {
 
     #[test]
     fn headers() {
-        let check = |lines: &[(&'static str, &[u8])], expect: Option<Wanted>| {
+        let check = |lines: &[(&'static str, &[u8])], expect: Option<ImpersonationTarget>| {
             let mut headers = HeaderMap::new();
             for (name, value) in lines {
                 headers.append(*name, HeaderValue::from_bytes(value).unwrap());
             }
-            assert_eq!(Wanted::read(&headers).ok(), expect, "{lines:?}");
+            assert_eq!(ImpersonationTarget::read(&headers).ok(), expect, "{lines:?}");
         };
-        check(&[], Some(Wanted::default()));
+        check(&[], Some(ImpersonationTarget::default()));
         check(
             &[("impersonate-user", "jos\u{e9}".as_bytes()), ("impersonate-group", b"a"), ("impersonate-group", b"b")],
-            Some(Wanted { name: "jos\u{e9}".into(), groups: vec!["a".into(), "b".into()], ..Default::default() }),
+            Some(ImpersonationTarget {
+                name: "jos\u{e9}".into(),
+                groups: vec!["a".into(), "b".into()],
+                ..Default::default()
+            }),
         );
         check(
             &[("impersonate-user", b"u"), ("impersonate-extra-a%2fb", b"1"), ("impersonate-extra-a%2fb", b"2")],
-            Some(Wanted {
+            Some(ImpersonationTarget {
                 name: "u".into(),
                 extra: [("a/b".to_string(), vec!["1".to_string(), "2".to_string()])].into(),
                 ..Default::default()

@@ -1,7 +1,8 @@
-//! The ways in which somebody may act as another user, and which rights each asks for.
+//! Impersonation modes, and the permissions that each requires.
 //!
-//! A right to `impersonate` lets its holder do all that the other may. The constrained modes ask for two rights instead: one to be the other (`impersonate:MODE`), and one to do
-//! this very thing as such a user (`impersonate-on:MODE:VERB`). They are tried first, then the old one.
+//! The `impersonate` verb allows everything that the target user may do. The constrained modes require two permissions
+//! instead: one for the identity (`impersonate:MODE`) and one for the action (`impersonate-on:MODE:VERB`). They are
+//! tried before the unconstrained mode.
 //!
 //! Source: Kubernetes documentation, "User impersonation", "Constrained impersonation"; KEP-5284.
 
@@ -12,46 +13,46 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 
 const GROUP: &str = "authentication.k8s.io";
-/// Where a service account's token says on which node its pod runs.
+/// The extra field that holds the node of a service account token's pod.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
-/// Of so many users it is remembered how they acted last.
-const REMEMBERED_MAX: usize = 10_000;
+/// Maximum number of users whose last mode is cached.
+const CACHED_USERS_MAX: usize = 10_000;
 
-/// As whom somebody wants to act; what is not asked for is empty.
+/// The identity to impersonate. Fields that were not requested are empty.
 #[derive(Debug, Default, PartialEq)]
-pub struct Wanted {
+pub struct ImpersonationTarget {
     pub name: String,
     pub uid: String,
     pub groups: Vec<String>,
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
-/// What must be so before somebody acts as another.
+/// A precondition for impersonation.
 #[derive(Debug, PartialEq)]
-pub enum Demand {
-    Right(Attributes),
-    /// It is refused whatever rights there are, for this reason.
-    Never(Attributes, String),
+pub enum Requirement {
+    Permission(Attributes),
+    /// Always denied, with this reason.
+    Forbidden(Attributes, String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A pod's account acts as the node that the pod runs on.
+    /// A pod's service account impersonates the node that the pod runs on.
     AssociatedNode,
     ArbitraryNode,
     ServiceAccount,
-    /// Who is neither a node nor a service account, with groups, UID and extra fields.
+    /// A user that is neither a node nor a service account, with groups, UID and extra fields.
     UserInfo,
-    /// By the verb `impersonate`: anybody, for everything.
+    /// The `impersonate` verb: any user, for any action.
     Unconstrained,
 }
 
-/// The node that a user's name stands for.
+/// The node name in a node's user name.
 fn node(user: &str) -> Option<&str> {
     user.strip_prefix(NODE_USER_PREFIX).filter(|name| names::dns1123_subdomain(name).is_empty())
 }
 
-/// The namespace and the name of the service account that a user's name stands for.
+/// The namespace and name in a service account's user name.
 fn account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     let is_one = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
@@ -74,20 +75,20 @@ impl Mode {
         }
     }
 
-    /// The verb that is a right to be somebody.
+    /// The verb that grants the identity.
     fn verb(self) -> String {
         self.name().map_or_else(|| "impersonate".into(), |name| format!("impersonate:{name}"))
     }
 
-    /// The same, for the audit; None where nothing is constrained.
+    /// That verb, for the audit log. `None` for the unconstrained mode.
     pub fn constraint(self) -> Option<String> {
         self.name().map(|_| self.verb())
     }
 
-    /// Whether `user` may try it for what is wanted.
-    pub fn fits(self, user: &UserInfo, wanted: &Wanted) -> bool {
-        let is_name_only = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
-        let (node, is_account) = (node(&wanted.name), account(&wanted.name).is_some());
+    /// Whether this mode applies to `user` and the target.
+    pub fn applies_to(self, user: &UserInfo, target: &ImpersonationTarget) -> bool {
+        let is_name_only = target.uid.is_empty() && target.groups.is_empty() && target.extra.is_empty();
+        let (node, is_account) = (node(&target.name), account(&target.name).is_some());
         match self {
             Mode::AssociatedNode => {
                 let own = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();
@@ -100,34 +101,34 @@ impl Mode {
         }
     }
 
-    /// What it takes to do `request` as who is wanted, in the order in which it is asked for.
-    pub fn demands(self, wanted: &Wanted, request: &Attributes) -> Vec<Demand> {
-        let mut demands = Vec::new();
+    /// The requirements for performing `request` as the target, in the order in which they are checked.
+    pub fn requirements(self, target: &ImpersonationTarget, request: &Attributes) -> Vec<Requirement> {
+        let mut requirements = Vec::new();
         if let Some(name) = self.name() {
             let verb = format!("impersonate-on:{name}:{}", request.verb);
-            demands.push(Demand::Right(Attributes { verb, ..request.clone() }));
+            requirements.push(Requirement::Permission(Attributes { verb, ..request.clone() }));
         }
-        demands.push(Demand::Right(self.to_be(&wanted.name)));
-        if !wanted.uid.is_empty() {
-            demands.push(Demand::Right(self.right(GROUP, "uids", "", &wanted.uid)));
+        requirements.push(Requirement::Permission(self.identity_permission(&target.name)));
+        if !target.uid.is_empty() {
+            requirements.push(Requirement::Permission(self.permission(GROUP, "uids", "", &target.uid)));
         }
-        let group = |name: &str| self.right(self.group(), "groups", "", name);
-        demands.extend(self.unfit_group(wanted).map(|(name, why)| Demand::Never(group(name), why)));
-        demands.extend(wanted.groups.iter().map(|name| Demand::Right(group(name))));
-        let extra = |key: &str, value: &str| self.right(GROUP, "userextras", key, value);
-        demands.extend(self.unfit_extra(wanted).map(|why| Demand::Never(extra("", ""), why)));
-        for (key, values) in &wanted.extra {
-            demands.extend(values.iter().map(|value| Demand::Right(extra(key, value))));
+        let group = |name: &str| self.permission(self.group(), "groups", "", name);
+        requirements.extend(self.forbidden_group(target).map(|(name, why)| Requirement::Forbidden(group(name), why)));
+        requirements.extend(target.groups.iter().map(|name| Requirement::Permission(group(name))));
+        let extra = |key: &str, value: &str| self.permission(GROUP, "userextras", key, value);
+        requirements.extend(self.forbidden_extra(target).map(|why| Requirement::Forbidden(extra("", ""), why)));
+        for (key, values) in &target.extra {
+            requirements.extend(values.iter().map(|value| Requirement::Permission(extra(key, value))));
         }
-        demands
+        requirements
     }
 
-    /// The API group of users and groups: the old verb knows them as of the core.
+    /// The API group of users and groups. The `impersonate` verb uses the core group.
     fn group(self) -> &'static str {
         if self == Mode::Unconstrained { "" } else { GROUP }
     }
 
-    fn right(self, group: &str, resource: &str, subresource: &str, name: &str) -> Attributes {
+    fn permission(self, group: &str, resource: &str, subresource: &str, name: &str) -> Attributes {
         Attributes {
             verb: self.verb(),
             group: group.into(),
@@ -139,29 +140,29 @@ impl Mode {
         }
     }
 
-    /// The right to be the user of this name.
-    fn to_be(self, user: &str) -> Attributes {
+    /// The permission to impersonate this user name.
+    fn identity_permission(self, user: &str) -> Attributes {
         match (self, node(user), account(user)) {
-            // It holds on whichever node the pod runs.
-            (Mode::AssociatedNode, ..) => self.right(GROUP, "nodes", "", "*"),
-            (Mode::ArbitraryNode, Some(node), _) => self.right(GROUP, "nodes", "", node),
+            // The permission applies to whichever node runs the pod.
+            (Mode::AssociatedNode, ..) => self.permission(GROUP, "nodes", "", "*"),
+            (Mode::ArbitraryNode, Some(node), _) => self.permission(GROUP, "nodes", "", node),
             (_, _, Some((namespace, name))) => {
-                Attributes { namespace: namespace.into(), ..self.right(self.group(), "serviceaccounts", "", name) }
+                Attributes { namespace: namespace.into(), ..self.permission(self.group(), "serviceaccounts", "", name) }
             }
-            _ => self.right(self.group(), "users", "", user),
+            _ => self.permission(self.group(), "users", "", user),
         }
     }
 
-    /// The first group that nobody can be in by a constrained mode, and why.
-    fn unfit_group(self, wanted: &Wanted) -> Option<(&str, String)> {
-        let kept = |name: &&String| name.is_empty() || *name == MASTERS;
-        let found = wanted.groups.iter().find(kept).filter(|_| self != Mode::Unconstrained)?;
+    /// The first group that a constrained mode forbids, with the reason.
+    fn forbidden_group(self, target: &ImpersonationTarget) -> Option<(&str, String)> {
+        let is_forbidden = |name: &&String| name.is_empty() || *name == MASTERS;
+        let found = target.groups.iter().find(is_forbidden).filter(|_| self != Mode::Unconstrained)?;
         let what = if found.is_empty() { "the empty string group" } else { "the system:masters group" };
         Some((found, format!("impersonating {what} is not allowed")))
     }
 
-    /// What is wrong with the extra fields for a constrained mode.
-    fn unfit_extra(self, wanted: &Wanted) -> Option<String> {
+    /// The reason why a constrained mode forbids the extra fields, if any.
+    fn forbidden_extra(self, target: &ImpersonationTarget) -> Option<String> {
         let wrong = |(key, values): (&String, &Vec<String>)| {
             let problems = names::domain_prefixed_path(key);
             match () {
@@ -178,13 +179,13 @@ impl Mode {
                 () => None,
             }
         };
-        let found = wanted.extra.iter().find_map(wrong).filter(|_| self != Mode::Unconstrained)?;
+        let found = target.extra.iter().find_map(wrong).filter(|_| self != Mode::Unconstrained)?;
         Some(format!("impersonating {found}"))
     }
 
-    /// Who is acted as. The groups of nodes and service accounts are known.
-    pub fn user(self, wanted: Wanted) -> UserInfo {
-        let Wanted { name, uid, mut groups, extra } = wanted;
+    /// Builds the impersonated user, adding the implied groups of nodes and service accounts.
+    pub fn user(self, target: ImpersonationTarget) -> UserInfo {
+        let ImpersonationTarget { name, uid, mut groups, extra } = target;
         let account = account(&name).filter(|_| groups.is_empty());
         if let Some((namespace, account)) = account {
             groups = UserInfo::service_account(namespace, account, "").groups;
@@ -200,7 +201,8 @@ impl Mode {
     }
 }
 
-/// How users acted last. They will again, so it is tried first: that spares questions, and a refusal names the right that they know.
+/// The mode that each user last used. Trying it first saves authorization checks, and makes a denial name the
+/// permission that the user expects.
 #[derive(Debug, Default)]
 pub struct LastModes(Mutex<HashMap<String, Mode>>);
 
@@ -211,9 +213,9 @@ impl LastModes {
         last.into_iter().chain(Mode::ALL.into_iter().filter(|mode| Some(*mode) != last)).collect()
     }
 
-    pub fn acted(&self, user: &str, mode: Mode) {
+    pub fn record(&self, user: &str, mode: Mode) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= REMEMBERED_MAX && !all.contains_key(user) {
+        if all.len() >= CACHED_USERS_MAX && !all.contains_key(user) {
             all.clear();
         }
         all.insert(user.to_owned(), mode);
@@ -224,30 +226,35 @@ impl LastModes {
 mod tests {
     use super::*;
 
-    fn wanted(name: &str, uid: &str, groups: &[&str], extra: &[(&str, &str)]) -> Wanted {
+    fn target(name: &str, uid: &str, groups: &[&str], extra: &[(&str, &str)]) -> ImpersonationTarget {
         let extra = extra.iter().map(|(key, value)| ((*key).to_owned(), vec![(*value).to_owned()])).collect();
-        Wanted { name: name.into(), uid: uid.into(), groups: groups.iter().map(|g| (*g).to_owned()).collect(), extra }
+        ImpersonationTarget {
+            name: name.into(),
+            uid: uid.into(),
+            groups: groups.iter().map(|g| (*g).to_owned()).collect(),
+            extra,
+        }
     }
 
     #[test]
-    fn which_rights_are_asked_for() {
+    fn each_mode_requires_its_permissions() {
         let request = Attributes { verb: "list".into(), resource: "pods".into(), ..Default::default() };
         let mut agent = UserInfo::service_account("ops", "agent", "");
         agent.extra.insert(NODE_NAME.into(), vec!["n1".into()]);
-        let shown = |demand: &Demand| match demand {
-            Demand::Right(a) => {
+        let shown = |demand: &Requirement| match demand {
+            Requirement::Permission(a) => {
                 let below = if a.subresource.is_empty() { String::new() } else { format!("/{}", a.subresource) };
                 let group = if a.group.is_empty() { "core" } else { &a.group };
                 format!("{} {group} {}{below} {}{}", a.verb, a.resource, a.namespace, a.name).trim_end().to_owned()
             }
-            Demand::Never(_, why) => why.clone(),
+            Requirement::Forbidden(_, why) => why.clone(),
         };
-        let check = |mode: Mode, wanted: Wanted, expect: &[&str]| {
-            let fits = mode.fits(&agent, &wanted);
-            let found = if fits { mode.demands(&wanted, &request) } else { Vec::new() };
+        let check = |mode: Mode, wanted: ImpersonationTarget, expect: &[&str]| {
+            let applies_to = mode.applies_to(&agent, &wanted);
+            let found = if applies_to { mode.requirements(&wanted, &request) } else { Vec::new() };
             assert_eq!(found.iter().map(shown).collect::<Vec<_>>(), expect, "{mode:?} {wanted:?}");
         };
-        let by_name = |name: &str| wanted(name, "", &[], &[]);
+        let by_name = |name: &str| target(name, "", &[], &[]);
         let (own, be) = ("impersonate-on:associated-node:list core pods", "impersonate:associated-node");
         check(Mode::AssociatedNode, by_name("system:node:n1"), &[own, &format!("{be} {GROUP} nodes *")]);
         check(Mode::AssociatedNode, by_name("system:node:n2"), &[]);
@@ -256,7 +263,7 @@ mod tests {
             "impersonate:arbitrary-node authentication.k8s.io nodes n2",
         ];
         check(Mode::ArbitraryNode, by_name("system:node:n2"), &node);
-        check(Mode::ArbitraryNode, wanted("system:node:n2", "", &[NODES], &[]), &[]);
+        check(Mode::ArbitraryNode, target("system:node:n2", "", &[NODES], &[]), &[]);
         check(Mode::ArbitraryNode, by_name("ann"), &[]);
         let account = [
             "impersonate-on:serviceaccount:list core pods",
@@ -265,7 +272,7 @@ mod tests {
         check(Mode::ServiceAccount, by_name("system:serviceaccount:ops:bot"), &account);
         check(Mode::UserInfo, by_name("system:serviceaccount:ops:bot"), &[]);
         check(Mode::UserInfo, by_name("system:node:n2"), &[]);
-        let whole = wanted("ann", "7", &["devs"], &[("a.io/b", "c")]);
+        let whole = target("ann", "7", &["devs"], &[("a.io/b", "c")]);
         let user = [
             "impersonate-on:user-info:list core pods",
             "impersonate:user-info authentication.k8s.io users ann",
@@ -274,16 +281,16 @@ mod tests {
             "impersonate:user-info authentication.k8s.io userextras/a.io/b c",
         ];
         check(Mode::UserInfo, whole, &user);
-        let masters = Mode::UserInfo.demands(&wanted("x", "", &[MASTERS], &[]), &request);
+        let masters = Mode::UserInfo.requirements(&target("x", "", &[MASTERS], &[]), &request);
         assert!(masters.iter().map(shown).any(|told| told == "impersonating the system:masters group is not allowed"));
-        let odd = Mode::UserInfo.demands(&wanted("x", "", &[], &[("scopes", "view")]), &request);
+        let odd = Mode::UserInfo.requirements(&target("x", "", &[], &[("scopes", "view")]), &request);
         assert!(odd.iter().map(shown).any(|told| told.starts_with("impersonating an invalid key in extra")));
         let old = [
             "impersonate core users x",
             "impersonate core groups system:masters",
             "impersonate authentication.k8s.io userextras/scopes view",
         ];
-        check(Mode::Unconstrained, wanted("x", "", &[MASTERS], &[("scopes", "view")]), &old);
+        check(Mode::Unconstrained, target("x", "", &[MASTERS], &[("scopes", "view")]), &old);
         check(
             Mode::Unconstrained,
             by_name("system:serviceaccount:ops:bot"),
@@ -292,9 +299,9 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_given_where_they_are_known() {
+    fn adds_implied_groups() {
         let check = |mode: Mode, name: &str, groups: &[&str], expect: &[&str]| {
-            assert_eq!(mode.user(wanted(name, "", groups, &[])).groups, expect, "{mode:?} {name} {groups:?}");
+            assert_eq!(mode.user(target(name, "", groups, &[])).groups, expect, "{mode:?} {name} {groups:?}");
         };
         check(Mode::ArbitraryNode, "system:node:n", &[], &[NODES, AUTHENTICATED]);
         check(Mode::Unconstrained, "system:node:n", &[], &[AUTHENTICATED]);
@@ -306,12 +313,12 @@ mod tests {
     }
 
     #[test]
-    fn what_worked_last_is_tried_first() {
+    fn last_successful_mode_is_tried_first() {
         let last = LastModes::default();
         assert_eq!(last.order("ann"), Mode::ALL);
-        last.acted("ann", Mode::Unconstrained);
+        last.record("ann", Mode::Unconstrained);
         assert_eq!((last.order("ann")[0], last.order("ann").len()), (Mode::Unconstrained, Mode::ALL.len()));
-        (0..REMEMBERED_MAX).for_each(|n| last.acted(&n.to_string(), Mode::UserInfo));
-        assert!(last.0.lock().unwrap().len() <= REMEMBERED_MAX);
+        (0..CACHED_USERS_MAX).for_each(|n| last.record(&n.to_string(), Mode::UserInfo));
+        assert!(last.0.lock().unwrap().len() <= CACHED_USERS_MAX);
     }
 }

@@ -1,18 +1,19 @@
-//! Which Secrets a node may read because it serves Ingresses: those that hold their certificates. The fleet tells it of the same ones, by the same functions
-//! (`skiff_api::ingress`).
+//! Node authorization for the TLS Secrets of the Ingresses that a node serves. The fleet service sends the same
+//! Secrets, using the same functions (`skiff_api::ingress`).
 
 use crate::context::Context;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use skiff_api::ingress;
 use skiff_api::status::Status;
 
 const GROUP: &str = "networking.k8s.io";
 
-/// Whether a node serves an Ingress whose certificate is in this Secret. Asked where no pod of the node reads it, which is seldom: agents are told, and do not ask.
+/// Whether a node serves an Ingress whose certificate is in this Secret. This is rarely called, because agents receive
+/// Secrets over their stream.
 pub async fn has_certificate(context: &Context, node: &str, namespace: &str, secret: &str) -> Result<bool, Status> {
     let read = async |group: &str, resource: &str, name: &str| {
-        context.read_key(&keys::object_of(group, resource, "", name), Fresh::Linearizable).await
+        context.read_key(&keys::object_of(group, resource, "", name), Consistency::Linearizable).await
     };
     if !read("", "nodes", node).await?.is_some_and(|node| ingress::node_serves(&node.bytes)) {
         return Ok(false);

@@ -9,12 +9,12 @@ use p256::ecdsa::{Signature, SigningKey, VerifyingKey};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Why a token is not taken.
+/// Why a token is rejected.
 #[derive(Debug, thiserror::Error, PartialEq)]
 pub enum TokenError {
     #[error("the token is not a signed JSON Web Token")]
     Malformed,
-    #[error("the token is signed by a key that this cluster does not have, or its signature is wrong")]
+    #[error("the token has an invalid signature or was signed by an unknown key")]
     Signature,
     #[error("the token's {0} is not what this server expects")]
     Claim(&'static str),
@@ -46,7 +46,7 @@ impl TokenSigner {
         Ok(Self::new(issuer, key))
     }
 
-    /// A key made now and kept by nobody: tokens end with the process. For tests.
+    /// A signer with an ephemeral key, for tests.
     pub fn generate(issuer: &str) -> Self {
         loop {
             if let Ok(key) = SigningKey::from_slice(&rand::random::<[u8; 32]>()) {
@@ -74,8 +74,8 @@ impl TokenSigner {
         format!("{text}.{}", B64.encode(signature.to_bytes()))
     }
 
-    /// Whether the token says that it comes from this issuer (unchecked): another's token is another authenticator's.
-    pub fn is_mine(&self, token: &str) -> bool {
+    /// Whether the token's unverified `iss` claim names this issuer. Other tokens belong to other authenticators.
+    pub fn is_own_issuer(&self, token: &str) -> bool {
         let claims = token.split('.').nth(1).and_then(|p| B64.decode(p).ok());
         let claims: Option<Value> = claims.and_then(|c| serde_json::from_slice(&c).ok());
         claims.is_some_and(|c| c.get("iss").and_then(Value::as_str) == Some(&self.issuer))
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_taken_only_whole_and_in_time() {
+    fn rejects_tampered_or_expired_token() {
         let signer = TokenSigner::generate("https://kubernetes.default.svc");
         let token = signer.sign(&json!({"iss": "https://kubernetes.default.svc", "exp": 100, "sub": "x"}));
         assert_eq!(signer.verify(&token, 50).unwrap()["sub"], "x");
@@ -143,6 +143,6 @@ mod tests {
             let odd = signer.sign(&json!({"iss": "https://kubernetes.default.svc", "exp": exp, "sub": "x"}));
             assert_eq!(signer.verify(&odd, 50), Err(TokenError::Expired), "{exp}");
         }
-        assert!(signer.is_mine(&token));
+        assert!(signer.is_own_issuer(&token));
     }
 }

@@ -1,4 +1,4 @@
-//! Who is asking (authentication) and whether they may (authorization).
+//! Authentication and authorization of API requests.
 
 pub mod authenticate;
 pub mod authorize;

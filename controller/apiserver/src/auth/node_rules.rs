@@ -1,53 +1,54 @@
-//! The node's own rights: what runs on it, and no more.
+//! The Node authorizer: a node may access only what its pods need.
 //!
-//! Source: Kubernetes documentation, "Using Node Authorization", with its selectors (`AuthorizeNodeWithSelectors`). What a node may
-//! write into an object that it may touch is the matter of admission (`crate::admission::node`).
+//! Source: Kubernetes documentation, "Using Node Authorization", including selectors (`AuthorizeNodeWithSelectors`).
+//! Admission (`crate::admission::node`) restricts the content of its writes.
 
 use super::pod_graph::PodGraphCache;
 use super::rbac::Attributes;
 use super::{ingress_secrets, node_volumes};
 use crate::context::Context;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
 
-/// What the rules say to a node's request.
+/// The static rule for a node's request.
 #[derive(Debug, PartialEq)]
 enum Rule {
-    Yes,
-    /// With why, for whoever is refused in the end.
-    No(String),
-    /// If a pod on the node uses this object; a Secret also if the node serves an Ingress with it.
+    Allow,
+    /// Not allowed, with a reason for the final error.
+    Deny(String),
+    /// Allowed if a pod on the node uses the object. A Secret is also allowed if the node serves an Ingress with it.
     IfUsed(&'static str),
 }
 
-/// Whether the node may; otherwise the reason, empty where there is nothing to say.
+/// Authorizes a node's request. The inner error is the reason for denial, which may be empty.
 pub async fn decide(
     context: &Context,
     pods: &PodGraphCache,
     node: &str,
-    wanted: &Attributes,
+    attributes: &Attributes,
 ) -> Result<Result<(), String>, Status> {
     let unrelated = || Err(format!("no relationship found between node '{node}' and this object"));
-    Ok(match rule(node, wanted) {
-        Rule::Yes => Ok(()),
-        Rule::No(why) => Err(why),
-        Rule::IfUsed(_) if wanted.name.is_empty() => Err("No Object name found".into()),
+    Ok(match rule(node, attributes) {
+        Rule::Allow => Ok(()),
+        Rule::Deny(reason) => Err(reason),
+        Rule::IfUsed(_) if attributes.name.is_empty() => Err("No Object name found".into()),
         Rule::IfUsed("persistentvolumes") => {
-            if uses_volume(context, pods, node, &wanted.name).await? {
+            if uses_volume(context, pods, node, &attributes.name).await? {
                 Ok(())
             } else {
                 unrelated()
             }
         }
-        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(context, node, &wanted.name).await? {
+        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(context, node, &attributes.name).await?
+        {
             true => Ok(()),
             false => unrelated(),
         },
         Rule::IfUsed(resource) => {
-            let (namespace, name) = (&wanted.namespace, &wanted.name);
+            let (namespace, name) = (&attributes.namespace, &attributes.name);
             let used = pods.uses(&context.store, node, resource, namespace, name).await?
                 || resource == "secrets" && node_volumes::has_secret(context, pods, node, namespace, name).await?
                 || resource == "secrets" && ingress_secrets::has_certificate(context, node, namespace, name).await?;
@@ -56,10 +57,11 @@ pub async fn decide(
     })
 }
 
-/// A volume is used by the claim that is bound to it, and both say so.
+/// Whether a pod on the node uses the PVC that is bound to this volume. The binding must be mutual.
 async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: &str) -> Result<bool, Status> {
     let read = async |resource: &str, namespace: &str, name: &str| {
-        let found = context.read_key(&keys::object_of("", resource, namespace, name), Fresh::Linearizable).await?;
+        let found =
+            context.read_key(&keys::object_of("", resource, namespace, name), Consistency::Linearizable).await?;
         Ok::<Value, Status>(found.map(|f| f.decode()).unwrap_or_default())
     };
     let volume = read("persistentvolumes", "", name).await?;
@@ -72,112 +74,114 @@ async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: 
     Ok(meta::str_at(&bound, &["spec", "volumeName"]) == name)
 }
 
-fn rule(node: &str, wanted: &Attributes) -> Rule {
-    if wanted.path.is_some() {
-        return only(false);
+fn rule(node: &str, attributes: &Attributes) -> Rule {
+    if attributes.path.is_some() {
+        return allow_if(false);
     }
-    let (verb, sub) = (wanted.verb.as_str(), wanted.subresource.as_str());
+    let (verb, sub) = (attributes.verb.as_str(), attributes.subresource.as_str());
     let (read, write) = (matches!(verb, "get" | "list" | "watch"), matches!(verb, "update" | "patch"));
-    match (wanted.group.as_str(), wanted.resource.as_str(), sub) {
-        ("", "secrets", _) => read_only(read, wanted, "secrets"),
-        ("", "configmaps", _) => read_only(read, wanted, "configmaps"),
+    match (attributes.group.as_str(), attributes.resource.as_str(), sub) {
+        ("", "secrets", _) => read_only(read, attributes, "secrets"),
+        ("", "configmaps", _) => read_only(read, attributes, "configmaps"),
         ("", "persistentvolumeclaims", "status") if write => Rule::IfUsed("persistentvolumeclaims"),
         ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
         ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
         ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
-        // Drivers offer devices; a node only withdraws its own, when their driver has gone.
+        // Drivers publish devices. A node only deletes its own slices, after their driver has gone.
         ("resource.k8s.io", "resourceslices", "") => {
-            only(verb == "deletecollection" && wanted.fields.required("spec.nodeName") == Some(node))
+            allow_if(verb == "deletecollection" && attributes.fields.required("spec.nodeName") == Some(node))
         }
         ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
-        ("", "serviceaccounts", "token") => match verb == "create" && !wanted.name.is_empty() {
+        ("", "serviceaccounts", "token") => match verb == "create" && !attributes.name.is_empty() {
             true => Rule::IfUsed("serviceaccounts"),
-            false => no("can only create tokens for individual service accounts"),
+            false => deny("can only create tokens for individual service accounts"),
         },
-        ("coordination.k8s.io", "leases", _) => lease(node, wanted),
+        ("coordination.k8s.io", "leases", _) => lease(node, attributes),
         ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
-        ("storage.k8s.io", "csinodes", "") => csi_node(node, wanted),
-        ("", "nodes", "") if read => own_node(node, &wanted.name),
-        ("", "nodes", "") => only(verb == "create" || write),
-        ("", "nodes" | "pods", "status") => only(write),
+        ("storage.k8s.io", "csinodes", "") => csi_node(node, attributes),
+        ("", "nodes", "") if read => own_node(node, &attributes.name),
+        ("", "nodes", "") => allow_if(verb == "create" || write),
+        ("", "nodes" | "pods", "status") => allow_if(write),
         ("", "pods", "") => match verb {
             "get" => Rule::IfUsed("pods"),
-            "list" | "watch" => match wanted.fields.required("spec.nodeName") == Some(node) {
-                true => Rule::Yes,
-                false => no("can only list/watch pods with spec.nodeName field selector"),
+            "list" | "watch" => match attributes.fields.required("spec.nodeName") == Some(node) {
+                true => Rule::Allow,
+                false => deny("can only list/watch pods with spec.nodeName field selector"),
             },
-            _ => only(matches!(verb, "create" | "delete")),
+            _ => allow_if(matches!(verb, "create" | "delete")),
         },
-        ("", "pods", "eviction") => only(verb == "create"),
-        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => only(read),
-        ("", "endpoints", "") => only(verb == "get"),
-        ("node.k8s.io", "runtimeclasses", "") | ("storage.k8s.io", "csidrivers", "") => only(read),
-        ("" | "events.k8s.io", "events", "") => only(verb == "create" || write),
+        ("", "pods", "eviction") => allow_if(verb == "create"),
+        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(read),
+        ("", "endpoints", "") => allow_if(verb == "get"),
+        ("node.k8s.io", "runtimeclasses", "") | ("storage.k8s.io", "csidrivers", "") => allow_if(read),
+        ("" | "events.k8s.io", "events", "") => allow_if(verb == "create" || write),
         ("authentication.k8s.io", "tokenreviews", "")
-        | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => only(verb == "create"),
-        ("certificates.k8s.io", "certificatesigningrequests", "") => only(read || verb == "create"),
-        _ => only(false),
+        | ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
+            allow_if(verb == "create")
+        }
+        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(read || verb == "create"),
+        _ => allow_if(false),
     }
 }
 
-fn no(why: &str) -> Rule {
-    Rule::No(why.into())
+fn deny(reason: &str) -> Rule {
+    Rule::Deny(reason.into())
 }
 
-/// For rules whose refusal needs no words.
-fn only(allowed: bool) -> Rule {
-    if allowed { Rule::Yes } else { no("") }
+/// Allows, or denies without a reason.
+fn allow_if(allowed: bool) -> Rule {
+    if allowed { Rule::Allow } else { deny("") }
 }
 
-fn read_only(read: bool, wanted: &Attributes, resource: &'static str) -> Rule {
-    match (read, wanted.subresource.as_str(), wanted.namespace.as_str()) {
-        (false, ..) => no("can only read resources of this type"),
-        (true, "", "") => no("can only read namespaced object of this type"),
+fn read_only(read: bool, attributes: &Attributes, resource: &'static str) -> Rule {
+    match (read, attributes.subresource.as_str(), attributes.namespace.as_str()) {
+        (false, ..) => deny("can only read resources of this type"),
+        (true, "", "") => deny("can only read namespaced object of this type"),
         (true, "", _) => Rule::IfUsed(resource),
-        _ => no("cannot read subresource"),
+        _ => deny("cannot read subresource"),
     }
 }
 
-/// Whether a verb is of one object, and one that a node has for what is its own.
-fn is_of_one(verb: &str) -> bool {
+/// Whether a verb acts on a single object.
+fn is_single_object_verb(verb: &str) -> bool {
     matches!(verb, "get" | "create" | "update" | "patch" | "delete")
 }
 
-fn lease(node: &str, wanted: &Attributes) -> Rule {
-    if !is_of_one(&wanted.verb) || !wanted.subresource.is_empty() {
-        no("can only get, create, update, patch, or delete a node lease")
-    } else if wanted.namespace != "kube-node-lease" {
-        no("can only access leases in the \"kube-node-lease\" system namespace")
-    } else if wanted.verb != "create" && wanted.name != node {
-        no("can only access node lease with the same name as the requesting node")
+fn lease(node: &str, attributes: &Attributes) -> Rule {
+    if !is_single_object_verb(&attributes.verb) || !attributes.subresource.is_empty() {
+        deny("can only get, create, update, patch, or delete a node lease")
+    } else if attributes.namespace != "kube-node-lease" {
+        deny("can only access leases in the \"kube-node-lease\" system namespace")
+    } else if attributes.verb != "create" && attributes.name != node {
+        deny("can only access node lease with the same name as the requesting node")
     } else {
-        Rule::Yes
+        Rule::Allow
     }
 }
 
-fn csi_node(node: &str, wanted: &Attributes) -> Rule {
-    if !is_of_one(&wanted.verb) {
-        no("can only get, create, update, patch, or delete a CSINode")
-    } else if wanted.verb != "create" && wanted.name != node {
-        no("can only access CSINode with the same name as the requesting node")
+fn csi_node(node: &str, attributes: &Attributes) -> Rule {
+    if !is_single_object_verb(&attributes.verb) {
+        deny("can only get, create, update, patch, or delete a CSINode")
+    } else if attributes.verb != "create" && attributes.name != node {
+        deny("can only access CSINode with the same name as the requesting node")
     } else {
-        Rule::Yes
+        Rule::Allow
     }
 }
 
 fn own_node(node: &str, name: &str) -> Rule {
     match name {
-        name if name == node => Rule::Yes,
-        "" => Rule::No(format!("node '{node}' cannot read all nodes, only its own Node object")),
-        name => Rule::No(format!("node '{node}' cannot read '{name}', only its own Node object")),
+        name if name == node => Rule::Allow,
+        "" => Rule::Deny(format!("node '{node}' cannot read all nodes, only its own Node object")),
+        name => Rule::Deny(format!("node '{node}' cannot read '{name}', only its own Node object")),
     }
 }
 
 fn get_only(verb: &str, sub: &str, resource: &'static str) -> Rule {
     match (verb, sub) {
         ("get", "") => Rule::IfUsed(resource),
-        ("get", _) => Rule::No("cannot get subresource".into()),
-        _ => Rule::No("can only get individual resources of this type".into()),
+        ("get", _) => Rule::Deny("cannot get subresource".into()),
+        _ => Rule::Deny("can only get individual resources of this type".into()),
     }
 }
 
@@ -187,13 +191,13 @@ mod tests {
     use skiff_api::selector::FieldSelector;
 
     #[test]
-    fn a_node_may_what_its_pods_need() {
+    fn node_may_access_what_its_pods_need() {
         // `verb group/resource/sub namespace name selector`, with `-` for nothing.
         let check = |request: &str, expect: &str| {
             let words: Vec<&str> = request.split(' ').map(|w| if w == "-" { "" } else { w }).collect();
             let path: Vec<&str> = words[1].split('/').collect();
             let text = |list: &[&str], at: usize| list.get(at).copied().unwrap_or_default().to_string();
-            let wanted = Attributes {
+            let attributes = Attributes {
                 verb: text(&words, 0),
                 group: text(&path, 0),
                 resource: text(&path, 1),
@@ -203,10 +207,10 @@ mod tests {
                 fields: FieldSelector::read(&text(&words, 4)).unwrap(),
                 ..Default::default()
             };
-            let found = match rule("n1", &wanted) {
-                Rule::Yes => "yes".to_string(),
+            let found = match rule("n1", &attributes) {
+                Rule::Allow => "yes".to_string(),
                 Rule::IfUsed(resource) => format!("if {resource}"),
-                Rule::No(why) => format!("no {why}"),
+                Rule::Deny(reason) => format!("no {reason}"),
             };
             assert_eq!(found.trim(), expect, "{request}");
         };

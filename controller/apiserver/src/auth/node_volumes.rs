@@ -1,23 +1,25 @@
-//! What a node may read for the drivers of its pods' volumes: its own attachments, the Secrets that those volumes name for calls on a node, and the tokens that their drivers ask for.
+//! Node authorization for CSI: a node's VolumeAttachments, the Secrets that its volumes reference for node calls, and
+//! the token audiences that their drivers request.
 
 use super::pod_graph::PodGraphCache;
 use crate::context::Context;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
 use skiff_api::status::Status;
 use skiff_api::{meta, reads};
 
-const OF_NODES: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+const NODE_SECRET_REFS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
-/// Of one that is not there, nobody can say whose it will be.
+/// Whether the attachment belongs to the node. False if it does not exist yet.
 pub async fn has_attachment(context: &Context, node: &str, name: &str) -> Result<bool, Status> {
     let key = keys::object_of("storage.k8s.io", "volumeattachments", "", name);
-    let found = context.read_key(&key, Fresh::Linearizable).await?;
+    let found = context.read_key(&key, Consistency::Linearizable).await?;
     Ok(found.is_some_and(|found| meta::str_at(&found.decode(), &["spec", "nodeName"]) == node))
 }
 
-/// Asked after the pods have said no, for which this server has caught up: what it has is new enough.
+/// Whether one of the node's volumes references the Secret. Local reads suffice, because the preceding pod check has
+/// caught up with the store.
 pub async fn has_secret(
     context: &Context,
     pods: &PodGraphCache,
@@ -28,14 +30,14 @@ pub async fn has_secret(
     let is_it = |reference: &Value| reference["namespace"] == namespace && reference["name"] == name;
     for (within, claim) in pods.claims(node) {
         let source = source_of(context, &within, &claim).await?;
-        if OF_NODES.iter().any(|field| is_it(&source[field])) {
+        if NODE_SECRET_REFS.iter().any(|field| is_it(&source[field])) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// The audiences for which the drivers of a pod's volumes want tokens.
+/// The token audiences that the CSI drivers of a pod's volumes request.
 pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, Status> {
     let volumes = meta::list_at(pod, &["spec", "volumes"]);
     let mut sources: Vec<_> = volumes.iter().map(|volume| volume["csi"].clone()).collect();
@@ -48,21 +50,21 @@ pub async fn audiences(context: &Context, pod: &Value) -> Result<Vec<String>, St
     for source in sources {
         let Some(name) = source["driver"].as_str() else { continue };
         let driver = read(context, "storage.k8s.io", "csidrivers", "", name).await?;
-        let asked = meta::list_at(&driver, &["spec", "tokenRequests"]);
-        all.extend(asked.iter().map(|one| meta::str_at(one, &["audience"]).to_owned()));
+        let requests = meta::list_at(&driver, &["spec", "tokenRequests"]);
+        all.extend(requests.iter().map(|one| meta::str_at(one, &["audience"]).to_owned()));
     }
     Ok(all)
 }
 
-/// `csi` of the volume that a claim is bound to, as both say.
+/// The `csi` source of the volume that is mutually bound to a PVC.
 async fn source_of(context: &Context, namespace: &str, claim: &str) -> Result<Value, Status> {
     let claim = read(context, "", "persistentvolumeclaims", namespace, claim).await?;
     let volume = read(context, "", "persistentvolumes", "", meta::str_at(&claim, &["spec", "volumeName"])).await?;
-    let is_its = volume["spec"]["claimRef"]["uid"] == meta::uid(&claim);
-    Ok(if is_its { volume["spec"]["csi"].clone() } else { Value::Null })
+    let is_bound = volume["spec"]["claimRef"]["uid"] == meta::uid(&claim);
+    Ok(if is_bound { volume["spec"]["csi"].clone() } else { Value::Null })
 }
 
 async fn read(context: &Context, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Value, Status> {
-    let found = context.read_key(&keys::object_of(group, resource, namespace, name), Fresh::Local).await?;
+    let found = context.read_key(&keys::object_of(group, resource, namespace, name), Consistency::Local).await?;
     Ok(found.map(|found| found.decode()).unwrap_or_default())
 }

@@ -1,11 +1,12 @@
-//! What each node's pods use: which node may therefore read what, without looking at a pod when it asks.
+//! Index of the objects that each node's pods reference, for the Node authorizer.
 //!
-//! Source of the edges: Kubernetes documentation, "Using Node Authorization". A mirror pod names nothing: its node made it.
+//! Source of the edges: Kubernetes documentation, "Using Node Authorization". A mirror pod adds no edges, because its
+//! node created it.
 
-use crate::storage::follow::{Followed, Index};
 use crate::storage::keys;
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
 use crate::storage::peek::{Paths, project};
+use crate::storage::watch_cache::{Index, WatchCache};
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::reads;
@@ -18,37 +19,37 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Resource, namespace, name.
 type Object = (&'static str, String, String);
 
-/// What tells whether a pod may use something else than before.
-static GLANCE: LazyLock<Paths> = LazyLock::new(|| {
+/// The fields that show whether a pod's references may have changed.
+static CHANGE_FIELDS: LazyLock<Paths> = LazyLock::new(|| {
     let paths =
         [["metadata", "uid"], ["metadata", "generation"], ["spec", "nodeName"], ["status", "resourceClaimStatuses"]];
     Paths::of(paths.map(|path| path.to_vec()))
 });
 
 /// A pod that is bound to a node.
-struct Bound {
+struct BoundPod {
     node: String,
     uid: String,
     generation: i64,
-    /// Itself included.
+    /// The referenced objects, including the pod itself.
     uses: Box<[Object]>,
 }
 
-impl Bound {
-    /// Whether a pod of which this is seen at a glance uses the same: its generation counts the changes of its spec.
-    fn is_same(&self, glance: &Value) -> bool {
+impl BoundPod {
+    /// Whether the pod's references are unchanged. Its generation counts changes to its spec.
+    fn is_same(&self, summary: &Value) -> bool {
         self.generation > 0
-            && self.generation == meta::generation(glance)
-            && self.uid == meta::uid(glance)
-            && self.node == meta::str_at(glance, &["spec", "nodeName"])
-            && glance["status"]["resourceClaimStatuses"].is_null()
+            && self.generation == meta::generation(summary)
+            && self.uid == meta::uid(summary)
+            && self.node == meta::str_at(summary, &["spec", "nodeName"])
+            && summary["status"]["resourceClaimStatuses"].is_null()
     }
 }
 
 #[derive(Default)]
 pub struct PodGraph {
     /// By `namespace/name`.
-    pods: HashMap<String, Bound>,
+    pods: HashMap<String, BoundPod>,
     /// By node: how many of its pods use an object.
     nodes: HashMap<String, HashMap<Object, usize>>,
 }
@@ -60,7 +61,7 @@ impl PodGraph {
     }
 
     fn forget(&mut self, key: &str) {
-        let Some(Bound { node, uses, .. }) = self.pods.remove(key) else { return };
+        let Some(BoundPod { node, uses, .. }) = self.pods.remove(key) else { return };
         let Some(used) = self.nodes.get_mut(&node) else { return };
         for object in &uses {
             if let Some(count) = used.get_mut(object) {
@@ -77,9 +78,9 @@ impl PodGraph {
 }
 
 impl Index for PodGraph {
-    fn take(&mut self, key: &str, object: Option<&[u8]>) {
+    fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         if let (Some(bound), Some(bytes)) = (self.pods.get(key), object)
-            && project(bytes, &GLANCE).is_some_and(|glance| bound.is_same(&glance))
+            && project(bytes, &CHANGE_FIELDS).is_some_and(|summary| bound.is_same(&summary))
         {
             return;
         }
@@ -96,11 +97,11 @@ impl Index for PodGraph {
             *used.entry(object.clone()).or_default() += 1;
         }
         let (uid, generation) = (meta::uid(&pod).to_owned(), meta::generation(&pod));
-        self.pods.insert(key.to_string(), Bound { node, uid, generation, uses });
+        self.pods.insert(key.to_string(), BoundPod { node, uid, generation, uses });
     }
 }
 
-/// Everything that a pod names, and the pod.
+/// The pod and all objects that it references.
 pub fn used_by(namespace: &str, pod: &Value) -> Vec<Object> {
     let own = ("pods", namespace.to_string(), meta::name(pod).to_string());
     let named = match meta::annotation(pod, MIRROR) {
@@ -111,20 +112,20 @@ pub fn used_by(namespace: &str, pod: &Value) -> Vec<Object> {
     std::iter::once(own).chain(named).collect()
 }
 
-/// The graph, kept by the store's watch.
+/// The graph, updated by a store watch.
 #[derive(Clone, Default)]
-pub struct PodGraphCache(Followed<PodGraph>);
+pub struct PodGraphCache(WatchCache<PodGraph>);
 
 impl PodGraphCache {
     pub fn is_synced(&self) -> bool {
         self.0.is_synced()
     }
 
-    pub async fn follow(self, store: Objects) {
+    pub async fn follow(self, store: ObjectStore) {
         self.0.follow(store, keys::prefix_of("", "pods")).await;
     }
 
-    /// Namespace and name of the claims that the node's pods have.
+    /// Namespace and name of the PVCs that the node's pods use.
     pub fn claims(&self, node: &str) -> Vec<(String, String)> {
         self.0.with(|graph| {
             let used = graph.nodes.get(node).into_iter().flat_map(HashMap::keys);
@@ -133,10 +134,10 @@ impl PodGraphCache {
         })
     }
 
-    /// Whether a pod on the node uses the object, with every acknowledged write counted before a no.
+    /// Whether a pod on the node uses the object. Catches up with all acknowledged writes before returning false.
     pub async fn uses(
         &self,
-        store: &Objects,
+        store: &ObjectStore,
         node: &str,
         resource: &'static str,
         namespace: &str,
@@ -145,7 +146,7 @@ impl PodGraphCache {
         if self.0.with(|graph| graph.uses(node, resource, namespace, name)) {
             return Ok(true);
         }
-        self.0.reach(store).await?;
+        self.0.catch_up(store).await?;
         Ok(self.0.with(|graph| graph.uses(node, resource, namespace, name)))
     }
 }
@@ -156,7 +157,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_reaches_what_its_pods_name() {
+    fn node_can_read_objects_its_pods_reference() {
         let mut graph = PodGraph::default();
         let pod = |node: &str, secret: &str| {
             json!({"metadata": {"name": "p"}, "spec": {
@@ -169,7 +170,7 @@ mod tests {
             }})
         };
         let put = |graph: &mut PodGraph, key: &str, pod: Option<Value>| {
-            graph.take(key, pod.map(|p| p.to_string().into_bytes()).as_deref());
+            graph.apply(key, pod.map(|p| p.to_string().into_bytes()).as_deref());
         };
         put(&mut graph, "a/p", Some(pod("n1", "s1")));
         put(&mut graph, "a/q", Some(pod("n1", "s3")));

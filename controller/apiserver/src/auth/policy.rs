@@ -1,19 +1,19 @@
-//! The RBAC objects of the store as a [`Policy`], kept up to date by a watch.
+//! In-memory cache of RBAC roles and bindings ([`Policy`]), updated by a watch.
 //!
-//! The copy may be some milliseconds behind. A yes is given on it; before a no, it catches up with what was committed.
+//! The cache may lag by milliseconds. It can allow a request directly, but catches up with the store before a denial.
 
 use super::rbac::{Attributes, Decision, Policy, PolicyKind, RoleRef, Rule};
 use super::user::{MASTERS, UserInfo};
-use crate::storage::follow::{Followed, Index};
 use crate::storage::keys;
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
+use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::status::Status;
 use std::sync::Arc;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 impl Index for Policy {
-    fn take(&mut self, key: &str, object: Option<&[u8]>) {
+    fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         let Some((resource, id)) = key.split_once('/') else { return };
         let (namespace, name) = match resource {
             "roles" | "rolebindings" => id.split_once('/').unwrap_or(("", id)),
@@ -22,7 +22,7 @@ impl Index for Policy {
         let kind = match resource {
             "roles" | "clusterroles" => PolicyKind::Role,
             "rolebindings" | "clusterrolebindings" => PolicyKind::Binding,
-            // Nobody grants anything by a kind that somebody defines in this group.
+            // A custom kind in this group must not grant anything.
             _ => return,
         };
         let object = object.and_then(|v| serde_json::from_slice(v).ok());
@@ -32,7 +32,7 @@ impl Index for Policy {
 
 #[derive(Clone, Default)]
 pub struct PolicyCache {
-    policy: Followed<Policy>,
+    policy: WatchCache<Policy>,
 }
 
 impl PolicyCache {
@@ -40,29 +40,29 @@ impl PolicyCache {
         self.policy.is_synced()
     }
 
-    /// Catches up with every write that was acknowledged before the call, on whichever server; reads nothing.
-    pub async fn refresh(&self, store: &Objects) -> Result<(), Status> {
-        self.policy.reach(store).await
+    /// Catches up with all writes acknowledged so far on any server, without reading objects.
+    pub async fn refresh(&self, store: &ObjectStore) -> Result<(), Status> {
+        self.policy.catch_up(store).await
     }
 
-    /// Follows the store until it stops.
-    pub async fn follow(self, store: Objects) {
+    /// Watches the store until it stops.
+    pub async fn follow(self, store: ObjectStore) {
         self.policy.follow(store, format!("{}{GROUP}/", keys::ROOT)).await;
     }
 
-    pub fn decide(&self, user: &UserInfo, wanted: &Attributes) -> Decision {
-        self.policy.with(|p| p.decide(user, wanted))
+    pub fn decide(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
+        self.policy.with(|p| p.decide(user, attributes))
     }
 
-    pub fn allows(&self, user: &UserInfo, wanted: &Attributes) -> bool {
-        user.is_in(MASTERS) || matches!(self.decide(user, wanted), Decision::Allow(_))
+    pub fn allows(&self, user: &UserInfo, attributes: &Attributes) -> bool {
+        user.is_in(MASTERS) || matches!(self.decide(user, attributes), Decision::Allow(_))
     }
 
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         self.policy.with(|p| p.rules_for(user, namespace))
     }
 
-    /// The first of them, in at most about `bytes_max`.
+    /// The user's rules, truncated to about `bytes_max`.
     pub fn first_rules_for(&self, user: &UserInfo, namespace: &str, bytes_max: usize) -> (Vec<Rule>, Vec<String>) {
         self.policy.with(|p| p.first_rules_for(user, namespace, bytes_max))
     }
@@ -78,16 +78,16 @@ mod tests {
     use serde_json::json;
     use skiff_store::{Op, Store, Txn};
 
-    /// A no costs no reading of roles, and is never given on what was true before an acknowledged write.
+    /// A denial does not re-read the roles, and always reflects acknowledged writes.
     #[tokio::test]
     async fn a_storm_of_denials_reads_the_roles_once() {
-        let store = Objects::from(Store::in_memory().await);
+        let store = ObjectStore::from(Store::in_memory().await);
         let cache = PolicyCache::default();
         let following = tokio::spawn(cache.clone().follow(store.clone()));
         let put = async |key: String, value: serde_json::Value| {
             store.txn(Txn::of(Op::put(key.into_bytes(), value.to_string().into_bytes()))).await.unwrap();
         };
-        let wanted = |name: &str| Attributes {
+        let attributes = |name: &str| Attributes {
             verb: "get".into(),
             resource: "pods".into(),
             namespace: "a".into(),
@@ -101,12 +101,12 @@ mod tests {
             put(format!("{}core/pods/a/p{round}", keys::ROOT), json!({})).await;
             let user = UserInfo::new(format!("u{round}"), []);
             cache.refresh(&store).await.unwrap();
-            assert!(!cache.allows(&user, &wanted("p")), "{round}");
+            assert!(!cache.allows(&user, &attributes("p")), "{round}");
             if round % 10 == 0 {
                 let binding = json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": user.name}]});
                 put(format!("{root}rolebindings/a/b{round}"), binding).await;
                 cache.refresh(&store).await.unwrap();
-                assert!(cache.allows(&user, &wanted("p")), "the binding {round} was acknowledged");
+                assert!(cache.allows(&user, &attributes("p")), "the binding {round} was acknowledged");
             }
         }
         assert_eq!(cache.policy.loads(), 1);

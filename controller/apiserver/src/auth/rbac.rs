@@ -1,8 +1,7 @@
-//! Role-based access: who may do what, decided by a pure function over the roles and bindings of the cluster.
+//! RBAC evaluation, as pure functions over the cluster's roles and bindings.
 //!
-//! A [`Policy`] is an index of the RBAC objects, fed one object at a time. It answers three questions: may this request pass
-//! ([`Policy::decide`]), what may this user do ([`Policy::rules_for`]), and does one set of rules cover another
-//! ([`uncovered`], the check that keeps people from granting what they do not have).
+//! A [`Policy`] is an incrementally updated index of the RBAC objects. It authorizes requests ([`Policy::decide`]) and
+//! lists a user's rules ([`Policy::rules_for`]). [`uncovered`] compares rule sets to prevent privilege escalation.
 //!
 //! Source of the rules: Kubernetes documentation, "Using RBAC Authorization".
 
@@ -13,7 +12,7 @@ use skiff_api::selector::FieldSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// What a request wants, in the terms that rules are written in.
+/// The attributes of a request that authorizers evaluate.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Attributes {
     pub verb: String,
@@ -25,7 +24,7 @@ pub struct Attributes {
     pub name: String,
     /// Set for a request that is not for a resource, such as `/healthz`; the fields above but `verb` are empty then.
     pub path: Option<String>,
-    /// What a list or watch demands of fields; roles do not look at it, the node's rules do.
+    /// The field selector of a list or watch. RBAC ignores it; the Node authorizer uses it.
     pub fields: FieldSelector,
 }
 
@@ -38,7 +37,7 @@ impl Attributes {
         }
     }
 
-    /// What the denied user is told, as the reference server words it.
+    /// The denial message, in upstream's wording.
     pub fn denial(&self, user: &str) -> String {
         match &self.path {
             Some(path) => format!("User {user:?} cannot {} path {path:?}", self.verb),
@@ -73,8 +72,8 @@ pub struct Rule {
     pub non_resource_urls: Vec<String>,
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|x| x == "*" || x == wanted)
+fn has(list: &[String], requested: &str) -> bool {
+    list.iter().any(|x| x == "*" || x == requested)
 }
 
 fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
@@ -95,22 +94,22 @@ fn has_path(list: &[String], path: &str) -> bool {
 }
 
 impl Rule {
-    pub fn allows(&self, wanted: &Attributes) -> bool {
-        if !has(&self.verbs, &wanted.verb) {
+    pub fn allows(&self, requested: &Attributes) -> bool {
+        if !has(&self.verbs, &requested.verb) {
             return false;
         }
-        match &wanted.path {
+        match &requested.path {
             Some(path) => has_path(&self.non_resource_urls, path),
             None => {
-                has(&self.api_groups, &wanted.group)
-                    && has_resource(&self.resources, &wanted.resource, &wanted.subresource)
-                    && (self.resource_names.is_empty() || self.resource_names.contains(&wanted.name))
+                has(&self.api_groups, &requested.group)
+                    && has_resource(&self.resources, &requested.resource, &requested.subresource)
+                    && (self.resource_names.is_empty() || self.resource_names.contains(&requested.name))
             }
         }
     }
 
     /// How many rules [`Rule::break_down`] gives.
-    fn rights(&self) -> usize {
+    fn permission_count(&self) -> usize {
         let each = [self.api_groups.len(), self.resources.len(), self.resource_names.len().max(1)];
         let resources = each.into_iter().fold(1usize, usize::saturating_mul);
         self.verbs.len().saturating_mul(resources.saturating_add(self.non_resource_urls.len()))
@@ -147,7 +146,7 @@ impl Rule {
         out
     }
 
-    /// About what the rule takes in an answer.
+    /// The approximate size of the rule in a response.
     fn bytes(&self) -> usize {
         let lists = [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls];
         lists.into_iter().flatten().map(|word| word.len() + 3).sum::<usize>() + 64
@@ -183,20 +182,20 @@ impl Rule {
     }
 }
 
-/// The most single rights (a verb on a resource each) that the rules of a role may come to where they must be compared one by one.
-const RIGHTS_MAX: usize = 100_000;
+/// Maximum number of individual permissions (one verb on one resource) that are compared one by one.
+const PERMISSIONS_MAX: usize = 100_000;
 
-/// Rules that stand for more single rights than can be compared.
+/// The rules expand to more permissions than can be compared.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TooMany;
+pub struct TooManyPermissions;
 
-/// The parts of `wanted` that `owned` does not cover; empty when all is covered.
-pub fn uncovered(owned: &[Rule], wanted: &[Rule]) -> Result<Vec<Rule>, TooMany> {
-    // A rule that one other covers as a whole, as a cluster-admin's does all, need not be taken apart.
-    let open: Vec<&Rule> = wanted.iter().filter(|rule| !owned.iter().any(|o| o.covers_one(rule))).collect();
-    let rights = open.iter().fold(0usize, |sum, rule| sum.saturating_add(rule.rights()));
-    if rights > RIGHTS_MAX {
-        return Err(TooMany);
+/// The parts of `requested` that `owned` does not cover; empty when all is covered.
+pub fn uncovered(owned: &[Rule], requested: &[Rule]) -> Result<Vec<Rule>, TooManyPermissions> {
+    // A rule that a single owned rule fully covers, such as cluster-admin's, need not be expanded.
+    let open: Vec<&Rule> = requested.iter().filter(|rule| !owned.iter().any(|o| o.covers_one(rule))).collect();
+    let permission_count = open.iter().fold(0usize, |sum, rule| sum.saturating_add(rule.permission_count()));
+    if permission_count > PERMISSIONS_MAX {
+        return Err(TooManyPermissions);
     }
     let parts = open.into_iter().flat_map(Rule::break_down);
     let missing: Vec<Rule> = parts.filter(|one| !owned.iter().any(|o| o.covers_one(one))).collect();
@@ -223,7 +222,7 @@ fn compact(rules: Vec<Rule>) -> Vec<Rule> {
     out
 }
 
-/// The refusal of a grant, as the reference server words it.
+/// The escalation error message, in upstream's wording.
 pub fn escalation_message(user: &UserInfo, missing: &[Rule]) -> String {
     let lines: BTreeSet<String> = missing.iter().map(Rule::compact_text).collect();
     let groups = user.groups.iter().map(|g| format!("{g:?}")).collect::<Vec<_>>().join(" ");
@@ -246,9 +245,9 @@ struct Subject {
 }
 
 impl Subject {
-    /// How the subject is named in a reason, when it stands for this user.
+    /// The subject's description for a decision reason, if it matches this user.
     fn matches(&self, user: &UserInfo, binding_namespace: &str) -> Option<String> {
-        // Validation refuses other groups; what was stored before it did grants nothing.
+        // Validation rejects other API groups. Objects stored before that check grant nothing.
         let right_group = match self.kind.as_str() {
             "ServiceAccount" => self.api_group.is_empty(),
             _ => matches!(self.api_group.as_str(), "" | "rbac.authorization.k8s.io"),
@@ -282,14 +281,14 @@ struct Binding {
     subjects: Vec<Subject>,
 }
 
-/// What the policy says of a request.
+/// An authorizer's decision.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
     /// With the reason: which binding of which role.
     Allow(String),
-    /// Nobody allowed it; with what went wrong while looking, such as a role that is not there.
+    /// No rule allowed it. The text lists resolution errors, such as a missing role.
     NoOpinion(String),
-    /// Somebody said no, and nobody else is asked. Roles never do.
+    /// An explicit denial, which ends the chain. RBAC never returns it.
     Deny(String),
 }
 
@@ -311,7 +310,7 @@ pub enum PolicyKind {
 }
 
 impl Policy {
-    /// Takes in an object as it is now; None when it was deleted. Objects that cannot be read grant nothing.
+    /// Updates one object; `None` means that it was deleted. Unparsable objects grant nothing.
     pub fn update(&mut self, kind: PolicyKind, namespace: &str, name: &str, object: Option<&Value>) {
         let id = (namespace.to_string(), name.to_string());
         match (kind, object) {
@@ -340,8 +339,8 @@ impl Policy {
         self.roles.get(&(ns.to_string(), role.name.clone())).cloned()
     }
 
-    /// Calls `visit` with each rule that the user has in `namespace` (and cluster-wide) until it says stop; the reasons for
-    /// what could not be resolved are returned.
+    /// Calls `visit` with each of the user's rules in `namespace` and cluster-wide, until it returns true. Returns the
+    /// resolution errors.
     fn visit(
         &self,
         user: &UserInfo,
@@ -379,10 +378,10 @@ impl Policy {
         problems
     }
 
-    pub fn decide(&self, user: &UserInfo, wanted: &Attributes) -> Decision {
+    pub fn decide(&self, user: &UserInfo, requested: &Attributes) -> Decision {
         let mut allowed = None;
-        let problems = self.visit(user, &wanted.namespace, |rule, reason| {
-            if rule.allows(wanted) {
+        let problems = self.visit(user, &requested.namespace, |rule, reason| {
+            if rule.allows(requested) {
                 allowed = Some(reason());
             }
             allowed.is_some()
@@ -394,12 +393,13 @@ impl Policy {
         }
     }
 
-    /// All rules that the user has in a namespace, those of the whole cluster first; each role's once, however often it is bound.
+    /// All of the user's rules in a namespace, cluster-wide ones first. A role that is bound several times appears
+    /// once.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         self.first_rules_for(user, namespace, usize::MAX)
     }
 
-    /// As [`Policy::rules_for`], until the words of the rules come to more than `bytes_max`; then a problem says so.
+    /// Like [`Policy::rules_for`], but truncates at `bytes_max` and reports that as a problem.
     pub fn first_rules_for(&self, user: &UserInfo, namespace: &str, bytes_max: usize) -> (Vec<Rule>, Vec<String>) {
         let (mut rules, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0usize);
         let mut problems = self.visit(user, namespace, |rule, _| {
@@ -412,7 +412,7 @@ impl Policy {
             bytes > bytes_max
         });
         if bytes > bytes_max {
-            problems.push(format!("the rules are longer than {bytes_max} bytes; these are the first of them"));
+            problems.push(format!("the rules exceed {bytes_max} bytes; the list is truncated"));
         }
         (rules, problems)
     }
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_is_who_it_says() {
+    fn subject_matches_only_its_user() {
         let check = |subject: Value, user: &str, expect: bool| {
             let mut policy = Policy::default();
             let all = json!({"rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]});
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_rule_names_no_creation() {
+    fn resource_names_do_not_allow_create() {
         let named = Rule {
             verbs: vec!["*".into()],
             api_groups: vec!["".into()],
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_are_covered_or_named() {
+    fn reports_uncovered_permissions() {
         let rule = |text: &str| {
             let a = wants(text);
             Rule {
@@ -566,20 +566,20 @@ mod tests {
         assert_eq!(escalation_message(&user, &missing), expect);
     }
 
-    /// Some lists of a thousand words are a billion rights.
+    /// Three lists of a thousand entries expand to a billion permissions.
     #[test]
-    fn rules_are_not_taken_apart_without_end() {
+    fn rule_expansion_is_bounded() {
         let words = |letter: char| (0..1000).map(|n| format!("{letter}{n}")).collect::<Vec<_>>();
         let huge = Rule { verbs: words('v'), api_groups: words('g'), resources: words('r'), ..Default::default() };
-        assert_eq!(uncovered(&[], std::slice::from_ref(&huge)), Err(TooMany));
+        assert_eq!(uncovered(&[], std::slice::from_ref(&huge)), Err(TooManyPermissions));
         let all = || vec!["*".to_string()];
         let master = Rule { verbs: all(), api_groups: all(), resources: all(), ..Default::default() };
         assert_eq!(uncovered(&[master], &[huge]), Ok(vec![]));
     }
 
-    /// A role that is bound many times is told once, and what is told has an end.
+    /// A role that is bound many times is listed once, and the list is bounded.
     #[test]
-    fn what_one_may_is_told_in_bounds() {
+    fn rule_listing_is_bounded() {
         let mut policy = Policy::default();
         let long = "p".repeat(1000);
         for role in ["one", "two"] {

@@ -1,5 +1,6 @@
-//! Who a request is from, in the words of a front proxy: `X-Remote-*` headers. This server writes them to extension servers, and believes them of whoever shows a
-//! front proxy's certificate. Source: Kubernetes documentation, "Authenticating proxy", and upstream's names of the headers.
+//! Front proxy authentication with `X-Remote-*` headers. This server sets them on requests to extension servers, and
+//! trusts them from clients with a front proxy certificate. Source: Kubernetes documentation, "Authenticating proxy",
+//! and upstream's header names.
 
 use super::user::{ANONYMOUS, AUTHENTICATED, UserInfo};
 use crate::http::request::percent_decode;
@@ -10,7 +11,7 @@ pub const UID: &str = "X-Remote-Uid";
 pub const GROUP: &str = "X-Remote-Group";
 pub const EXTRA: &str = "X-Remote-Extra-";
 
-/// A key as a part of a header's name: whatever cannot stand there is escaped.
+/// Percent-encodes the characters of a key that are invalid in a header name.
 fn escaped(key: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(byte);
     let escape = |byte: u8| {
@@ -23,12 +24,13 @@ fn escaped(key: &str) -> String {
     key.bytes().map(escape).collect()
 }
 
-/// Tells who the user is. A name that no header can carry is told to nobody: the request must not go on as somebody else's.
+/// Writes the user's headers. Fails if a value is not a valid header, so that the request cannot proceed under another
+/// identity.
 pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     let mut add = |name: &str, value: &str| {
-        let odd = |what: &dyn std::fmt::Display| format!("{name} cannot tell {value:?}: {what}");
-        let key = HeaderName::from_bytes(name.as_bytes()).map_err(|error| odd(&error))?;
-        headers.append(key, HeaderValue::from_bytes(value.as_bytes()).map_err(|error| odd(&error))?);
+        let invalid = |what: &dyn std::fmt::Display| format!("cannot send {value:?} in header {name}: {what}");
+        let key = HeaderName::from_bytes(name.as_bytes()).map_err(|error| invalid(&error))?;
+        headers.append(key, HeaderValue::from_bytes(value.as_bytes()).map_err(|error| invalid(&error))?);
         Ok::<_, String>(())
     };
     add(USER, &user.name)?;
@@ -43,7 +45,7 @@ pub fn write(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     Ok(())
 }
 
-/// The user that the headers tell of; None where they tell of none, or not in UTF-8.
+/// The user in the headers. Returns `None` if there is none, or if a value is not UTF-8.
 pub fn read(headers: &HeaderMap) -> Option<UserInfo> {
     let text = |value: &HeaderValue| String::from_utf8(value.as_bytes().to_vec()).ok();
     let name = headers.get(USER).and_then(text).filter(|name| !name.is_empty())?;
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_understood() {
+    fn user_round_trips_through_headers() {
         let mut user = UserInfo::new("jos\u{e9}", ["devs", "system:authenticated"]);
         user.uid = "7".into();
         user.extra.insert("example.com/scopes%".into(), vec!["a b".into(), "c".into()]);

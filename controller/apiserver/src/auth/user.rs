@@ -1,9 +1,9 @@
-//! Who is asking, as every later step knows them.
+//! The authenticated user, and the well-known user and group names.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The member of `system:masters` may do anything, whatever the roles say.
+/// Members of `system:masters` bypass authorization.
 pub const MASTERS: &str = "system:masters";
 pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
@@ -37,7 +37,7 @@ impl UserInfo {
         UserInfo::new(name, [AUTHENTICATED])
     }
 
-    /// The control plane's own hand: may do anything.
+    /// The API server's own user, which has all permissions.
     pub fn apiserver() -> Self {
         UserInfo::new("system:apiserver", [MASTERS, AUTHENTICATED])
     }
@@ -56,7 +56,7 @@ impl UserInfo {
         self.groups.iter().any(|g| g == group)
     }
 
-    /// The node that this user is, when it is one.
+    /// The node's name, if this user is a node.
     pub fn node(&self) -> Option<&str> {
         self.name.strip_prefix(NODE_USER_PREFIX).filter(|n| !n.is_empty() && self.is_in(NODES))
     }

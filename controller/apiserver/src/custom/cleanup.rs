@@ -1,21 +1,21 @@
-//! Ends deleted definitions: first the objects of each go, then what held it.
+//! The CRD finalizer: deletes all custom resources of a deleted CRD, then removes its finalizer.
 //!
-//! Nobody is asked whether the objects may go, as upstream: those who would be (an operator's webhooks) are often gone before them. Each definition is ended by a task of its
-//! own, so that one with many objects, or with some that are held, holds up no other.
+//! Admission is skipped, as upstream, because an operator's webhooks are often already gone. Each CRD has its own task,
+//! so a large or blocked one does not delay the others.
 
-use super::{AGAIN_MAX, AGAIN_MIN};
+use super::{BACKOFF_MAX, BACKOFF_MIN};
 use crate::call::Body;
 use crate::client::Client;
-use crate::custom::Definitions;
-use crate::dispatch::{self, Asked};
+use crate::custom::CrdCache;
+use crate::dispatch::{self, RequestParts};
 use crate::http::request::{Query, RequestInfo};
+use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::peek::peek_text;
-use crate::storage::refusal::store_status;
-use crate::verbs::delete::{Consent, delete_one};
-use crate::verbs::deletion::DeleteOptions;
+use crate::verbs::delete::{DeleteAdmission, delete_one};
+use crate::verbs::delete_options::DeleteOptions;
 use serde_json::Value;
-use skiff_api::custom::{self, CLEANUP, Definition};
+use skiff_api::custom::{self, CLEANUP_FINALIZER, Definition};
 use skiff_api::status::Status;
 use skiff_api::{Kind, kinds, meta};
 use skiff_store::{Compare, KeyValue, Op, Term, Txn};
@@ -24,49 +24,52 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// After how long a definition says what it waits for.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
+/// Once the backoff reaches this value, the reason for the delay is written to the CRD's status.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// The end of one definition.
-struct End {
+/// The task that finalizes one CRD.
+struct FinalizerTask {
     term: Term,
     task: AbortOnDropHandle<()>,
 }
 
-/// The definitions that are being ended, by uid: another one may have the name since.
+/// The finalizer tasks by CRD UID, because the name may be reused.
 #[derive(Default)]
-pub struct Ending(HashMap<String, End>);
+pub struct CrdFinalizers(HashMap<String, FinalizerTask>);
 
-impl Ending {
-    /// Begins to end those that are deleted, and leaves off what is none of `all` any more. `client` writes in this term.
-    pub fn follow(&mut self, client: &Client, term: Term, definitions: &Definitions, all: &[Arc<Definition>]) {
-        let is_held = |definition: &&Arc<Definition>| definition.metadata.finalizers.iter().any(|f| f == CLEANUP);
+impl CrdFinalizers {
+    /// Starts a task for each deleted CRD, and stops tasks that are obsolete. `client` is fenced to `term`.
+    pub fn sync(&mut self, client: &Client, term: Term, definitions: &CrdCache, all: &[Arc<Definition>]) {
+        let is_held =
+            |definition: &&Arc<Definition>| definition.metadata.finalizers.iter().any(|f| f == CLEANUP_FINALIZER);
         let deleted: HashMap<&str, &Arc<Definition>> = all
             .iter()
             .filter(|definition| definition.is_being_deleted())
             .filter(is_held)
             .map(|definition| (definition.metadata.uid.as_str(), definition))
             .collect();
-        let goes_on = |uid: &str, end: &End| end.term == term && !end.task.is_finished() && deleted.contains_key(uid);
+        let goes_on =
+            |uid: &str, end: &FinalizerTask| end.term == term && !end.task.is_finished() && deleted.contains_key(uid);
         self.0.retain(|uid, end| goes_on(uid, end));
         for (uid, definition) in deleted {
             self.0.entry(uid.to_owned()).or_insert_with(|| {
-                let task = tokio::spawn(end(client.clone(), definitions.clone(), definition.clone()));
-                End { term, task: AbortOnDropHandle::new(task) }
+                let task = tokio::spawn(finalize(client.clone(), definitions.clone(), definition.clone()));
+                FinalizerTask { term, task: AbortOnDropHandle::new(task) }
             });
         }
     }
 }
 
-/// Tries until the definition is let go.
-async fn end(client: Client, definitions: Definitions, definition: Arc<Definition>) {
-    let mut again = AGAIN_MIN;
+/// Retries until the finalizer is removed.
+async fn finalize(client: Client, definitions: CrdCache, definition: Arc<Definition>) {
+    let mut backoff = BACKOFF_MIN;
     loop {
         let outcome = async {
-            // The registry has its kinds, too: one that is only not served yet would be taken for one that nobody serves, and its objects for nobody's.
+            // Wait for the registry first. A kind that is not served yet would be mistaken for one with no served
+            // version, and its objects removed directly.
             definitions.reach_local(&client.state.store).await?;
             match delete_objects(&client, &definition).await? {
-                0 => let_go(&client, &definition).await.map(|()| 0),
+                0 => remove_finalizer(&client, &definition).await.map(|()| 0),
                 left => Ok(left),
             }
         };
@@ -78,20 +81,20 @@ async fn end(client: Client, definitions: Definitions, definition: Arc<Definitio
             }
             Err(status) => ("InstanceDeletionFailed", format!("could not issue all deletes: {}", status.message)),
         };
-        if again >= TOLD_AFTER
-            && let Err(status) = tell(&client, &definition, reason, why).await
+        if backoff >= REPORT_AFTER
+            && let Err(status) = report_status(&client, &definition, reason, why).await
         {
-            tracing::debug!(name = %definition.metadata.name, %status, "a definition cannot say why it is still there");
+            tracing::debug!(name = %definition.metadata.name, %status, "failed to update the CRD's Terminating condition");
         }
-        tokio::time::sleep(again).await;
-        again = (again * 2).min(AGAIN_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// Deletes what is left of the objects. How many are still there: finalizers hold them.
+/// Deletes the remaining objects. Returns how many are still held by finalizers.
 async fn delete_objects(client: &Client, definition: &Definition) -> Result<usize, Status> {
     let (group, plural) = (&definition.spec.group, &definition.status.accepted_names.plural);
-    // What is stored under the name of one of Kubernetes' own kinds was never a definition's.
+    // Objects stored under a built-in resource name never belong to a CRD.
     if plural.is_empty() || kinds::stored(group, plural).is_some() {
         return Ok(0);
     }
@@ -108,7 +111,7 @@ async fn delete_objects(client: &Client, definition: &Definition) -> Result<usiz
                 }
             }
         }
-        // No version is served, so nobody can ask for them, or take a finalizer off.
+        // With no served version, clients can neither access the objects nor remove their finalizers.
         None => {
             for some in objects.kvs.chunks(100) {
                 remove(client, some).await?;
@@ -118,7 +121,7 @@ async fn delete_objects(client: &Client, definition: &Definition) -> Result<usiz
     Ok(state.scan(&prefix).await?.kvs.len())
 }
 
-/// Takes objects away as they were read; none of them where one is another since.
+/// Deletes objects directly from the store, provided that none changed since it was read.
 async fn remove(client: &Client, objects: &[KeyValue]) -> Result<(), Status> {
     let compare = objects.iter().map(|kv| Compare::mod_revision(kv.key.clone(), kv.mod_revision)).collect();
     let success = objects.iter().map(|kv| Op::delete(kv.key.clone())).collect();
@@ -126,7 +129,7 @@ async fn remove(client: &Client, objects: &[KeyValue]) -> Result<(), Status> {
     client.state.store.txn(txn).await.map(drop).map_err(store_status)
 }
 
-/// Deletes the object of this uid: another one of its name is nobody's to end.
+/// Deletes the object with this UID, but not a newer one of the same name.
 async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str, uid: Option<String>) -> Result<(), Status> {
     let info = RequestInfo {
         verb: "delete".into(),
@@ -139,33 +142,34 @@ async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str, uid: 
         ..Default::default()
     };
     let (user, fence) = (client.user().clone(), client.fence());
-    let asked = Asked { user, info, query: Query::default(), body: Body::Empty, agent: String::new(), fence };
-    let mut call = dispatch::call(client.state.kinds(), asked)?;
+    let parts = RequestParts { user, info, query: Query::default(), body: Body::Empty, agent: String::new(), fence };
+    let mut call = dispatch::call(client.state.kinds(), parts)?;
     let options = DeleteOptions { uid, ..Default::default() };
-    delete_one(&client.state, &mut call, name, &options, Consent::Given).await.map(drop)
+    delete_one(&client.state, &mut call, name, &options, DeleteAdmission::Skip).await.map(drop)
 }
 
-/// The definition as it is now; None where it is gone, also if another has its name.
+/// Reads the current CRD. Returns `None` if it was deleted or replaced.
 async fn find(client: &Client, definition: &Definition) -> Result<Option<Value>, Status> {
     let kind = super::kind()?;
     let found = client.find(&kind, "", &definition.metadata.name).await?;
     Ok(found.filter(|object| meta::uid(object) == definition.metadata.uid))
 }
 
-/// Takes off what held the definition.
-async fn let_go(client: &Client, definition: &Definition) -> Result<(), Status> {
+/// Removes the cleanup finalizer.
+async fn remove_finalizer(client: &Client, definition: &Definition) -> Result<(), Status> {
     let kind = super::kind()?;
     let Some(mut object) = find(client, definition).await? else { return Ok(()) };
-    let left: Vec<String> = meta::finalizers(&object).into_iter().filter(|f| *f != CLEANUP).map(String::from).collect();
+    let left: Vec<String> =
+        meta::finalizers(&object).into_iter().filter(|f| *f != CLEANUP_FINALIZER).map(String::from).collect();
     meta::set(&mut object, "finalizers", left);
     client.update(&kind, "", object).await.map(drop)
 }
 
-/// Says in the status of a definition why it is still there.
-async fn tell(client: &Client, definition: &Definition, reason: &str, why: String) -> Result<(), Status> {
+/// Writes the reason for the delay to the CRD's status.
+async fn report_status(client: &Client, definition: &Definition, reason: &str, why: String) -> Result<(), Status> {
     let kind = super::kind()?;
     let Some(mut object) = find(client, definition).await? else { return Ok(()) };
-    let Some(status) = custom::terminating(&object, reason, why, client.outside().now()) else { return Ok(()) };
+    let Some(status) = custom::terminating_status(&object, reason, why, client.outside().now()) else { return Ok(()) };
     object["status"] = status;
     client.update_status(&kind, "", object).await.map(drop)
 }
@@ -193,7 +197,7 @@ mod tests {
         let names = json!({"plural": "boats", "kind": "Boat"});
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
-        json!({"metadata": {"name": "boats.sea.io", "finalizers": [CLEANUP]}, "status": {"acceptedNames": names},
+        json!({"metadata": {"name": "boats.sea.io", "finalizers": [CLEANUP_FINALIZER]}, "status": {"acceptedNames": names},
             "spec": {"group": "sea.io", "scope": "Namespaced", "names": names, "versions": [version]}})
     }
 
@@ -201,9 +205,9 @@ mod tests {
         Definition::read(definition.to_string().as_bytes()).expect("a definition")
     }
 
-    /// A leader that stood still meanwhile goes on with its list: what is there now is not its to end.
+    /// A stalled former leader resumes with a stale list, and must not delete current objects.
     #[tokio::test]
-    async fn whose_term_is_over_deletes_nothing() {
+    async fn former_leader_deletes_nothing() {
         let (client, prefix) = (client().await, keys::prefix_of("sea.io", "boats"));
         let term = client.state.store.store().leadership().borrow().term;
         for is_served in [false, true] {
@@ -224,16 +228,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_definition_is_let_go_by_its_uid() {
+    async fn finalizer_removal_checks_uid() {
         let (client, kind) = (client().await, super::super::kind().expect("a kind"));
         let made = client.create(&kind, "", boats()).await.expect("a definition");
-        // Until it is served its status is still being written.
-        let mut kinds = client.state.store.kinds().follow();
+        // Its status keeps changing until it is served.
+        let mut kinds = client.state.store.kinds().subscribe();
         kinds.wait_for(|all| all.by_resource("sea.io", "v1", "boats").is_some()).await.expect("a registry");
         let mut earlier = made.clone();
         meta::set(&mut earlier, "uid", "an earlier one");
         for (definition, left) in [(earlier, 1), (made, 0)] {
-            let_go(&client, &read(&definition)).await.expect("nothing against it");
+            remove_finalizer(&client, &read(&definition)).await.expect("nothing against it");
             let now = client.get(&kind, "", "boats.sea.io").await.expect("the definition");
             assert_eq!(meta::finalizers(&now).len(), left);
         }

@@ -1,9 +1,9 @@
-//! The definitions of the store, and their kinds in the registry of this server.
+//! In-memory cache of CRDs, which keeps this server's kind registry in sync.
 
 use crate::kinds::Kinds;
-use crate::storage::follow::{Followed, Index};
 use crate::storage::keys;
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
+use crate::storage::watch_cache::{Index, WatchCache};
 use skiff_api::custom::{self, Definition};
 use skiff_api::kinds::Kind;
 use skiff_api::status::Status;
@@ -15,62 +15,62 @@ use tokio::sync::watch;
 const GROUP: &str = "apiextensions.k8s.io";
 const RESOURCE: &str = "customresourcedefinitions";
 
-/// Definitions by name, each with the kinds that it stands for.
+/// CRDs by name, each with its kinds.
 #[derive(Default)]
-struct Table(BTreeMap<String, Defined>);
+struct Table(BTreeMap<String, CrdEntry>);
 
 #[derive(Clone)]
-struct Defined {
-    /// Without its versions: the kinds have what is needed of them.
+struct CrdEntry {
+    /// Stored without its versions; `kinds` holds the required version data.
     definition: Arc<Definition>,
     kinds: Arc<[Arc<Kind>]>,
 }
 
 impl Index for Table {
-    fn take(&mut self, name: &str, object: Option<&[u8]>) {
+    fn apply(&mut self, name: &str, object: Option<&[u8]>) {
         let read = object.map(Definition::read);
         match read {
             None => drop(self.0.remove(name)),
             Some(Ok(mut definition)) => {
-                // Its status may say something else now: who follows its objects need not hear of that.
+                // Reuse the kinds if only the status changed, so that watches are not interrupted.
                 let known = self.0.get(name).filter(|known| known.definition.is_served_as(&definition));
                 let kinds = match known {
                     Some(known) => known.kinds.clone(),
                     None => custom::kinds(&definition).into_iter().map(Arc::new).collect(),
                 };
                 definition.spec.versions.clear();
-                self.0.insert(name.to_string(), Defined { definition: definition.into(), kinds });
+                self.0.insert(name.to_string(), CrdEntry { definition: definition.into(), kinds });
             }
             Some(Err(error)) => {
-                tracing::error!("reading the custom resource definition {name}: {error}; it stays as it was")
+                tracing::error!("failed to parse CRD {name}: {error}; keeping the previous version")
             }
         }
     }
 }
 
-/// What users defined; clones are the same one.
+/// The CRD cache. Clones share the same state.
 #[derive(Clone)]
-pub struct Definitions {
-    table: Followed<Table>,
+pub struct CrdCache {
+    table: WatchCache<Table>,
     /// The registry has the kinds as of this revision.
     served: Arc<watch::Sender<Revision>>,
-    /// Changes with every definition.
-    news: Arc<watch::Sender<()>>,
+    /// Signals each change to a CRD.
+    changed: Arc<watch::Sender<()>>,
 }
 
-impl Default for Definitions {
-    fn default() -> Definitions {
-        Definitions { table: Followed::default(), served: Arc::new(watch::Sender::new(0)), news: Arc::default() }
+impl Default for CrdCache {
+    fn default() -> CrdCache {
+        CrdCache { table: WatchCache::default(), served: Arc::new(watch::Sender::new(0)), changed: Arc::default() }
     }
 }
 
-impl Definitions {
+impl CrdCache {
     pub fn is_synced(&self) -> bool {
         self.table.is_synced()
     }
 
-    /// Follows the store until it stops, and keeps the registry in step.
-    pub async fn follow(self, store: Objects) {
+    /// Watches the store until it stops, and updates the registry.
+    pub async fn follow(self, store: ObjectStore) {
         let prefix = keys::prefix_of(GROUP, RESOURCE);
         let serving = self.clone().serve(store.kinds().clone());
         tokio::join!(self.table.follow(store, prefix), serving);
@@ -78,43 +78,44 @@ impl Definitions {
 
     async fn serve(self, kinds: Kinds) {
         let mut reached = self.table.reached();
-        let mut served: HashMap<String, Defined> = HashMap::new();
+        let mut served: HashMap<String, CrdEntry> = HashMap::new();
         while reached.changed().await.is_ok() {
             reached.mark_unchanged();
-            let (Differences { gone, come, is_news }, revision) =
+            let (Differences { removed, added, has_changes }, revision) =
                 self.table.with_revision(|table, revision| (Differences::between(&mut served, table), revision));
-            if !gone.is_empty() || !come.is_empty() {
-                kinds.change(|all| all.exchanged(&gone, come));
+            if !removed.is_empty() || !added.is_empty() {
+                kinds.change(|all| all.replaced(&removed, added));
             }
             self.served.send_replace(revision);
-            if is_news {
-                self.news.send_replace(());
+            if has_changes {
+                self.changed.send_replace(());
             }
         }
     }
 
-    /// Returns once every kind is served that was defined before the call, on whichever server.
-    pub async fn reach(&self, store: &Objects) -> Result<(), Status> {
-        self.table.reach(store).await?;
+    /// Waits until all CRDs written earlier on any server are served.
+    pub async fn reach(&self, store: &ObjectStore) -> Result<(), Status> {
+        self.table.catch_up(store).await?;
         self.served().await
     }
 
-    /// Returns once every kind is served that this member of the store knows of.
-    pub async fn reach_local(&self, store: &Objects) -> Result<(), Status> {
-        self.table.reach_local(store).await?;
+    /// Waits until all CRDs known to this store member are served.
+    pub async fn reach_local(&self, store: &ObjectStore) -> Result<(), Status> {
+        self.table.catch_up_local(store).await?;
         self.served().await
     }
 
     async fn served(&self) -> Result<(), Status> {
         let wanted = self.table.with_revision(|_, revision| revision);
         let served = self.served.subscribe().wait_for(|served| *served >= wanted).await.map(drop);
-        served.map_err(|_| Status::service_unavailable("this server ends; try another one"))
+        served.map_err(|_| Status::service_unavailable("this server is shutting down; try another one"))
     }
 
-    /// What must be so when a new object of a kind is written: its definition is there, and as this server knows it. Nothing for kinds that nobody defined.
+    /// Transaction conditions for creating a custom resource: its CRD exists and is unchanged since this server read
+    /// it. Empty for built-in kinds.
     ///
     /// # Errors
-    /// The definition is being deleted, and its objects with it; or it is gone.
+    /// The CRD is terminating or gone.
     pub fn guards(&self, kind: &Kind) -> Result<Vec<Compare>, Status> {
         if kind.rules.stored_as().is_none() {
             return Ok(Vec::new());
@@ -138,9 +139,9 @@ impl Definitions {
         Ok(vec![changed(CompareOp::Greater, 0), changed(CompareOp::Less, known_at + 1)])
     }
 
-    /// Changes with every definition.
+    /// Subscribes to CRD changes.
     pub fn changes(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+        self.changed.subscribe()
     }
 
     /// All definitions, by name, without their versions.
@@ -149,24 +150,24 @@ impl Definitions {
     }
 }
 
-/// What must change so that the registry has what the table has.
+/// The changes that bring the registry in line with the table.
 #[derive(Default)]
 struct Differences {
-    gone: Vec<Arc<Kind>>,
-    come: Vec<Arc<Kind>>,
-    /// Some definition is another, though its kinds may be the same.
-    is_news: bool,
+    removed: Vec<Arc<Kind>>,
+    added: Vec<Arc<Kind>>,
+    /// Whether any CRD changed, even if its kinds did not.
+    has_changes: bool,
 }
 
 impl Differences {
-    /// Compares, and notes what the table has as `served`.
-    fn between(served: &mut HashMap<String, Defined>, table: &Table) -> Differences {
+    /// Computes the differences, and updates `served` to match the table.
+    fn between(served: &mut HashMap<String, CrdEntry>, table: &Table) -> Differences {
         let mut found = Differences::default();
         served.retain(|name, defined| {
             let stays = table.0.contains_key(name);
             if !stays {
-                found.gone.extend(defined.kinds.iter().cloned());
-                found.is_news = true;
+                found.removed.extend(defined.kinds.iter().cloned());
+                found.has_changes = true;
             }
             stays
         });
@@ -176,10 +177,10 @@ impl Differences {
                 continue;
             }
             if before.is_none_or(|before| !Arc::ptr_eq(&before.kinds, &defined.kinds)) {
-                found.gone.extend(before.into_iter().flat_map(|before| before.kinds.iter().cloned()));
-                found.come.extend(defined.kinds.iter().cloned());
+                found.removed.extend(before.into_iter().flat_map(|before| before.kinds.iter().cloned()));
+                found.added.extend(defined.kinds.iter().cloned());
             }
-            found.is_news = true;
+            found.has_changes = true;
             served.insert(name.clone(), defined.clone());
         }
         found

@@ -1,14 +1,14 @@
-//! Kinds that users define, served.
+//! CustomResourceDefinitions (CRDs): serving custom resources, and the CRD controller.
 //!
 //! ```text
-//!   definitions in the store ─► Definitions: their kinds join the registry of this server   (definitions.rs, on every server)
-//!                           └─► names accepted, conditions written                          (establish.rs, where the store is led)
-//!                           └─► a deleted definition: its objects go first                   (cleanup.rs, there too)
-//!   a definition that is another ─► watches of its objects end                              (served.rs, on every server)
-//!   an object in another version than the one that is asked for                              (convert.rs, by whoever asks)
+//!   definitions.rs  adds the kinds of CRDs to this server's registry   (every server)
+//!   served.rs       ends watches when their CRD changes                (every server)
+//!   convert.rs      converts objects between versions                  (per request)
+//!   establish.rs    accepts names and writes conditions                (leader)
+//!   cleanup.rs      deletes the objects of a deleted CRD               (leader)
 //! ```
 //!
-//! What a definition means is decided in [`skiff_api::custom`].
+//! The CRD rules are in [`skiff_api::custom`].
 
 mod cleanup;
 pub mod convert;
@@ -16,43 +16,43 @@ mod definitions;
 mod establish;
 mod served;
 
-pub use definitions::Definitions;
-pub use served::Served;
+pub use definitions::CrdCache;
+pub use served::KindMonitor;
 
 use crate::client::Client;
-use cleanup::Ending;
-use establish::{AGAIN_MAX, AGAIN_MIN, kind};
+use cleanup::CrdFinalizers;
+use establish::{BACKOFF_MAX, BACKOFF_MIN, kind};
 use skiff_api::custom::Definition;
 use std::sync::Arc;
 
-/// Says of each definition whether it is served, and ends those that are deleted, while this server leads the store.
-pub async fn keep(client: Client, definitions: Definitions) {
+/// The CRD controller: establishes CRDs and finalizes deleted ones while this server is the leader.
+pub async fn run(client: Client, definitions: CrdCache) {
     let mut leadership = client.state.store.store().leadership();
     let mut changes = definitions.changes();
-    let (mut ending, mut again) = (Ending::default(), AGAIN_MIN);
+    let (mut finalizers, mut backoff) = (CrdFinalizers::default(), BACKOFF_MIN);
     loop {
         let leading = leadership.borrow_and_update().clone();
         changes.mark_unchanged();
         let all = if leading.is_leader() { definitions.all() } else { Vec::new() };
         let client = client.fenced(leading.term);
-        ending.follow(&client, leading.term, &definitions, &all);
-        let is_done = judge(&client, &all).await;
-        again = if is_done { AGAIN_MIN } else { (again * 2).min(AGAIN_MAX) };
+        finalizers.sync(&client, leading.term, &definitions, &all);
+        let is_done = establish_all(&client, &all).await;
+        backoff = if is_done { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
-            Ok(()) = changes.changed() => again = AGAIN_MIN,
-            () = tokio::time::sleep(again), if !is_done => {}
+            Ok(()) = changes.changed() => backoff = BACKOFF_MIN,
+            () = tokio::time::sleep(backoff), if !is_done => {}
         }
     }
 }
 
-/// Says of every definition that stays whether it has its names; true when nothing is left to say.
-async fn judge(client: &Client, all: &[Arc<Definition>]) -> bool {
+/// Updates the status of all CRDs that are not being deleted. Returns whether all updates succeeded.
+async fn establish_all(client: &Client, all: &[Arc<Definition>]) -> bool {
     let mut is_done = true;
     for definition in all.iter().filter(|definition| !definition.is_being_deleted()) {
-        if let Err(status) = establish::judge(client, definition, all).await {
-            // Somebody else changed it meanwhile, or this server leads no longer: the next look tells.
-            tracing::debug!(name = %definition.metadata.name, %status, "a custom resource definition has to wait");
+        if let Err(status) = establish::update_status(client, definition, all).await {
+            // A write conflict or lost leadership; the next pass retries.
+            tracing::debug!(name = %definition.metadata.name, %status, "failed to update CRD status; retrying");
             is_done = false;
         }
     }

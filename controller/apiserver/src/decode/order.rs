@@ -1,12 +1,13 @@
-//! The mistakes of a JSON body in the order of the document, as Go's reader tells them: a field that is unknown is told where it first stands, one that comes twice where it
-//! stands again; what is unknown is told once, however often it stands there, and nothing inside it is looked at.
+//! Sorts strict decoding errors of a JSON body into document order, as Go's decoder reports them. An unknown field is
+//! reported once, at its first occurrence, and its content is ignored. A duplicate is reported at its second
+//! occurrence.
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use skiff_api::schema::{Step, Trail};
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// Longer bodies keep the order that they are found in: to know each key's place costs its whole path.
+/// Errors of larger bodies are not sorted, because locating a key requires storing its full path.
 const BYTES_MAX: usize = 64 << 10;
 
 const UNKNOWN: &str = "unknown field ";
@@ -22,31 +23,31 @@ pub fn sort(bytes: &[u8], problems: Vec<String>) -> Vec<String> {
         let ends = path.char_indices().filter(|(_, c)| matches!(c, '.' | '[' | '"')).map(|(at, _)| at);
         ends.skip(1).any(|at| unknown.contains(&format!("{}\"", &path[..at])))
     };
-    let mut places: HashMap<String, Vec<usize>> = HashMap::new();
+    let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
     let (mut decoder, mut count) = (serde_json::Deserializer::from_slice(bytes), 0);
-    let walk = Walk { at: None, places: &mut places, count: &mut count };
+    let walk = Walk { at: None, positions: &mut positions, count: &mut count };
     if walk.deserialize(&mut decoder).is_err() {
         return problems;
     }
-    let place = |problem: &str| {
+    let position = |problem: &str| {
         let (path, nth) = match (problem.strip_prefix(UNKNOWN), problem.strip_prefix(DUPLICATE)) {
             (Some(path), _) => (path, 0),
             (None, Some(path)) => (path, 1),
             (None, None) => return usize::MAX,
         };
-        places.get(path).and_then(|places| places.get(nth)).copied().unwrap_or(usize::MAX)
+        positions.get(path).and_then(|positions| positions.get(nth)).copied().unwrap_or(usize::MAX)
     };
-    let told = |problem: &String| !problem.strip_prefix(DUPLICATE).is_some_and(&inside);
-    let mut sorted: Vec<String> = problems.into_iter().filter(told).collect();
-    sorted.sort_by_key(|problem| place(problem));
+    let is_reported = |problem: &String| !problem.strip_prefix(DUPLICATE).is_some_and(&inside);
+    let mut sorted: Vec<String> = problems.into_iter().filter(is_reported).collect();
+    sorted.sort_by_key(|problem| position(problem));
     sorted.dedup();
     sorted
 }
 
-/// Notes where each path stands, counted by keys.
+/// Records the positions of each path, counted in keys.
 struct Walk<'d> {
     at: Option<&'d Trail<'d>>,
-    places: &'d mut HashMap<String, Vec<usize>>,
+    positions: &'d mut HashMap<String, Vec<usize>>,
     count: &'d mut usize,
 }
 
@@ -67,9 +68,9 @@ impl<'de> Visitor<'de> for Walk<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(key) = map.next_key::<String>()? {
             let here = Trail { parent: self.at, step: Step::Key(&key) };
-            self.places.entry(format!("{:?}", here.to_string())).or_default().push(*self.count);
+            self.positions.entry(format!("{:?}", here.to_string())).or_default().push(*self.count);
             *self.count += 1;
-            map.next_value_seed(Walk { at: Some(&here), places: self.places, count: self.count })?;
+            map.next_value_seed(Walk { at: Some(&here), positions: self.positions, count: self.count })?;
         }
         Ok(())
     }
@@ -77,14 +78,15 @@ impl<'de> Visitor<'de> for Walk<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
         for index in 0.. {
             let here = Trail { parent: self.at, step: Step::Index(index) };
-            if seq.next_element_seed(Walk { at: Some(&here), places: self.places, count: self.count })?.is_none() {
+            if seq.next_element_seed(Walk { at: Some(&here), positions: self.positions, count: self.count })?.is_none()
+            {
                 break;
             }
         }
         Ok(())
     }
 
-    passes_over_scalars!();
+    skip_scalars!();
 }
 
 #[cfg(test)]
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_stand_as_in_the_document() {
+    fn errors_follow_document_order() {
         let check = |body: &str, found: &[&str], expect: &[&str]| {
             let found = found.iter().map(|p| (*p).to_owned()).collect();
             assert_eq!(sort(body.as_bytes(), found), expect, "{body}");
@@ -102,13 +104,13 @@ mod tests {
         let (b, c) = (unknown("a.b"), twice("c"));
         check(r#"{"a": {"b": 1}, "c": 1, "c": 2}"#, &[&c, &b], &[&b, &c]);
         check(r#"{"c": 1, "c": 2, "a": {"b": 1}}"#, &[&c, &b], &[&c, &b]);
-        // Unknown, however often; and nothing inside.
+        // An unknown field is reported once, without its content.
         check(r#"{"a": {"b": 1, "b": 2}, "c": 1, "c": 1}"#, &[&twice("a.b"), &c, &b], &[&b, &c]);
         check(r#"{"a": {"b": {"x": 1, "x": 2}}}"#, &[&twice("a.b.x"), &b], &[&b]);
         check(r#"{"a": {"b": [{"x": 1, "x": 2}]}}"#, &[&twice("a.b[0].x"), &b], &[&b]);
-        // A name that begins alike is another one.
+        // A name with the same prefix is a different field.
         check(r#"{"a": {"bc": 1, "bc": 2, "b": 1}}"#, &[&twice("a.bc"), &b], &[&twice("a.bc"), &b]);
-        // What is not JSON any more keeps its order.
+        // Errors of invalid JSON keep their order.
         check(r#"{"a""#, &[&c, &b], &[&c, &b]);
     }
 }

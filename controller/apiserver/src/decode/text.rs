@@ -1,4 +1,4 @@
-//! From JSON or YAML to a value, with every key noticed that comes twice.
+//! Parses JSON or YAML into a value, and detects duplicate keys.
 
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -6,15 +6,15 @@ use serde_json::{Map, Value};
 use skiff_api::schema::{PROBLEMS_MAX, Step, Trail};
 use std::fmt;
 
-/// A parsed body, before it is known what it should be.
+/// A parsed body, before its kind is checked.
 #[derive(Debug, Default)]
 pub struct Document {
     pub value: Value,
-    /// In the words clients know: `duplicate field "data.a"`.
+    /// In upstream's wording: `duplicate field "data.a"`.
     pub duplicates: Vec<String>,
 }
 
-/// Parses JSON; duplicates are kept in mind, the last one wins. The error is worded as Go's.
+/// Parses JSON. Duplicates are recorded and the last one wins. Errors use Go's wording.
 pub fn json(bytes: &[u8]) -> Result<Document, String> {
     let mut duplicates = Vec::new();
     let mut decoder = serde_json::Deserializer::from_slice(bytes);
@@ -24,7 +24,7 @@ pub fn json(bytes: &[u8]) -> Result<Document, String> {
     Ok(Document { value, duplicates })
 }
 
-/// Go's words for what is wrong with a JSON text.
+/// Formats a JSON syntax error in Go's wording.
 pub fn json_problem(error: &serde_json::Error, bytes: &[u8]) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
@@ -46,7 +46,7 @@ pub fn json_problem(error: &serde_json::Error, bytes: &[u8]) -> String {
 /// Parses YAML as kubectl's library reads it (YAML 1.1 booleans and octals).
 pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     use serde_yaml::DuplicateKeyPolicy;
-    // What programs apply is JSON, whose own reader is many times faster.
+    // Programs usually apply JSON, and the JSON parser is much faster.
     if bytes.starts_with(b"{")
         && let Some(document) = json(bytes).ok().filter(|document| document.duplicates.is_empty())
     {
@@ -66,7 +66,7 @@ pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
             let first = set_already(&key.unwrap_or_default(), location.line());
             let options = serde_yaml::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true, with_snippet: false };
             let mut duplicates = Vec::new();
-            // What the look for all of them cannot read is told by the first.
+            // If the full scan fails, report only the first duplicate.
             let _ = serde_yaml::with_deserializer_from_str_with_options(text, options, |decoder| {
                 Walk { duplicates: &mut duplicates }.deserialize(decoder)
             });
@@ -83,7 +83,7 @@ fn set_already(key: &str, line: u64) -> String {
     format!("line {line}: key {key:?} already set in map")
 }
 
-/// Notices each key of a YAML text that comes twice in a map, with its line, in the order in which the maps end their values.
+/// Collects duplicate YAML keys with their lines, in the order in which their values end.
 struct Walk<'d> {
     duplicates: &'d mut Vec<String>,
 }
@@ -121,15 +121,15 @@ impl<'de> Visitor<'de> for Walk<'_> {
         Ok(())
     }
 
-    passes_over_scalars!();
+    skip_scalars!();
 }
 
-/// The duplicates of a YAML text in one, as Go's reader tells them.
+/// Combines YAML duplicate errors into one message, as Go's decoder does.
 pub fn yaml_problem(duplicates: &[String]) -> String {
     format!("yaml: unmarshal errors:\n  {}", duplicates.join("\n  "))
 }
 
-/// Builds a value and notices keys that come twice in a map.
+/// Builds a value and records duplicate keys.
 struct Node<'d> {
     at: Option<&'d Trail<'d>>,
     duplicates: &'d mut Vec<String>,
@@ -196,7 +196,7 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 }
 
-/// The key of a map. In YAML one that is not quoted may be a truth or a number: `y: 1` is `{"true": 1}` to whoever writes JSON of it, as kubectl does.
+/// A map key. An unquoted YAML key may be a boolean or a number: kubectl converts `y: 1` to `{"true": 1}`.
 struct Key(String);
 
 impl<'de> Deserialize<'de> for Key {
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_what_they_are_in_json() {
+    fn yaml_keys_convert_like_kubectl() {
         let check = |text: &str, expect: &str| {
             let document = yaml(text.as_bytes()).unwrap();
             assert_eq!(document.value.to_string(), expect, "{text}");
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_are_told_with_their_path() {
+    fn duplicates_are_reported_with_their_path() {
         let document = json(br#"{"data":{"a":"b","a":"c"},"data":{"a":"d"},"l":[{"x":1,"x":2}]}"#).unwrap();
         assert_eq!(
             document.duplicates,
@@ -272,15 +272,15 @@ mod tests {
         assert_eq!(all, expect);
     }
 
-    /// What this thread has taken of a processor: what others do on the machine is not in it.
-    fn processor_time() -> std::time::Duration {
-        let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-        std::time::Duration::from_nanos(told.split(' ').next().unwrap().parse().unwrap())
+    /// This thread's CPU time, which is independent of machine load.
+    fn cpu_time() -> std::time::Duration {
+        let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+        std::time::Duration::from_nanos(schedstat.split(' ').next().unwrap().parse().unwrap())
     }
 
-    /// Texts that grow when they are read: aliases of aliases, and depth without end. Each is refused, or taken as what it is, in no time.
+    /// Nested aliases and unbounded depth are rejected or parsed quickly.
     #[test]
-    fn what_grows_when_it_is_read_is_refused() {
+    fn rejects_expansion_bombs() {
         let laughs = |levels: usize| {
             let mut text = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_string();
             for n in 1..levels {
@@ -307,12 +307,12 @@ mod tests {
             ("deep blocks", "- ".repeat(500_000)),
             ("an alias of itself", "a: &a [*a]\n".to_string()),
         ] {
-            let before = processor_time();
+            let before = cpu_time();
             assert!(yaml(text.as_bytes()).is_err(), "{what}");
-            let took = processor_time() - before;
+            let took = cpu_time() - before;
             assert!(took < std::time::Duration::from_secs(5), "{what}: {took:?}");
         }
-        // What people write: a few anchors, and a file as large as a body may be.
+        // Realistic input: a few anchors, and a file of the maximum body size.
         let document = yaml(b"a: &a {x: 1}\nb: *a\nc: {<<: *a, z: 2}\n").unwrap();
         assert_eq!(document.value, serde_json::json!({"a": {"x": 1}, "b": {"x": 1}, "c": {"x": 1, "z": 2}}));
         let text = "w".repeat(100);
@@ -320,9 +320,9 @@ mod tests {
         assert_eq!(yaml(large.as_bytes()).unwrap().value.as_object().map(serde_json::Map::len), Some(20_000));
     }
 
-    /// Long keys above many small mistakes: each path would hold all of them.
+    /// Many errors under long keys, where each error path would repeat the keys.
     #[test]
-    fn many_mistakes_below_long_keys_cost_little() {
+    fn many_errors_under_long_keys_are_cheap() {
         let long = "k".repeat(10_000);
         let mistakes = vec![r#""a":1,"a":1"#; 20_000].join(",");
         let body = format!("{}{{{mistakes}}}{}", format!(r#"{{"{long}":"#).repeat(50), "}".repeat(50));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_json_is_told_in_go_words() {
+    fn json_errors_use_go_wording() {
         assert_eq!(json(b"{").unwrap_err(), "unexpected end of JSON input");
         assert_eq!(json(b"x").unwrap_err(), "invalid character 'x' looking for beginning of value");
     }

@@ -1,7 +1,7 @@
-//! Which groups, versions and resources there are: the old way one document each, and the aggregated way.
+//! API discovery, in the legacy format (one document per group version) and the aggregated format.
 
-use super::{Asked, advertised, not_found_page};
-use crate::aggregate::Elsewhere;
+use super::{PathRequest, advertised, not_found_page};
+use crate::aggregate::AggregatedGroup;
 use crate::http::media::{Format, Shape, Shapes};
 use crate::http::respond;
 use crate::state::State;
@@ -29,10 +29,10 @@ fn groups(kinds: &Registry) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// The same with the groups that other servers answer, each at its place.
-fn all_groups(kinds: &Registry, elsewhere: &[Elsewhere]) -> Vec<(String, Vec<String>)> {
+/// The local and aggregated groups, ordered by priority.
+fn all_groups(kinds: &Registry, extensions: &[AggregatedGroup]) -> Vec<(String, Vec<String>)> {
     let mut all = groups(kinds);
-    let mut others: Vec<&ApiService> = elsewhere.iter().map(|other| &*other.service).collect();
+    let mut others: Vec<&ApiService> = extensions.iter().map(|other| &*other.service).collect();
     others.sort_by_key(|other| (Reverse(other.group_priority), other.group.clone(), Reverse(other.version_priority)));
     let priority = |group: &str| {
         let other = others.iter().find(|other| other.group == group);
@@ -55,24 +55,29 @@ fn kinds_of(kinds: &Registry, group: &str, version: &str) -> Vec<Arc<Kind>> {
     kinds.served().iter().filter(|k| k.group == group && k.version == version).cloned().collect()
 }
 
-/// `elsewhere`: what other servers answer. Their versions are asked of themselves.
-pub fn answer(state: &State, asked: &Asked<'_>, parts: &[&str], elsewhere: &[Elsewhere]) -> Result<Response, Status> {
+/// Serves a discovery path. `extensions` are the aggregated groups, whose version documents are proxied instead.
+pub fn handle(
+    state: &State,
+    request: &PathRequest<'_>,
+    parts: &[&str],
+    extensions: &[AggregatedGroup],
+) -> Result<Response, Status> {
     let kinds = &*state.kinds();
     match parts {
         ["api"] | ["apis"] => {
             let core = parts[0] == "api";
             let document =
-                if core { api_versions(kinds, advertised(state, asked)) } else { group_list(kinds, elsewhere) };
-            let wanted = asked.wanted(Shapes::Discovery, &document)?;
-            if let Shape::Discovery { beta } = wanted.shape {
-                return Ok(aggregated(kinds, elsewhere, asked, core, beta));
+                if core { api_versions(kinds, advertised(state, request)) } else { group_list(kinds, extensions) };
+            let format = request.format(Shapes::Discovery, &document)?;
+            if let Shape::Discovery { beta } = format.shape {
+                return Ok(aggregated(kinds, extensions, request, core, beta));
             }
-            Ok(respond::document(200, document.to_string().into_bytes(), wanted))
+            Ok(respond::document(200, document.to_string().into_bytes(), format))
         }
-        ["api", version] => resources(kinds, asked, "", version),
-        ["apis", group, version] => resources(kinds, asked, group, version),
-        ["apis", group] => match all_groups(kinds, elsewhere).iter().find(|(g, _)| g == group) {
-            Some((group, versions)) => asked.json(&group_document(group, versions, true)),
+        ["api", version] => resources(kinds, request, "", version),
+        ["apis", group, version] => resources(kinds, request, group, version),
+        ["apis", group] => match all_groups(kinds, extensions).iter().find(|(g, _)| g == group) {
+            Some((group, versions)) => request.json(&group_document(group, versions, true)),
             None => Ok(not_found_page()),
         },
         _ => Ok(not_found_page()),
@@ -102,8 +107,8 @@ fn group_document(group: &str, versions: &[String], typed: bool) -> Value {
     document
 }
 
-fn group_list(kinds: &Registry, elsewhere: &[Elsewhere]) -> Value {
-    let all: Vec<Value> = all_groups(kinds, elsewhere)
+fn group_list(kinds: &Registry, extensions: &[AggregatedGroup]) -> Value {
+    let all: Vec<Value> = all_groups(kinds, extensions)
         .iter()
         .filter(|(g, _)| !g.is_empty())
         .map(|(g, versions)| group_document(g, versions, false))
@@ -111,7 +116,7 @@ fn group_list(kinds: &Registry, elsewhere: &[Elsewhere]) -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": all})
 }
 
-fn resources(kinds: &Registry, asked: &Asked<'_>, group: &str, version: &str) -> Result<Response, Status> {
+fn resources(kinds: &Registry, request: &PathRequest<'_>, group: &str, version: &str) -> Result<Response, Status> {
     let list = kinds_of(kinds, group, version);
     if list.is_empty() {
         return Err(Status::no_such_resource());
@@ -151,18 +156,18 @@ fn resources(kinds: &Registry, asked: &Asked<'_>, group: &str, version: &str) ->
         }
     }
     let mut document = json!({"kind": "APIResourceList"});
-    // The core group's document has no apiVersion: so it has always been.
+    // For compatibility, the core group's document has no apiVersion.
     if !group.is_empty() {
         document["apiVersion"] = json!("v1");
     }
     document["groupVersion"] = json!(api_version(group, version));
     document["resources"] = json!(entries);
-    asked.json(&document)
+    request.json(&document)
 }
 
-/// A version of a group with its resources; those of a server that does not answer are not known, and clients are told so.
-fn version_entry(kinds: &Registry, elsewhere: &[Elsewhere], group: &str, version: &str) -> Value {
-    let other = elsewhere.iter().find(|other| other.service.group == group && other.service.version == version);
+/// A group version with its resources. It is marked `Stale` if its server does not respond.
+fn version_entry(kinds: &Registry, extensions: &[AggregatedGroup], group: &str, version: &str) -> Value {
+    let other = extensions.iter().find(|other| other.service.group == group && other.service.version == version);
     let entry =
         |resources: Value, freshness: &str| json!({"version": version, "resources": resources, "freshness": freshness});
     match other.map(|other| other.document.as_ref()) {
@@ -175,11 +180,17 @@ fn version_entry(kinds: &Registry, elsewhere: &[Elsewhere], group: &str, version
     }
 }
 
-fn aggregated(kinds: &Registry, elsewhere: &[Elsewhere], asked: &Asked<'_>, core: bool, beta: bool) -> Response {
+fn aggregated(
+    kinds: &Registry,
+    extensions: &[AggregatedGroup],
+    request: &PathRequest<'_>,
+    core: bool,
+    beta: bool,
+) -> Response {
     let mut items = Vec::new();
-    for (group, versions) in all_groups(kinds, elsewhere).into_iter().filter(|(g, _)| g.is_empty() == core) {
+    for (group, versions) in all_groups(kinds, extensions).into_iter().filter(|(g, _)| g.is_empty() == core) {
         let versions: Vec<Value> =
-            versions.iter().map(|version| version_entry(kinds, elsewhere, &group, version)).collect();
+            versions.iter().map(|version| version_entry(kinds, extensions, &group, version)).collect();
         let metadata = if core { json!({}) } else { json!({"name": group}) };
         items.push(json!({"metadata": metadata, "versions": versions}));
     }
@@ -191,18 +202,20 @@ fn aggregated(kinds: &Registry, elsewhere: &[Elsewhere], asked: &Asked<'_>, core
         "items": items,
     });
     let text = document.to_string().into_bytes();
-    // Clients keep these documents by their hash and ask whether it is still the same.
+    // Clients cache these documents and revalidate them by ETag.
     let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
-    let known = asked.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
     let mut response = match known {
         true => {
             let mut empty = Response::default();
             *empty.status_mut() = http::StatusCode::NOT_MODIFIED;
             empty
         }
-        false => {
-            respond::document(200, text, crate::http::media::Wanted { format: Format::Json, ..Default::default() })
-        }
+        false => respond::document(
+            200,
+            text,
+            crate::http::media::ResponseFormat { format: Format::Json, ..Default::default() },
+        ),
     };
     let media = if beta {
         "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList"

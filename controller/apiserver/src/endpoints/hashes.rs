@@ -1,4 +1,4 @@
-//! The documents of OpenAPI version 3, made of the kinds, and their hashes, which are kept.
+//! Builds OpenAPI v3 documents from the kinds, and caches their hashes.
 
 use serde_json::Value;
 use sha2::{Digest, Sha512};
@@ -8,7 +8,8 @@ use skiff_api::openapi::openapi_v3;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or `apis/apps/v1`.
+/// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or
+/// `apis/apps/v1`.
 pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)> {
     let mut all: BTreeMap<String, (String, Vec<Arc<Kind>>)> = BTreeMap::new();
     for kind in kinds.served() {
@@ -21,43 +22,43 @@ pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)>
     all
 }
 
-pub fn make(kinds: &Registry, version: &str) -> Value {
+pub fn build_document(kinds: &Registry, version: &str) -> Value {
     let mut document = openapi_v3(version, kinds);
     document["paths"] = super::paths::of(kinds, version);
     document
 }
 
-/// As tags have it.
+/// A hash in the format of ETags.
 pub fn hash(text: &[u8]) -> String {
     hex::encode(Sha512::digest(text)).to_ascii_uppercase()
 }
 
-/// The hash of each document, by its path. A document is the same for as long as the kinds in it are: who defines one more kind has the others' hashes left as they are.
+/// The hash of each document, by path. A hash is only recomputed when the kinds in its document change.
 #[derive(Default)]
-pub struct Hashes(Mutex<BTreeMap<String, Hashed>>);
+pub struct OpenApiHashes(Mutex<BTreeMap<String, Hashed>>);
 
-/// What was hashed, and what came of it.
+/// A hash and the kinds that it covers.
 struct Hashed {
     of: Vec<Arc<Kind>>,
     hash: String,
 }
 
-impl Hashes {
-    /// The hashes of all documents, or of the one at `only`. What was never asked for is not made.
+impl OpenApiHashes {
+    /// The hashes of all documents, or only of the one at `only`. They are computed on demand.
     pub fn of(&self, kinds: &Registry, only: Option<&str>) -> BTreeMap<String, String> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut all = documents(kinds);
-        kept.retain(|path, _| all.contains_key(path));
+        cache.retain(|path, _| all.contains_key(path));
         all.retain(|path, _| only.is_none_or(|only| only == path));
         let is_same = |one: &[Arc<Kind>], other: &[Arc<Kind>]| {
             one.len() == other.len() && one.iter().zip(other).all(|(one, other)| Arc::ptr_eq(one, other))
         };
         let hashed = |(path, (version, of)): (String, (String, Vec<Arc<Kind>>))| {
-            if let Some(known) = kept.get(&path).filter(|known| is_same(&known.of, &of)) {
+            if let Some(known) = cache.get(&path).filter(|known| is_same(&known.of, &of)) {
                 return (path, known.hash.clone());
             }
-            let hash = hash(make(kinds, &version).to_string().as_bytes());
-            kept.insert(path.clone(), Hashed { of, hash: hash.clone() });
+            let hash = hash(build_document(kinds, &version).to_string().as_bytes());
+            cache.insert(path.clone(), Hashed { of, hash: hash.clone() });
             (path, hash)
         };
         all.into_iter().map(hashed).collect()

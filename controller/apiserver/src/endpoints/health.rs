@@ -1,6 +1,6 @@
-//! `/livez`, `/readyz`, `/healthz`: is this server alive, and can it do its work?
+//! The health endpoints `/livez`, `/readyz` and `/healthz`.
 
-use super::{Asked, not_found_page};
+use super::{PathRequest, not_found_page};
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
@@ -39,12 +39,12 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
             "the caches of roles, pods, webhooks and CRDs are not loaded yet",
         ),
         "poststarthook/rbac/bootstrap-roles" => {
-            unless(state.ready.load(Ordering::Acquire), "the default roles are not there yet")
+            unless(state.ready.load(Ordering::Acquire), "the default roles are not created yet")
         }
         "shutdown" => unless(!*store.stopped().borrow(), "the server is shutting down"),
         "store" => unless(store.leadership().borrow().leader.is_some(), "the store has no leader"),
-        "store-space" => store.lack_of_space().map_or(Ok(()), |why| Err(why.to_owned())),
-        _ => Err("there is no such check".into()),
+        "store-space" => store.out_of_space_reason().map_or(Ok(()), |why| Err(why.to_owned())),
+        _ => Err("unknown check".into()),
     }
 }
 
@@ -71,10 +71,10 @@ pub fn metrics(state: &State) -> String {
     metrics::family("kubernetes_healthcheck", "Whether a health check passes.", series)
 }
 
-pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Response {
+pub fn handle(state: &State, request: &PathRequest<'_>, root: &str, below: &str) -> Response {
     let text = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
     let all = checks(root);
-    // A live server answers; only readiness looks at the store.
+    // Only readiness depends on the store's leader.
     let relevant: &[&str] = if below.is_empty() { all } else { &[below] };
     if !below.is_empty() && !all.contains(&below) {
         return not_found_page();
@@ -82,7 +82,7 @@ pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Resp
     let mut report = String::new();
     let mut failed = Vec::new();
     for check in relevant {
-        if asked.query.all("exclude").any(|e| e == *check) {
+        if request.query.all("exclude").any(|e| e == *check) {
             let _ = writeln!(report, "[+]{check} excluded: ok");
             continue;
         }
@@ -100,7 +100,7 @@ pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Resp
         let _ = writeln!(report, "{root} check failed");
         return text(500, report);
     }
-    if below.is_empty() && asked.query.has("verbose") {
+    if below.is_empty() && request.query.has("verbose") {
         let _ = writeln!(report, "{root} check passed");
         return text(200, report);
     }

@@ -1,4 +1,4 @@
-//! Paths that are not resources: discovery, OpenAPI, health, version, metrics, token keys.
+//! Non-resource endpoints: discovery, OpenAPI, health, version, metrics and token keys.
 
 mod discovery;
 mod hashes;
@@ -9,14 +9,14 @@ mod openapi_v2;
 mod paths;
 mod request;
 
-pub use hashes::{Hashes, hash};
+pub use hashes::{OpenApiHashes, hash};
 
 use crate::aggregate;
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
 use request::advertised;
-pub use request::{Asked, not_found_page, version};
+pub use request::{PathRequest, not_found_page, version};
 use serde_json::json;
 use skiff_api::aggregation::ApiService;
 use skiff_api::kinds::Registry;
@@ -26,35 +26,34 @@ use std::sync::Arc;
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status> {
-    let parts: Vec<&str> = asked.path.split('/').filter(|p| !p.is_empty()).collect();
+pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response, Status> {
+    let parts: Vec<&str> = request.path.split('/').filter(|p| !p.is_empty()).collect();
     match parts.as_slice() {
-        [] => asked.json(&json!({"paths": paths(&state.kinds(), &state.aggregator.services.elsewhere())})),
-        ["healthz" | "livez" | "readyz", ..] => Ok(health::answer(state, asked, parts[0], &parts[1..].join("/"))),
-        ["version"] => asked.json(&version()),
+        [] => request.json(&json!({"paths": paths(&state.kinds(), &state.aggregator.services.aggregated())})),
+        ["healthz" | "livez" | "readyz", ..] => Ok(health::handle(state, request, parts[0], &parts[1..].join("/"))),
+        ["version"] => request.json(&version()),
         ["metrics"] => {
-            let further = state.config.further_metrics.as_ref().map(|write| write.0()).unwrap_or_default();
+            let extra = state.config.extra_metrics.as_ref().map(|write| write.0()).unwrap_or_default();
             let audit = state.audit.as_ref().map(|audit| audit.metrics()).unwrap_or_default();
-            let parts =
-                [state.metrics.render(), state.fairness.metrics(), audit, state.store.store().metrics(), further];
+            let parts = [state.metrics.render(), state.fairness.metrics(), audit, state.store.store().metrics(), extra];
             Ok(respond::response(200, PROMETHEUS_TEXT, parts.concat()))
         }
         ["metrics", "slis"] => Ok(respond::response(200, PROMETHEUS_TEXT, health::metrics(state))),
         ["api"] | ["apis"] | ["api", _] | ["apis", _] | ["apis", _, _] => {
-            discovery::answer(state, asked, &parts, &aggregate::elsewhere(&state.aggregator).await)
+            discovery::handle(state, request, &parts, &aggregate::aggregated_groups(&state.aggregator).await)
         }
-        ["openapi", "v2"] => openapi::v2(state, asked, &aggregate::elsewhere(&state.aggregator).await),
-        ["openapi", "v3"] => openapi::v3(state, asked, "", &aggregate::elsewhere(&state.aggregator).await),
-        ["openapi", "v3", rest @ ..] => openapi::v3(state, asked, &rest.join("/"), &[]),
-        [".well-known", "openid-configuration"] => asked.json(&json!({
+        ["openapi", "v2"] => openapi::v2(state, request, &aggregate::aggregated_groups(&state.aggregator).await),
+        ["openapi", "v3"] => openapi::v3(state, request, "", &aggregate::aggregated_groups(&state.aggregator).await),
+        ["openapi", "v3", rest @ ..] => openapi::v3(state, request, &rest.join("/"), &[]),
+        [".well-known", "openid-configuration"] => request.json(&json!({
             "issuer": state.config.tokens.issuer(),
-            "jwks_uri": format!("https://{}/openid/v1/jwks", advertised(state, asked)),
+            "jwks_uri": format!("https://{}/openid/v1/jwks", advertised(state, request)),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["ES256"],
         })),
         ["openid", "v1", "jwks"] => {
-            let accept = asked.accept();
+            let accept = request.accept();
             let fits = accept.is_empty() || accept.contains("*/*") || accept.contains("application/jwk-set+json");
             if !fits {
                 let text = "406: Not Acceptable\n\nAvailable representations: application/jwk-set+json";
@@ -62,16 +61,16 @@ pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status
             }
             Ok(respond::response(200, "application/jwk-set+json", state.config.tokens.key_set().to_string()))
         }
-        ["skiff", ..] => match &state.config.own_paths {
-            Some(own) => asked.json(&(own.0)(asked.method.to_owned(), asked.path.to_owned()).await?),
+        ["skiff", ..] => match &state.config.skiff_paths {
+            Some(own) => request.json(&(own.0)(request.method.to_owned(), request.path.to_owned()).await?),
             None => Ok(not_found_page()),
         },
         _ => Ok(not_found_page()),
     }
 }
 
-/// Every path there is.
-fn paths(kinds: &Registry, elsewhere: &[Arc<ApiService>]) -> Vec<String> {
+/// All served non-resource paths.
+fn paths(kinds: &Registry, aggregated: &[Arc<ApiService>]) -> Vec<String> {
     let mut all: BTreeSet<String> = [
         ".well-known/openid-configuration",
         "api",
@@ -96,7 +95,7 @@ fn paths(kinds: &Registry, elsewhere: &[Arc<ApiService>]) -> Vec<String> {
             all.insert(format!("/apis/{}/{}", kind.group, kind.version));
         }
     }
-    for service in elsewhere {
+    for service in aggregated {
         all.insert(format!("/apis/{}", service.group));
         all.insert(service.path());
     }

@@ -1,12 +1,11 @@
-//! OpenAPI: version 3, one document a group and version, each under its hash; version 2 for clients from before it.
+//! The OpenAPI endpoints: v3, with one hash-addressed document per group version, and v2 for older clients.
 //!
-//! Documents are large and seldom asked for, so none is kept: each is made from the schema when a client wants it. Only
-//! the hashes stay.
+//! The documents are large and rarely requested, so they are built on demand. Only their hashes are cached.
 
-use super::Asked;
-use super::hashes::{documents, hash, make};
+use super::PathRequest;
+use super::hashes::{build_document, documents, hash};
 use super::{openapi_proto, openapi_v2};
-use crate::aggregate::Elsewhere;
+use crate::aggregate::AggregatedGroup;
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
@@ -14,21 +13,26 @@ use http::header::{CACHE_CONTROL, ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, 
 use serde_json::{Map, json};
 use skiff_api::status::Status;
 
-/// `elsewhere`: what other servers answer, for the list of all documents. They are asked for theirs.
-pub fn v3(state: &State, asked: &Asked<'_>, path: &str, elsewhere: &[Elsewhere]) -> Result<Response, Status> {
+/// `aggregated` groups appear in the index; requests for their documents are proxied.
+pub fn v3(
+    state: &State,
+    request: &PathRequest<'_>,
+    path: &str,
+    aggregated: &[AggregatedGroup],
+) -> Result<Response, Status> {
     let kinds = state.kinds();
     if path.is_empty() {
         let mut paths = Map::new();
         for (path, hash) in &state.openapi.of(&kinds, None) {
             paths.insert(path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")}));
         }
-        for other in elsewhere {
+        for other in aggregated {
             if let Some(place) = other.document.as_ref().and_then(|document| document.openapi.as_ref()) {
                 let path = other.service.path().trim_start_matches('/').to_owned();
                 paths.insert(path, json!({"serverRelativeURL": place}));
             }
         }
-        return asked.json(&json!({"paths": paths}));
+        return request.json(&json!({"paths": paths}));
     }
     let Some((version, _)) = documents(&kinds).remove(path) else {
         let mut empty = Response::default();
@@ -37,48 +41,50 @@ pub fn v3(state: &State, asked: &Asked<'_>, path: &str, elsewhere: &[Elsewhere])
     };
     let hashes = state.openapi.of(&kinds, Some(path));
     let current = hashes.get(path).map(String::as_str).unwrap_or_default();
-    let given = asked.query.text("hash");
+    let given = request.query.text("hash");
     if !given.is_empty() && given != current {
         let mut response = respond::response(301, "application/json", Vec::new());
         set(&mut response, LOCATION, &format!("/openapi/v3/{path}?hash={current}"));
         return Ok(response);
     }
-    let mut response = tagged(asked, current, || ("application/json", make(&kinds, &version).to_string().into_bytes()));
+    let mut response =
+        tagged(request, current, || ("application/json", build_document(&kinds, &version).to_string().into_bytes()));
     if !given.is_empty() {
-        // Whoever asks by the hash may keep the answer for good.
+        // A response that is addressed by its hash can be cached forever.
         set(&mut response, CACHE_CONTROL, "public, immutable");
     }
     Ok(response)
 }
 
-/// Version 2, as JSON or in protobuf, whichever the client names first. `elsewhere`: what other servers answer, whose parts join ours.
-pub fn v2(state: &State, asked: &Asked<'_>, elsewhere: &[Elsewhere]) -> Result<Response, Status> {
+/// Serves v2 as JSON or protobuf, whichever the client lists first, merged with the `aggregated` groups' documents.
+pub fn v2(state: &State, request: &PathRequest<'_>, aggregated: &[AggregatedGroup]) -> Result<Response, Status> {
     let kinds = state.kinds();
-    let named = |media: &str| openapi_proto::ASKED.contains(&media);
-    let first = asked
+    let named = |media: &str| openapi_proto::MEDIA_TYPES.contains(&media);
+    let first = request
         .accept()
         .split(',')
         .map(crate::http::media::essence)
         .find(|media| named(media) || matches!(*media, "application/json" | "application/*" | "*/*"));
     let proto = match first {
         Some(media) => named(media),
-        None if asked.accept().is_empty() => false,
+        None if request.accept().is_empty() => false,
         None => {
-            let mut refusal = respond::response(406, "application/json", Vec::new());
-            set(&mut refusal, VARY, "Accept");
-            return Ok(refusal);
+            let mut not_acceptable = respond::response(406, "application/json", Vec::new());
+            set(&mut not_acceptable, VARY, "Accept");
+            return Ok(not_acceptable);
         }
     };
-    // The hash of all documents stands for the document that is made of them.
+    // The ETag is derived from the hashes of the source documents.
     let all: String = state.openapi.of(&kinds, None).values().map(String::as_str).collect();
-    let others = || elsewhere.iter().filter_map(|other| other.document.as_ref());
+    let others = || aggregated.iter().filter_map(|other| other.document.as_ref());
     let theirs: String = others().map(|document| document.tag.as_str()).collect();
     let tag = hash(format!("{proto}{all}{theirs}").as_bytes());
-    let mut response = tagged(asked, &tag, || {
-        let mut document = openapi_v2::from_v3(documents(&kinds).values().map(|(version, _)| make(&kinds, version)));
+    let mut response = tagged(request, &tag, || {
+        let mut document =
+            openapi_v2::from_v3(documents(&kinds).values().map(|(version, _)| build_document(&kinds, version)));
         openapi_v2::join(&mut document, others().map(|other| &other.openapi_v2));
         match proto {
-            true => (openapi_proto::ASKED[1], openapi_proto::encode(&document)),
+            true => (openapi_proto::MEDIA_TYPES[1], openapi_proto::encode(&document)),
             false => ("application/json", document.to_string().into_bytes()),
         }
     });
@@ -86,10 +92,10 @@ pub fn v2(state: &State, asked: &Asked<'_>, elsewhere: &[Elsewhere]) -> Result<R
     Ok(response)
 }
 
-/// What `make` makes, under a tag by which clients ask whether it is still the same.
-fn tagged(asked: &Asked<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
+/// Responds with the result of `make` and an ETag, or with 304 if the client's ETag matches.
+fn tagged(request: &PathRequest<'_>, tag: &str, make: impl FnOnce() -> (&'static str, Vec<u8>)) -> Response {
     let tag = format!("\"{tag}\"");
-    let known = asked.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
+    let known = request.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
     let mut response = match known {
         true => {
             let mut unchanged = Response::default();

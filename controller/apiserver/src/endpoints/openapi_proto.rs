@@ -1,13 +1,13 @@
-//! OpenAPI version 2 in protobuf, the form in which Go clients ask for it.
+//! Protobuf encoding of OpenAPI v2, which Go clients request.
 //!
-//! The messages are those of the public `openapi.v2` protocol (OpenAPIv2.proto of the gnostic project): only the fields
-//! that our documents have. Values without a schema of their own (defaults, `x-` members) travel as YAML text, of which
-//! JSON is a part.
+//! The messages come from the public `openapi.v2` protocol (OpenAPIv2.proto of the gnostic project), limited to the
+//! fields that Skiff's documents use. Untyped values (defaults, `x-` members) are sent as JSON text, which is valid
+//! YAML.
 
 use serde_json::{Map, Value};
 
-/// The media type that clients ask for; the second is how servers and later clients write it.
-pub const ASKED: [&str; 2] = [
+/// The media types that clients request. Responses and newer clients use the second.
+pub const MEDIA_TYPES: [&str; 2] = [
     "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
     "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
 ];
@@ -46,7 +46,7 @@ impl Message {
         self.0.extend_from_slice(bytes);
     }
 
-    /// A text; nothing when there is none.
+    /// Writes a string field, unless it is empty.
     fn text(&mut self, field: u64, value: &Value) {
         if let Some(text) = value.as_str().filter(|t| !t.is_empty()) {
             self.bytes(field, text.as_bytes());

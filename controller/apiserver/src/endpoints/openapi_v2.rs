@@ -1,11 +1,11 @@
-//! OpenAPI version 2, made from the version 3 documents: what kubectl before 1.28 reads to apply and to explain.
+//! Converts the OpenAPI v3 documents to v2, which kubectl before 1.28 uses for apply and explain.
 //!
-//! Version 2 has one document for everything. References and bodies stand elsewhere than in version 3, a schema knows no
-//! alternatives, and parameters carry their type themselves.
+//! v2 is a single document. It places references and request bodies differently, has no schema alternatives, and puts
+//! the type directly on each parameter.
 
 use serde_json::{Map, Value, json};
 
-/// One document from many: all schemas and all paths.
+/// Merges all schemas and paths into one document.
 pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
     let (mut definitions, mut paths) = (Map::new(), Map::new());
     for mut document in documents {
@@ -29,7 +29,7 @@ pub fn from_v3(documents: impl Iterator<Item = Value>) -> Value {
     })
 }
 
-/// Adds what other servers have; where both know a path or a type by one name, ours stays.
+/// Adds the documents of aggregated servers. On a name conflict, the local definition wins.
 pub fn join<'o>(document: &mut Value, others: impl Iterator<Item = &'o Value>) {
     for other in others {
         for part in ["paths", "definitions"] {
@@ -43,12 +43,13 @@ pub fn join<'o>(document: &mut Value, others: impl Iterator<Item = &'o Value>) {
     }
 }
 
-/// A schema and those inside of it. What version 2 has no word for is left out: it then says less, and nothing wrong.
+/// Converts a schema recursively. Constraints that v2 cannot express are dropped, which only makes the schema more
+/// permissive.
 ///
-/// Source: OpenAPI 2.0 "Schema Object"; what upstream leaves out of custom kinds for kubectl's sake.
+/// Source: OpenAPI 2.0 "Schema Object", and what upstream omits from custom resources for kubectl.
 fn to_v2(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else { return };
-    // Version 3 wraps a reference in allOf where it stands beside a default, which version 2 cannot tell.
+    // v3 wraps a reference in allOf to give it a default, which v2 cannot express.
     if let Some([only]) = map.get("allOf").and_then(Value::as_array).map(Vec::as_slice)
         && let Some(target) = only.get("$ref").cloned()
     {
@@ -58,7 +59,7 @@ fn to_v2(schema: &mut Value) {
     if let Some(Value::String(target)) = map.get_mut("$ref") {
         *target = target.replace("#/components/schemas/", "#/definitions/");
     }
-    // An amount, or a number that may be a name: text is what both can be written as.
+    // Quantities and int-or-string values can both be written as strings.
     if !map.contains_key("type") && map.get("oneOf").is_some_and(is_choice_of_types) {
         map.insert("type".into(), "string".into());
     }
@@ -85,10 +86,10 @@ fn to_v2(schema: &mut Value) {
     properties.into_iter().flat_map(|all| all.values_mut()).for_each(to_v2);
 }
 
-/// Whether the alternatives say nothing but types.
+/// Whether each alternative specifies only a type.
 fn is_choice_of_types(alternatives: &Value) -> bool {
-    let says_type = |one: &Value| one.as_object().is_some_and(|one| one.len() == 1 && one.contains_key("type"));
-    alternatives.as_array().is_some_and(|all| all.iter().all(says_type))
+    let is_type_only = |one: &Value| one.as_object().is_some_and(|one| one.len() == 1 && one.contains_key("type"));
+    alternatives.as_array().is_some_and(|all| all.iter().all(is_type_only))
 }
 
 fn path_item(mut item: Value) -> Value {
@@ -128,7 +129,7 @@ fn operation(operation: &mut Value) {
     }
 }
 
-/// The type of a parameter stands beside its name.
+/// Moves each parameter's type out of its schema.
 fn parameters(list: &mut Value) {
     for parameter in list.as_array_mut().into_iter().flatten() {
         let Some(map) = parameter.as_object_mut() else { continue };
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_between_versions() {
+    fn converts_v3_document_to_v2() {
         let v3 = json!({
             "paths": {"/x": {
                 "parameters": [{"name": "name", "in": "path", "schema": {"type": "string"}}],
@@ -169,17 +170,17 @@ mod tests {
     }
 
     #[test]
-    fn what_version_2_cannot_say_is_left_out() {
+    fn drops_constraints_unsupported_in_v2() {
         let check = |mut schema: Value, expect: Value| {
             to_v2(&mut schema);
             assert_eq!(schema, expect);
         };
-        // Objects stay objects, whatever else is demanded of them.
+        // Objects keep their type, regardless of other constraints.
         check(
             json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}], "properties": {"a": {"type": "string", "not": {"enum": ["x"]}}, "b": {}}}),
             json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {}}}),
         );
-        // A field may be called as a word of schemas.
+        // A property may have the name of a schema keyword.
         check(
             json!({"type": "object", "properties": {"oneOf": {"type": "array", "items": {"anyOf": []}}, "allOf": {"type": "array"}, "nullable": {"type": "boolean"}}}),
             json!({"type": "object", "properties": {"oneOf": {"type": "array", "items": {}}, "allOf": {"type": "array"}, "nullable": {"type": "boolean"}}}),

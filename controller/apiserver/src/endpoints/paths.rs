@@ -1,5 +1,5 @@
-//! The `paths` of an OpenAPI document, from the table of kinds: enough for clients that look up which kind a path speaks and
-//! which parameters a verb takes (kubectl does both before it applies), and for generators of clients, which call their classes and methods by tags and ids.
+//! Generates the `paths` of an OpenAPI document from the kind registry. kubectl uses them to look up a path's kind and
+//! parameters before it applies. Client generators derive class and method names from the tags and operation IDs.
 
 use serde_json::{Map, Value, json};
 use skiff_api::Kind;
@@ -27,23 +27,23 @@ pub fn of(kinds: &Registry, version: &str) -> Value {
         for sub in &kind.subresources {
             let group = if sub.group.is_empty() { kind.group.clone() } else { sub.group.clone() };
             let version = if sub.version.is_empty() { kind.version.clone() } else { sub.version.clone() };
-            let is_published = kinds.spoken(&group, &version, &sub.kind).is_some();
-            let spoken = Spoken { group, version, kind: sub.kind.clone(), verbs: sub.verbs.clone(), is_published };
+            let is_published = kinds.for_subresource(&group, &version, &sub.kind).is_some();
+            let path_kind = PathKind { group, version, kind: sub.kind.clone(), verbs: sub.verbs.clone(), is_published };
             let path = format!("{item}/{}", sub.name);
             if sub.name == "proxy" {
-                add(&mut paths, &path, kind, PASSED_ON, &spoken, kind.namespaced);
-                add(&mut paths, &format!("{path}/{{path}}"), kind, PASSED_ON, &spoken, kind.namespaced);
+                add(&mut paths, &path, kind, PROXY_METHODS, &path_kind, kind.namespaced);
+                add(&mut paths, &format!("{path}/{{path}}"), kind, PROXY_METHODS, &path_kind, kind.namespaced);
                 continue;
             }
             let verbs = [("get", "get"), ("put", "update"), ("patch", "patch"), ("post", "create")];
-            add(&mut paths, &path, kind, &verbs, &spoken, kind.namespaced);
+            add(&mut paths, &path, kind, &verbs, &path_kind, kind.namespaced);
         }
     }
     Value::Object(paths)
 }
 
-/// Methods that a proxy passes on, with the verbs by which they are allowed.
-const PASSED_ON: &[(&str, &str)] = &[
+/// The methods that a proxy forwards, with the verbs that authorize them.
+const PROXY_METHODS: &[(&str, &str)] = &[
     ("get", "get"),
     ("put", "update"),
     ("post", "create"),
@@ -53,18 +53,18 @@ const PASSED_ON: &[(&str, &str)] = &[
     ("patch", "patch"),
 ];
 
-/// What a path speaks.
-struct Spoken {
+/// The kind and verbs of a path.
+struct PathKind {
     group: String,
     version: String,
     kind: String,
     verbs: Vec<String>,
-    /// Its type is in the document; what exec, proxy and the like speak is not.
+    /// Whether its schema is in the document. Those of exec, proxy and similar paths are not.
     is_published: bool,
 }
 
-fn own(kind: &Kind) -> Spoken {
-    Spoken {
+fn own(kind: &Kind) -> PathKind {
+    PathKind {
         group: kind.group.clone(),
         version: kind.version.clone(),
         kind: kind.kind.clone(),
@@ -78,13 +78,14 @@ fn add(
     path: &str,
     kind: &Kind,
     verbs: &[(&str, &str)],
-    spoken: &Spoken,
+    path_kind: &PathKind,
     namespaced: bool,
 ) {
     let mut operations = Map::new();
-    for (method, verb) in verbs.iter().filter(|(_, verb)| spoken.verbs.iter().any(|v| v == verb)) {
-        let mut operation = operation(path, kind, method, verb, spoken);
-        // Go clients drop an empty list when they write a document again, and upstream's round-trip test compares the two.
+    for (method, verb) in verbs.iter().filter(|(_, verb)| path_kind.verbs.iter().any(|v| v == verb)) {
+        let mut operation = operation(path, kind, method, verb, path_kind);
+        // Go clients drop an empty list when they write a document again, and upstream's round-trip test compares the
+        // two.
         if let Some(members) = operation.as_object_mut() {
             members.retain(|_, member| *member != json!([]));
         }
@@ -98,10 +99,10 @@ fn add(
         parameters.push(path_parameter("name", &format!("name of the {}", kind.kind)));
     }
     if path.contains("{path}") {
-        parameters.push(path_parameter("path", "the path that is asked of what is behind the proxy"));
+        parameters.push(path_parameter("path", "path to the proxied resource"));
     }
     if namespaced {
-        parameters.push(path_parameter("namespace", "the namespace that is meant"));
+        parameters.push(path_parameter("namespace", "namespace of the object"));
     }
     if !parameters.is_empty() {
         operations.insert("parameters".into(), json!(parameters));
@@ -126,8 +127,8 @@ fn query_parameter(name: &str) -> Value {
     json!({"name": name, "in": "query", "schema": schema})
 }
 
-/// A stream or a proxy: the connection itself is what is asked for.
-fn connect(path: &str, kind: &Kind, method: &str, spoken: &Spoken) -> Value {
+/// The operation of a stream or proxy path.
+fn connect(path: &str, kind: &Kind, method: &str, path_kind: &PathKind) -> Value {
     let parameters: &[&str] = match path.rsplit('/').next() {
         Some("log") => &["container", "follow", "limitBytes", "previous", "sinceSeconds", "tailLines", "timestamps"],
         Some("exec") => &["command", "container", "stderr", "stdin", "stdout", "tty"],
@@ -143,7 +144,7 @@ fn connect(path: &str, kind: &Kind, method: &str, spoken: &Spoken) -> Value {
         "tags": [tag(kind)],
         "responses": {"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}},
         "x-kubernetes-action": action,
-        "x-kubernetes-group-version-kind": {"group": spoken.group, "version": spoken.version, "kind": spoken.kind},
+        "x-kubernetes-group-version-kind": {"group": path_kind.group, "version": path_kind.version, "kind": path_kind.kind},
     })
 }
 
@@ -154,31 +155,31 @@ fn tag(kind: &Kind) -> String {
     format!("{}{}_{}", words.next().unwrap_or_default(), words.map(capital).collect::<String>(), kind.version)
 }
 
-/// `deleteCoreV1CollectionNamespacedPod`, of the words before and behind the group.
-fn id((before, behind): (&str, &str), path: &str, kind: &Kind) -> String {
+/// An operation ID such as `deleteCoreV1CollectionNamespacedPod`, from the words before and after the group.
+fn id((before, after): (&str, &str), path: &str, kind: &Kind) -> String {
     let group: String = tag(kind).split('_').map(capital).collect();
     let (scope, end) = match path.contains("{namespace}") {
         true => ("Namespaced", ""),
         false => ("", if kind.namespaced { "ForAllNamespaces" } else { "" }),
     };
     let sub = capital(&path.split_once("{name}/").unwrap_or_default().1.replace("{path}", "WithPath"));
-    format!("{before}{group}{}{scope}{}{sub}{end}", capital(behind), kind.kind)
+    format!("{before}{group}{}{scope}{}{sub}{end}", capital(after), kind.kind)
 }
 
-/// A generated client reads only the answers whose codes stand here.
+/// A generated client only decodes responses whose codes are listed here.
 fn responses(verb: &str, object: &Value) -> Value {
     let with = |words: &str, schema: &Value| json!({"description": words, "content": {"application/json": {"schema": schema}}});
     match verb {
         "create" | "update" | "patch" => json!({"200": with("OK", object), "201": with("Created", object)}),
-        // A Status, or what is being deleted.
+        // A Status, or the object being deleted.
         "delete" | "deletecollection" => json!({"200": with("OK", &json!({"type": "object"}))}),
         _ => json!({"200": with("OK", object)}),
     }
 }
 
-fn operation(path: &str, kind: &Kind, method: &str, verb: &str, spoken: &Spoken) -> Value {
-    if !spoken.is_published || path.ends_with("{name}/log") {
-        return connect(path, kind, method, spoken);
+fn operation(path: &str, kind: &Kind, method: &str, verb: &str, path_kind: &PathKind) -> Value {
+    if !path_kind.is_published || path.ends_with("{name}/log") {
+        return connect(path, kind, method, path_kind);
     }
     let list = [
         "allowWatchBookmarks",
@@ -200,8 +201,8 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, spoken: &Spoken)
         "deletecollection" => &["dryRun", "fieldSelector", "gracePeriodSeconds", "labelSelector", "propagationPolicy"],
         _ => &[],
     };
-    let name = if verb == "list" { format!("{}List", spoken.kind) } else { spoken.kind.clone() };
-    let schema = openapi_name(&spoken.group, &spoken.version, &name);
+    let name = if verb == "list" { format!("{}List", path_kind.kind) } else { path_kind.kind.clone() };
+    let schema = openapi_name(&path_kind.group, &path_kind.version, &name);
     let reference = json!({"$ref": format!("#/components/schemas/{schema}")});
     let words = match verb {
         "get" => ("read", ""),
@@ -215,11 +216,11 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, spoken: &Spoken)
         "parameters": parameters.iter().map(|p| query_parameter(p)).collect::<Vec<_>>(),
         "responses": responses(verb, &reference),
         "x-kubernetes-action": action(method, verb),
-        "x-kubernetes-group-version-kind": {"group": spoken.group, "version": spoken.version, "kind": spoken.kind},
+        "x-kubernetes-group-version-kind": {"group": path_kind.group, "version": path_kind.version, "kind": path_kind.kind},
     });
     let media: &[&str] = match verb {
-        // Clients choose by this how they apply.
-        "patch" if !kind.is_of_kubernetes() => {
+        // Clients choose their patch type from this list.
+        "patch" if !kind.is_builtin() => {
             &["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"]
         }
         "patch" => &[
@@ -259,7 +260,7 @@ mod tests {
     use skiff_api::kinds;
 
     #[test]
-    fn generated_clients_have_the_names_that_people_know() {
+    fn operation_ids_match_upstream() {
         let all = json!([of(kinds::builtin(), "v1"), of(kinds::builtin(), "rbac.authorization.k8s.io/v1")]).to_string();
         for name in [
             "listCoreV1PodForAllNamespaces",
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubectl_reads() {
+    fn has_parameters_that_kubectl_needs() {
         let paths = of(kinds::builtin(), "apps/v1");
         let path = &paths["/apis/apps/v1/namespaces/{namespace}/deployments"];
         assert_eq!(path["get"]["x-kubernetes-group-version-kind"]["kind"], "Deployment");

@@ -1,6 +1,6 @@
-//! A request to a non-resource endpoint, and the responses that several endpoints share.
+//! The request type of non-resource endpoints such as `/version`, and the responses that several of them share.
 
-use crate::http::media::{Offers, Shapes, Wanted};
+use crate::http::media::{Offers, ResponseFormat, Shapes};
 use crate::http::request::Query;
 use crate::http::{media, protobuf, respond};
 use crate::state::State;
@@ -10,10 +10,10 @@ use http::header::{ACCEPT, HOST};
 use serde_json::{Value, json};
 use skiff_api::status::Status;
 
-/// What is asked of a path.
-pub struct Asked<'a> {
+/// A request for a non-resource path.
+pub struct PathRequest<'a> {
     pub path: &'a str,
-    /// In small letters.
+    /// In lowercase.
     pub method: &'a str,
     pub query: &'a Query,
     pub headers: &'a HeaderMap,
@@ -21,32 +21,32 @@ pub struct Asked<'a> {
     pub address: &'a str,
 }
 
-impl Asked<'_> {
+impl PathRequest<'_> {
     pub(super) fn accept(&self) -> &str {
         self.headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
-    /// The form in which the client wants a document, or another shape of it.
-    pub(super) fn wanted(&self, shapes: Shapes, document: &Value) -> Result<Wanted, Status> {
+    /// Negotiates the response format of a document.
+    pub(super) fn format(&self, shapes: Shapes, document: &Value) -> Result<ResponseFormat, Status> {
         let offers = Offers { shapes, protobuf: protobuf::has_document(document) };
-        let mut wanted =
+        let mut format =
             media::negotiate(self.accept(), offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
-        wanted.pretty |= self.query.flag("pretty");
-        Ok(wanted)
+        format.pretty |= self.query.flag("pretty");
+        Ok(format)
     }
 
     pub(super) fn host(&self) -> &str {
         self.headers.get(HOST).and_then(|v| v.to_str().ok()).unwrap_or(self.address)
     }
 
-    /// A document in the format that the client wants.
+    /// Responds with a document in the negotiated format.
     pub(super) fn json(&self, value: &Value) -> Result<Response, Status> {
-        let wanted = self.wanted(Shapes::PlainOnly, value)?;
-        Ok(respond::document(200, value.to_string().into_bytes(), wanted))
+        let format = self.format(Shapes::PlainOnly, value)?;
+        Ok(respond::document(200, value.to_string().into_bytes(), format))
     }
 }
 
-/// What Skiff says of itself: compatible with the release whose API it serves.
+/// The `/version` document, which reports the Kubernetes release whose API Skiff serves.
 pub fn version() -> Value {
     json!({
         "major": "1",
@@ -73,12 +73,12 @@ pub(super) fn go_arch() -> &'static str {
     }
 }
 
-/// For what nobody serves: neither a kind nor a path.
+/// The response for an unknown path.
 pub fn not_found_page() -> Response {
     respond::response(404, "text/plain; charset=utf-8", "404 page not found\n")
 }
 
-/// `host:port` that clients are told to use.
-pub(super) fn advertised<'a>(state: &'a State, asked: &'a Asked<'_>) -> &'a str {
-    if state.config.advertise.is_empty() { asked.host() } else { &state.config.advertise }
+/// The `host:port` that is advertised to clients.
+pub(super) fn advertised<'a>(state: &'a State, request: &'a PathRequest<'_>) -> &'a str {
+    if state.config.advertise.is_empty() { request.host() } else { &state.config.advertise }
 }

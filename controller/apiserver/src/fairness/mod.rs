@@ -1,20 +1,22 @@
-//! Requests wait for their seats here: what [`skiff_api::fairness`] decides, done. Only those that come over the network: the control plane's own writes, and what nodes
-//! report over their streams, are never held up.
+//! API Priority and Fairness: queues requests until their priority level has free concurrency (a seat), as decided by
+//! [`skiff_api::fairness`]. Only HTTP requests are limited; in-process writes and node reports are never delayed.
 
-mod keep;
+mod reconcile;
 
-pub use keep::{ensure, keep};
+pub use reconcile::{ensure, run};
 
 use skiff_daemon::metrics::{self, labels};
 
 use crate::auth::user::UserInfo;
 use crate::http::request::RequestInfo;
-use crate::storage::follow::{Followed, Index};
 use crate::storage::keys;
-use crate::storage::objects::Objects;
+use crate::storage::objects::ObjectStore;
+use crate::storage::watch_cache::{Index, WatchCache};
 use http::HeaderValue;
 use serde_json::Value;
-use skiff_api::fairness::{Asked, Begun, FlowSchema, GROUP, Level, Order, Place, Seat, Seats};
+use skiff_api::fairness::{
+    Classifier, Dispatched, FlowRequest, FlowSchema, GROUP, PriorityLevel, QueuePosition, Seat, Seats,
+};
 use skiff_api::status::Status;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -22,162 +24,162 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How long a request waits before it is told to come again; upstream gives it a quarter of the minute that a request has.
+/// Maximum queueing time before a 429. Upstream uses a quarter of the one-minute request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const FULL: &str = "Too many requests, please try again later.";
 
-/// By what requests are classified, as the store has it.
+/// Cache of the FlowSchemas and priority levels.
 #[derive(Default)]
 struct Table {
     schemas: BTreeMap<String, FlowSchema>,
-    levels: BTreeMap<String, Level>,
-    order: Arc<Order>,
+    levels: BTreeMap<String, PriorityLevel>,
+    order: Arc<Classifier>,
 }
 
 impl Index for Table {
-    fn take(&mut self, key: &str, object: Option<&[u8]>) {
+    fn apply(&mut self, key: &str, object: Option<&[u8]>) {
         let Some((resource, name)) = key.split_once('/') else { return };
         let object: Option<Value> = object.and_then(|bytes| serde_json::from_slice(bytes).ok());
         match (resource, object) {
             ("flowschemas", Some(object)) => drop(self.schemas.insert(name.into(), FlowSchema::read(&object))),
             ("flowschemas", None) => drop(self.schemas.remove(name)),
             ("prioritylevelconfigurations", Some(object)) => {
-                drop(self.levels.insert(name.into(), Level::read(&object)))
+                drop(self.levels.insert(name.into(), PriorityLevel::read(&object)))
             }
             ("prioritylevelconfigurations", None) => drop(self.levels.remove(name)),
             _ => return,
         }
-        self.order = Arc::new(Order::new(&self.schemas, &self.levels));
+        self.order = Arc::new(Classifier::new(&self.schemas, &self.levels));
     }
 }
 
-/// Tells a request that waits that it has a seat.
+/// Delivers a seat to a queued request.
 type Waiter = oneshot::Sender<Seat>;
 
 /// The seats of this server.
 #[derive(Debug)]
-struct Hall {
-    seats: Mutex<Arranged>,
-    /// How many requests may be under way, in whole.
+struct SeatPool {
+    seats: Mutex<ConfiguredSeats>,
+    /// Maximum requests in flight.
     size: u32,
-    /// So that nobody can choose a name whose queues are those of somebody else.
+    /// Randomized, so that a client cannot choose a name that shares another flow's queues.
     hasher: RandomState,
 }
 
 #[derive(Debug, Default)]
-struct Arranged {
+struct ConfiguredSeats {
     seats: Seats<Waiter>,
-    /// What they are arranged by.
-    by: Arc<Order>,
+    /// The configuration that the seats currently reflect.
+    by: Arc<Classifier>,
 }
 
-impl Arranged {
-    fn tell(&mut self, begun: Begun<Waiter>) {
+impl ConfiguredSeats {
+    fn dispatch(&mut self, begun: Dispatched<Waiter>) {
         let mut begun = begun;
-        while let Some((who, seat)) = begun.pop() {
-            // Nobody is there any more: the next one.
-            if let Err(seat) = who.send(seat) {
-                begun.extend(self.seats.leave(seat, Duration::ZERO));
+        while let Some((waiter, seat)) = begun.pop() {
+            // The request was cancelled, so pass the seat on.
+            if let Err(seat) = waiter.send(seat) {
+                begun.extend(self.seats.release(seat, Duration::ZERO));
             }
         }
     }
 }
 
-impl Hall {
-    fn lock(&self) -> MutexGuard<'_, Arranged> {
+impl SeatPool {
+    fn lock(&self) -> MutexGuard<'_, ConfiguredSeats> {
         self.seats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The seats, arranged as the order has them.
-    fn arranged(&self, order: &Arc<Order>) -> MutexGuard<'_, Arranged> {
-        let mut arranged = self.lock();
-        if !Arc::ptr_eq(&arranged.by, order) {
-            let begun = arranged.seats.configure(order.limits(self.size));
-            arranged.tell(begun);
-            arranged.by = order.clone();
+    /// Locks the seats, reconfiguring them first if `order` changed.
+    fn configured(&self, order: &Arc<Classifier>) -> MutexGuard<'_, ConfiguredSeats> {
+        let mut configured = self.lock();
+        if !Arc::ptr_eq(&configured.by, order) {
+            let begun = configured.seats.configure(order.limits(self.size));
+            configured.dispatch(begun);
+            configured.by = order.clone();
         }
-        arranged
+        configured
     }
 
     fn leave(&self, seat: Seat, took: Duration) {
-        let mut arranged = self.lock();
-        let begun = arranged.seats.leave(seat, took);
-        arranged.tell(begun);
+        let mut configured = self.lock();
+        let begun = configured.seats.release(seat, took);
+        configured.dispatch(begun);
     }
 }
 
-/// A request's seat, given back when this is dropped.
+/// A request's seat, released on drop.
 #[derive(Debug)]
-pub struct Held {
-    hall: Arc<Hall>,
+pub struct SeatGuard {
+    pool: Arc<SeatPool>,
     seat: Option<Seat>,
     since: Instant,
 }
 
-impl Drop for Held {
+impl Drop for SeatGuard {
     fn drop(&mut self) {
         if let Some(seat) = self.seat.take() {
-            self.hall.leave(seat, self.since.elapsed());
+            self.pool.leave(seat, self.since.elapsed());
         }
     }
 }
 
-/// A request that waits. Whoever gives up, or whose client goes, leaves no trace.
-struct Waiting {
-    hall: Arc<Hall>,
-    place: Place,
-    told: oneshot::Receiver<Seat>,
+/// A queued request. Dropping it withdraws the request and releases any seat that it received.
+struct QueuedRequest {
+    pool: Arc<SeatPool>,
+    place: QueuePosition,
+    receiver: oneshot::Receiver<Seat>,
 }
 
-impl Waiting {
-    /// None where it takes too long.
-    async fn seat(mut self) -> Option<Held> {
-        let seat = tokio::time::timeout(WAIT_MAX, &mut self.told).await.ok()?.ok()?;
-        Some(Held { hall: self.hall.clone(), seat: Some(seat), since: Instant::now() })
+impl QueuedRequest {
+    /// Returns `None` on timeout.
+    async fn seat(mut self) -> Option<SeatGuard> {
+        let seat = tokio::time::timeout(WAIT_MAX, &mut self.receiver).await.ok()?.ok()?;
+        Some(SeatGuard { pool: self.pool.clone(), seat: Some(seat), since: Instant::now() })
     }
 }
 
-impl Drop for Waiting {
+impl Drop for QueuedRequest {
     fn drop(&mut self) {
-        let mut arranged = self.hall.lock();
-        if !arranged.seats.withdraw(self.place)
-            && let Ok(seat) = self.told.try_recv()
+        let mut configured = self.pool.lock();
+        if !configured.seats.withdraw(self.place)
+            && let Ok(seat) = self.receiver.try_recv()
         {
-            let begun = arranged.seats.leave(seat, Duration::ZERO);
-            arranged.tell(begun);
+            let begun = configured.seats.release(seat, Duration::ZERO);
+            configured.dispatch(begun);
         }
     }
 }
 
-/// By what a request was let in, or refused: the uids of its FlowSchema and its priority level, as the answer tells them.
+/// The UIDs of a request's FlowSchema and priority level, for the response headers.
 #[derive(Clone, Debug)]
-pub struct Class {
+pub struct FlowClass {
     pub schema: HeaderValue,
     pub level: HeaderValue,
 }
 
-/// What becomes of a request.
-enum Way {
-    Free,
-    Seated(Held),
-    Waits(Waiting),
-    Refused,
+/// The admission decision for a request.
+enum Admission {
+    Exempt,
+    Seated(SeatGuard),
+    Queued(QueuedRequest),
+    Rejected,
 }
 
-/// Who is answered when; clones are the same one.
+/// The Priority and Fairness limiter. Clones share the same state.
 #[derive(Clone)]
 pub struct Fairness {
-    table: Followed<Table>,
-    hall: Arc<Hall>,
+    table: WatchCache<Table>,
+    pool: Arc<SeatPool>,
 }
 
-/// Streams and proxies last as long as their clients like; upstream does not count them either.
-fn is_long(info: &RequestInfo) -> bool {
+/// Streams and proxies are long-running and exempt, as upstream.
+fn is_long_running(info: &RequestInfo) -> bool {
     matches!(info.subresource.as_str(), "attach" | "exec" | "log" | "portforward" | "proxy")
 }
 
-fn asked<'a>(user: &'a UserInfo, info: &'a RequestInfo) -> Asked<'a> {
-    Asked {
+fn flow_attributes<'a>(user: &'a UserInfo, info: &'a RequestInfo) -> FlowRequest<'a> {
+    FlowRequest {
         user: &user.name,
         groups: &user.groups,
         verb: &info.verb,
@@ -190,72 +192,76 @@ fn asked<'a>(user: &'a UserInfo, info: &'a RequestInfo) -> Asked<'a> {
 }
 
 impl Fairness {
-    /// `seats`: how many requests may be under way at the same time.
+    /// `seats` is the maximum number of requests in flight.
     pub fn new(seats: u32) -> Fairness {
-        let hall = Hall { seats: Mutex::default(), size: seats, hasher: RandomState::new() };
-        Fairness { table: Followed::default(), hall: Arc::new(hall) }
+        let pool = SeatPool { seats: Mutex::default(), size: seats, hasher: RandomState::new() };
+        Fairness { table: WatchCache::default(), pool: Arc::new(pool) }
     }
 
-    /// Follows the store until it stops.
-    pub async fn follow(self, store: Objects) {
+    /// Watches the store until it stops.
+    pub async fn follow(self, store: ObjectStore) {
         let mut reached = self.table.reached();
-        let arranging = async {
-            // Who waits hears at once of what was configured, though nobody else comes.
+        let reconfiguring = async {
+            // Apply configuration changes to queued requests immediately, without waiting for a new request.
             while reached.changed().await.is_ok() {
-                self.table.with(|table| drop(self.hall.arranged(&table.order)));
+                self.table.with(|table| drop(self.pool.configured(&table.order)));
             }
         };
-        tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), arranging);
+        tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), reconfiguring);
     }
 
     /// The seats of each limited priority level, in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        let levels = self.table.with(|table| table.order.limits(self.hall.size));
+        let levels = self.table.with(|table| table.order.limits(self.pool.size));
         let series = levels.iter().map(|(level, limits)| (labels(&[("priority_level", level)]), limits.nominal as f64));
         metrics::family("apiserver_flowcontrol_nominal_limit_seats", "Concurrency limit of a priority level.", series)
     }
 
-    /// By what the request is let in, or is not; None for one that takes no seat, and where nothing is known yet.
-    pub fn classify(&self, user: &UserInfo, info: &RequestInfo) -> Option<Class> {
-        if is_long(info) {
+    /// Classifies a request. Returns `None` for exempt long-running requests, and before the configuration is loaded.
+    pub fn classify(&self, user: &UserInfo, info: &RequestInfo) -> Option<FlowClass> {
+        if is_long_running(info) {
             return None;
         }
         self.table.with(|table| {
-            let class = table.order.classify(&asked(user, info))?;
+            let class = table.order.classify(&flow_attributes(user, info))?;
             let uid = |uid: &str| HeaderValue::from_str(uid).ok();
-            Some(Class { schema: uid(&class.schema.uid)?, level: uid(&class.level.uid)? })
+            Some(FlowClass { schema: uid(&class.schema.uid)?, level: uid(&class.level.uid)? })
         })
     }
 
-    /// Returns when the request may be answered; its seat is held as long as what is returned. Nobody holds one while a client or another server is waited for: some
-    /// clients never send what they announce, and would keep all others out.
-    pub async fn enter(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Held>, Status> {
-        if is_long(info) {
+    /// Waits for a seat, which is held until the returned guard is dropped. Callers must not hold it while waiting for
+    /// a client or another server, or stalled clients could take all seats.
+    pub async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<SeatGuard>, Status> {
+        if is_long_running(info) {
             return Ok(None);
         }
-        let seated = match self.way(user, info) {
-            Way::Free => return Ok(None),
-            Way::Seated(held) => Some(held),
-            Way::Waits(waiting) => waiting.seat().await,
-            Way::Refused => None,
+        let seated = match self.try_admit(user, info) {
+            Admission::Exempt => return Ok(None),
+            Admission::Seated(guard) => Some(guard),
+            Admission::Queued(waiting) => waiting.seat().await,
+            Admission::Rejected => None,
         };
         seated.map(Some).ok_or_else(|| Status::too_many_requests(FULL, 1))
     }
 
-    fn way(&self, user: &UserInfo, info: &RequestInfo) -> Way {
+    fn try_admit(&self, user: &UserInfo, info: &RequestInfo) -> Admission {
         self.table.with(|table| {
-            // A server that has just begun knows no classes yet.
-            let Some(class) = table.order.classify(&asked(user, info)) else { return Way::Free };
-            let Some(level) = class.limited else { return Way::Free };
-            let mut arranged = self.hall.arranged(&table.order);
-            if let Some(seat) = arranged.seats.take(level) {
-                return Way::Seated(Held { hall: self.hall.clone(), seat: Some(seat), since: Instant::now() });
+            // The configuration is not loaded yet after startup.
+            let Some(class) = table.order.classify(&flow_attributes(user, info)) else { return Admission::Exempt };
+            let Some(level) = class.limited else { return Admission::Exempt };
+            let mut configured = self.pool.configured(&table.order);
+            if let Some(seat) = configured.seats.take(level) {
+                return Admission::Seated(SeatGuard {
+                    pool: self.pool.clone(),
+                    seat: Some(seat),
+                    since: Instant::now(),
+                });
             }
-            let (sender, told) = oneshot::channel();
-            let flow = self.hall.hasher.hash_one((&class.schema.name, class.flow));
-            match arranged.seats.wait(level, flow, sender) {
-                Ok(place) => Way::Waits(Waiting { hall: self.hall.clone(), place, told }),
-                Err(_) => Way::Refused,
+            let (sender, receiver) = oneshot::channel();
+            let flow = self.pool.hasher.hash_one((&class.schema.name, class.flow));
+            match configured.seats.enqueue(level, flow, sender) {
+                Ok(place) => Admission::Queued(QueuedRequest { pool: self.pool.clone(), place, receiver }),
+                Err(_) => Admission::Rejected,
             }
         })
     }
@@ -265,39 +271,39 @@ impl Fairness {
 mod tests {
     use super::*;
 
-    /// A seat is never lost, whenever a request gives up.
+    /// A seat is never leaked, whenever a request is cancelled.
     #[tokio::test]
-    async fn who_gives_up_gives_back() {
+    async fn cancelled_request_releases_its_seat() {
         let fairness = Fairness::new(1);
         let level = skiff_api::fairness::levels().remove(7);
         let schema = skiff_api::fairness::schemas().remove(11);
         let mut table = Table::default();
-        table.take("prioritylevelconfigurations/global-default", Some(level.to_string().as_bytes()));
-        table.take("flowschemas/global-default", Some(schema.to_string().as_bytes()));
+        table.apply("prioritylevelconfigurations/global-default", Some(level.to_string().as_bytes()));
+        table.apply("flowschemas/global-default", Some(schema.to_string().as_bytes()));
         let order = table.order.clone();
         // One seat for each of the two levels, and none is lent.
         let level = order.limits(1).iter().position(|(name, _)| name == "global-default").unwrap();
         let wait = || {
-            let (sender, told) = oneshot::channel();
-            let place = fairness.hall.arranged(&order).seats.wait(level, 0, sender).unwrap();
-            Waiting { hall: fairness.hall.clone(), place, told }
+            let (sender, receiver) = oneshot::channel();
+            let place = fairness.pool.configured(&order).seats.enqueue(level, 0, sender).unwrap();
+            QueuedRequest { pool: fairness.pool.clone(), place, receiver }
         };
         let mut first = Vec::new();
-        while let Some(seat) = fairness.hall.arranged(&order).seats.take(level) {
-            first.push(Held { hall: fairness.hall.clone(), seat: Some(seat), since: Instant::now() });
+        while let Some(seat) = fairness.pool.configured(&order).seats.take(level) {
+            first.push(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat), since: Instant::now() });
         }
         let (gone, told_and_gone, last) = (wait(), wait(), wait());
         drop(gone);
         first.pop();
-        // It has the seat by now, and does not know it yet.
+        // It has been assigned a seat but has not received it yet.
         drop(told_and_gone);
         let seat = tokio::time::timeout(Duration::from_secs(5), last.seat()).await.unwrap();
         assert!(seat.is_some());
     }
 
-    /// What a request pays where nobody is busy: the search through all default schemas, a seat, and giving it back.
+    /// The cost of an uncontended request: classification against the default schemas, and taking and releasing a seat.
     #[test]
-    fn a_free_seat_costs_little() {
+    fn uncontended_seat_is_cheap() {
         let fairness = Fairness::new(600);
         let mut table = Table::default();
         let all = [
@@ -307,10 +313,10 @@ mod tests {
         for (place, object) in all.into_iter().flat_map(|(place, objects)| objects.into_iter().map(move |o| (place, o)))
         {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            table.take(&format!("{place}/{name}"), Some(object.to_string().as_bytes()));
+            table.apply(&format!("{place}/{name}"), Some(object.to_string().as_bytes()));
         }
         let groups = ["system:authenticated".to_owned()];
-        let asked = Asked {
+        let flow_attributes = FlowRequest {
             user: "ann",
             groups: &groups,
             verb: "create",
@@ -324,9 +330,9 @@ mod tests {
         for _ in 0..20 {
             let began = Instant::now();
             for _ in 0..100 {
-                let level = table.order.classify(&asked).and_then(|class| class.limited).unwrap();
-                let seat = fairness.hall.arranged(&table.order).seats.take(level);
-                drop(Held { hall: fairness.hall.clone(), seat: Some(seat.unwrap()), since: Instant::now() });
+                let level = table.order.classify(&flow_attributes).and_then(|class| class.limited).unwrap();
+                let seat = fairness.pool.configured(&table.order).seats.take(level);
+                drop(SeatGuard { pool: fairness.pool.clone(), seat: Some(seat.unwrap()), since: Instant::now() });
             }
             shortest = shortest.min(began.elapsed() / 100);
         }

@@ -1,10 +1,10 @@
-//! A watch as an answer: one event after the other, as long as it lasts. In JSON each is a line, in protobuf its length comes first.
+//! Encodes a watch as a streaming response: one line per event in JSON, length-prefixed frames in protobuf.
 
-use super::media::{self, Format, Shape, Wanted, meta_version};
+use super::media::{self, Format, ResponseFormat, Shape, meta_version};
 use super::protobuf;
 use super::shapes::{Include, partial, row, table_of};
 use crate::storage::encode::Stored;
-use crate::verbs::watch::{Notice, WatchStream};
+use crate::verbs::watch::{WatchEvent, WatchStream};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
@@ -16,12 +16,12 @@ use skiff_store::Revision;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-/// What can be told without waiting goes out together, up to here.
+/// Ready events are batched into chunks of up to this size.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The media type of a watch, and its events as they come.
-pub fn watch(stream: WatchStream, wanted: Wanted, include: &str) -> Result<(&'static str, Body), Status> {
-    let events = Events { kind: stream.kind.clone(), wanted, include: Include::parse(include)?, is_first: true };
+/// The media type and streaming body of a watch.
+pub fn watch(stream: WatchStream, output: ResponseFormat, include: &str) -> Result<(&'static str, Body), Status> {
+    let events = EventEncoder { kind: stream.kind.clone(), output, include: Include::parse(include)?, is_first: true };
     let chunks = stream::unfold((stream, events), async |(mut stream, mut events)| {
         let mut chunk = Vec::new();
         events.write(&mut chunk, stream.next().await?);
@@ -33,52 +33,52 @@ pub fn watch(stream: WatchStream, wanted: Wanted, include: &str) -> Result<(&'st
         }
         Some((Ok::<_, Infallible>(Bytes::from(chunk)), (stream, events)))
     });
-    let media = match wanted.format {
+    let media = match output.format {
         Format::Json => "application/json",
-        // As upstream: documents of YAML do not come one after the other.
-        Format::Yaml => return Err(Status::not_acceptable(media::WATCHED)),
-        Format::Protobuf => protobuf::MEDIA_OF_WATCHES,
+        // As upstream, watches do not support YAML.
+        Format::Yaml => return Err(Status::not_acceptable(media::WATCH_MEDIA_TYPES)),
+        Format::Protobuf => protobuf::WATCH_MEDIA,
     };
     Ok((media, Body::from_stream(chunks)))
 }
 
-/// How the events of one watch are put.
-struct Events {
+/// Encodes the events of one watch.
+struct EventEncoder {
     kind: Arc<Kind>,
-    wanted: Wanted,
+    output: ResponseFormat,
     include: Include,
     /// Only the first event carries the columns of a table.
     is_first: bool,
 }
 
-impl Events {
-    fn write(&mut self, out: &mut Vec<u8>, notice: Notice) {
-        match self.wanted.format {
+impl EventEncoder {
+    fn write(&mut self, out: &mut Vec<u8>, notice: WatchEvent) {
+        match self.output.format {
             Format::Protobuf => self.write_protobuf(out, notice),
             _ => self.write_json(out, notice),
         }
     }
 
-    fn write_protobuf(&self, out: &mut Vec<u8>, notice: Notice) {
+    fn write_protobuf(&self, out: &mut Vec<u8>, notice: WatchEvent) {
         let document = |value: Value| protobuf::document(value.to_string().as_bytes()).unwrap_or_default();
-        let told = match notice {
-            Notice::Change { change, object } => {
-                protobuf::object(&self.kind, &object, self.wanted.shape).map(|object| (change.name(), object))
+        let encoded = match notice {
+            WatchEvent::Change { change, object } => {
+                protobuf::object(&self.kind, &object, self.output.shape).map(|object| (change.name(), object))
             }
-            Notice::Bookmark { revision, initial_end } => {
+            WatchEvent::Bookmark { revision, initial_end } => {
                 Ok(("BOOKMARK", document(self.bookmark(revision, initial_end))))
             }
-            Notice::Error(status) => Err(status),
+            WatchEvent::Error(status) => Err(status),
         };
-        let (name, object) = told.unwrap_or_else(|status| ("ERROR", document(status.to_value())));
+        let (name, object) = encoded.unwrap_or_else(|status| ("ERROR", document(status.to_value())));
         protobuf::event(out, name, &object);
     }
 
-    fn write_json(&mut self, out: &mut Vec<u8>, notice: Notice) {
+    fn write_json(&mut self, out: &mut Vec<u8>, notice: WatchEvent) {
         match notice {
-            Notice::Change { change, object } => {
+            WatchEvent::Change { change, object } => {
                 out.extend_from_slice(format!("{{\"type\":\"{}\",\"object\":", change.name()).as_bytes());
-                match self.wanted.shape {
+                match self.output.shape {
                     Shape::Table { beta } => {
                         let rows = vec![row(&self.kind, &object, self.include, beta)];
                         out.extend_from_slice(self.table(rows, object.revision, beta).to_string().as_bytes());
@@ -87,9 +87,9 @@ impl Events {
                     _ => object.write_to(out, true),
                 }
             }
-            Notice::Bookmark { revision, initial_end } => {
+            WatchEvent::Bookmark { revision, initial_end } => {
                 let mut object = self.bookmark(revision, initial_end);
-                if let Shape::Table { beta } = self.wanted.shape {
+                if let Shape::Table { beta } = self.output.shape {
                     let (kind, version) = (&self.kind.kind, self.kind.api_version());
                     let empty = Stored { bytes: Stored::encode(&object, kind, &version), revision };
                     let cells = table::row(&self.kind, &empty.decode(), Timestamp::now());
@@ -97,7 +97,7 @@ impl Events {
                 }
                 out.extend_from_slice(format!("{{\"type\":\"BOOKMARK\",\"object\":{object}").as_bytes());
             }
-            Notice::Error(status) => {
+            WatchEvent::Error(status) => {
                 out.extend_from_slice(format!("{{\"type\":\"ERROR\",\"object\":{}", status.to_value()).as_bytes());
             }
         }
@@ -109,13 +109,13 @@ impl Events {
         table_of(&self.kind, rows, metadata, beta, std::mem::take(&mut self.is_first))
     }
 
-    /// An object with nothing but the version up to which all was told.
+    /// A bookmark object, which holds only the resourceVersion reached.
     fn bookmark(&self, revision: Revision, initial_end: bool) -> Value {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial_end {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        let (kind, version) = match self.wanted.shape {
+        let (kind, version) = match self.output.shape {
             Shape::Partial { beta, .. } | Shape::Table { beta } => ("PartialObjectMetadata", meta_version(beta).into()),
             _ => (self.kind.kind.as_str(), self.kind.api_version()),
         };

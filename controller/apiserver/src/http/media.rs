@@ -1,8 +1,8 @@
-//! Media types: what a client sent, and which of the forms that we have it wants back.
+//! Content negotiation: parses `Accept` and `Content-Type` headers.
 
-use super::protobuf::{MEDIA, MEDIA_OF_WATCHES};
+use super::protobuf::{MEDIA, WATCH_MEDIA};
 
-/// How objects are put to a client.
+/// The representation of objects in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Shape {
     /// The object or list itself.
@@ -16,7 +16,7 @@ pub enum Shape {
     Discovery { beta: bool },
 }
 
-/// The version of the group that tables and metadata are of.
+/// The apiVersion of Table and PartialObjectMetadata.
 pub fn meta_version(beta: bool) -> &'static str {
     if beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" }
 }
@@ -29,19 +29,19 @@ pub enum Format {
     Protobuf,
 }
 
-/// What one answer will be.
+/// The negotiated format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Wanted {
+pub struct ResponseFormat {
     pub format: Format,
     pub shape: Shape,
     pub pretty: bool,
 }
 
-/// What can be answered in plain form, told in refusals as the reference server does.
+/// The supported media types, listed in 406 errors as upstream does.
 pub const ACCEPTED: &[&str] = &["application/json", "application/yaml", MEDIA];
 
-/// The same of watches.
-pub const WATCHED: &[&str] = &["application/json;stream=watch", MEDIA_OF_WATCHES];
+/// The supported media types for watches.
+pub const WATCH_MEDIA_TYPES: &[&str] = &["application/json;stream=watch", WATCH_MEDIA];
 
 /// Which shapes an endpoint offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +51,12 @@ pub enum Shapes {
     PlainOnly,
 }
 
-/// What an endpoint can answer.
+/// The formats that an endpoint supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offers {
     pub shapes: Shapes,
-    /// Whether the plain form is there in protobuf, too: not where nobody gave the fields numbers. Metadata always is, and tables never are, as upstream.
+    /// Whether the plain shape is available in protobuf, which requires field numbers. As upstream, metadata always is
+    /// and tables never are.
     pub protobuf: bool,
 }
 
@@ -83,15 +84,15 @@ fn ranges(accept: &str) -> Vec<Range<'_>> {
     all
 }
 
-/// The first acceptable form; None when there is none (406).
-pub fn negotiate(accept: &str, offers: Offers) -> Option<Wanted> {
+/// The client's most preferred supported format, or `None` (406).
+pub fn negotiate(accept: &str, offers: Offers) -> Option<ResponseFormat> {
     if accept.trim().is_empty() {
-        return Some(Wanted::default());
+        return Some(ResponseFormat::default());
     }
     ranges(accept).iter().find_map(|range| acceptable(range, offers))
 }
 
-fn acceptable(range: &Range<'_>, offers: Offers) -> Option<Wanted> {
+fn acceptable(range: &Range<'_>, offers: Offers) -> Option<ResponseFormat> {
     let format = match range.media {
         "application/json" | "*/*" | "application/*" => Format::Json,
         "application/yaml" => Format::Yaml,
@@ -122,13 +123,13 @@ fn acceptable(range: &Range<'_>, offers: Offers) -> Option<Wanted> {
             _ => return None,
         },
     };
-    let is_there = match shape {
+    let is_supported = match shape {
         _ if format != Format::Protobuf => true,
         Shape::Plain => offers.protobuf,
         Shape::Partial { .. } => true,
         Shape::Table { .. } | Shape::Discovery { .. } => false,
     };
-    is_there.then_some(Wanted { format, shape, pretty })
+    is_supported.then_some(ResponseFormat { format, shape, pretty })
 }
 
 /// The media type of a `Content-Type`, without its parameters.
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_best_form_that_we_have_wins() {
+    fn picks_best_supported_format() {
         let check = |accept: &str, shapes: Shapes, protobuf: bool, expect: Option<(Format, Shape)>| {
             let found = negotiate(accept, Offers { shapes, protobuf });
             assert_eq!(found.map(|w| (w.format, w.shape)), expect, "{accept}");
@@ -159,7 +160,7 @@ mod tests {
         let v2 = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
         check(v2, Shapes::Discovery, true, Some((Json, Shape::Discovery { beta: false })));
         check(v2, objects, true, plain);
-        // What typed clients ask for, of a kind whose fields have numbers and of another.
+        // The header of typed clients, for kinds with and without protobuf support.
         let typed = "application/vnd.kubernetes.protobuf,application/json";
         check(typed, objects, true, packed);
         check(typed, objects, false, plain);

@@ -1,4 +1,4 @@
-//! What HTTP says: paths to requests, media types, answers.
+//! The HTTP layer: request parsing, content negotiation and response encoding.
 
 pub mod events;
 pub mod media;

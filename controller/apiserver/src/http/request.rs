@@ -1,7 +1,7 @@
-//! From method, path and query to what is asked for.
+//! Parses a request's method, path and query into a [`RequestInfo`].
 //!
-//! Resource paths are `/api/v1/...` and `/apis/GROUP/VERSION/...`, then `namespaces/NS/`, the resource, a name, a
-//! subresource and (for proxies) a rest. Everything else is a path of its own, such as `/healthz`.
+//! Resource paths are `/api/v1/...` and `/apis/GROUP/VERSION/...`, followed by `namespaces/NS/`, the resource, a name,
+//! a subresource and, for proxies, a remainder. All other paths, such as `/healthz`, are non-resource paths.
 
 use skiff_api::selector::FieldSelector;
 use skiff_api::status::Status;
@@ -25,7 +25,7 @@ impl Query {
         self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// As [`Query::get`], with an empty text for what is not there.
+    /// Like [`Query::get`], but returns an empty string for a missing key.
     pub fn text(&self, key: &str) -> &str {
         self.get(key).unwrap_or_default()
     }
@@ -62,18 +62,18 @@ impl Query {
         self.0.push((key.into(), value.into()));
     }
 
-    /// Puts these values in the place of those that the key has.
+    /// Replaces all values of a key.
     pub fn set_all(&mut self, key: &str, values: Vec<String>) {
         self.0.retain(|(k, _)| k != key);
         self.0.extend(values.into_iter().map(|value| (key.to_owned(), value)));
     }
 
-    /// A switch as upstream reads it: present and not `false` or `0`.
+    /// A boolean parameter as upstream parses it: present, and neither `false` nor `0`.
     pub fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0"))
     }
 
-    /// A whole number; the error is worded as Go's parser does, which is what clients know.
+    /// An integer parameter. Errors use the wording of Go's parser, which clients expect.
     pub fn integer(&self, key: &str) -> Result<Option<i64>, Status> {
         match self.get(key) {
             None | Some("") => Ok(None),
@@ -90,7 +90,7 @@ pub fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// What is asked for, in the terms that authorization is written in.
+/// The verb and target of a request, in the terms that authorization uses.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestInfo {
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`; for other paths the method.
@@ -103,9 +103,9 @@ pub struct RequestInfo {
     pub resource: String,
     pub name: String,
     pub subresource: String,
-    /// What follows a proxy's path.
+    /// The remainder of a proxy path.
     pub rest: String,
-    /// What a list or watch demands of fields; nothing where it cannot be read (whoever answers refuses it then).
+    /// The field selector of a list or watch. Empty if it is invalid; the handler then rejects it.
     pub fields: FieldSelector,
 }
 
@@ -114,7 +114,7 @@ fn is_segment(part: &str) -> bool {
     !matches!(part, "." | "..") && !part.contains(['/', '%']) && !part.chars().any(char::is_control)
 }
 
-/// The group and version that a path is of, and what follows them; None where nothing does, or the path is of no API.
+/// Splits a resource path into group, version and remainder. Returns `None` for other paths.
 fn api<'p>(parts: &'p [&'p str]) -> Option<(&'p str, &'p str, &'p [&'p str])> {
     match parts {
         ["api", version, rest @ ..] if !rest.is_empty() => Some(("", version, rest)),
@@ -123,7 +123,7 @@ fn api<'p>(parts: &'p [&'p str]) -> Option<(&'p str, &'p str, &'p [&'p str])> {
     }
 }
 
-/// Verbs are made from methods here and nowhere else: a method called LIST is no list.
+/// Maps an HTTP method to a verb. This is the only source of verbs, so a method named LIST is not a list.
 fn verb(method: &str, below_watch: bool, is_named: bool, wants_watch: bool) -> Option<&'static str> {
     Some(match (method, below_watch) {
         ("GET" | "HEAD", true) => "watch",
@@ -140,10 +140,10 @@ fn verb(method: &str, below_watch: bool, is_named: bool, wants_watch: bool) -> O
 }
 
 impl RequestInfo {
-    /// Reads a request once, for authorization and for whoever answers it.
+    /// Parses a request once, for both authorization and handling.
     ///
-    /// The path is decoded before it is split, and empty parts count for nothing, so that one path has one meaning. What has none is
-    /// refused: parts that are no names, methods that make no verb, a rest where nothing takes one.
+    /// The path is decoded before it is split, and empty segments are ignored, so that each path has one meaning.
+    /// Invalid names, unsupported methods and unexpected trailing segments are rejected.
     pub fn parse(method: &str, path: &str, query: &Query) -> Result<Self, Status> {
         let decoded = percent_decode(path);
         let parts: Vec<&str> = decoded.split('/').filter(|p| !p.is_empty()).collect();
@@ -161,23 +161,24 @@ impl RequestInfo {
         if [&info.namespace, &info.resource, &info.name, &info.subresource].into_iter().any(|part| !is_segment(part)) {
             return Err(Status::bad_request(format!("the path {path:?} has a part that cannot be a name")));
         }
-        // Which paths there are below an object of another server's group is for that server to say.
+        // An aggregated API server defines its own paths below an object.
         let takes_rest = info.subresource == "proxy" || !info.group.is_empty();
         if below_watch && !info.subresource.is_empty() || !info.rest.is_empty() && !takes_rest {
             return Err(Status::no_such_resource());
         }
         let verb = match (method, info.subresource.as_str()) {
-            // Upstream has no verb for it, so only who may do everything may ask it.
+            // Upstream has no verb for OPTIONS, so it requires the `*` verb.
             ("OPTIONS", "proxy") => Some(""),
             _ => verb(method, below_watch, !info.name.is_empty(), query.flag("watch")),
         };
-        let refusal = || Status::method_not_supported(&info.group, &info.resource, &method.to_ascii_lowercase());
-        info.verb = verb.ok_or_else(refusal)?.into();
+        let unsupported = || Status::method_not_supported(&info.group, &info.resource, &method.to_ascii_lowercase());
+        info.verb = verb.ok_or_else(unsupported)?.into();
         info.select(query);
         Ok(info)
     }
 
-    /// Reads what follows the version of an API: a namespace, a resource, a name, a subresource, and what a proxy passes on, `slash` included.
+    /// Parses the segments after the API version: namespace, resource, name, subresource and proxy path, including
+    /// `slash`.
     fn locate(&mut self, parts: &[&str], slash: &str) {
         let mut parts = parts;
         if let ["namespaces", namespace, rest @ ..] = parts {
@@ -196,11 +197,11 @@ impl RequestInfo {
         }
     }
 
-    /// Takes in what the selector of a list or watch demands: one that demands a name is authorized by that name.
+    /// Records the field selector. A list or watch that selects one name is authorized by that name.
     ///
-    /// A deletion of many is not: it has no name, whatever it selects (Kubernetes documentation, "Referring to resources").
+    /// A collection delete never has a name, whatever it selects (Kubernetes documentation, "Referring to resources").
     pub fn select(&mut self, query: &Query) {
-        if !self.is_of_many() {
+        if !self.is_collection_verb() {
             return;
         }
         self.fields = FieldSelector::read(query.text("fieldSelector")).unwrap_or_default();
@@ -212,7 +213,7 @@ impl RequestInfo {
         }
     }
 
-    /// The path that it would have come by, of a request for a resource that did not come over the network.
+    /// The equivalent URI of an in-process resource request.
     pub fn uri(&self) -> String {
         let mut uri = match self.group.as_str() {
             "" => format!("/api/{}", self.version),
@@ -229,13 +230,13 @@ impl RequestInfo {
         uri
     }
 
-    fn is_of_many(&self) -> bool {
+    fn is_collection_verb(&self) -> bool {
         matches!(self.verb.as_str(), "list" | "watch" | "deletecollection")
     }
 
-    /// The name that the path itself gives; a name that came from a field selector is not one.
+    /// The name in the path itself, excluding a name taken from a field selector.
     pub fn path_name(&self) -> &str {
-        if self.is_of_many() { "" } else { &self.name }
+        if self.is_collection_verb() { "" } else { &self.name }
     }
 }
 
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_one_meaning_is_refused() {
+    fn rejects_ambiguous_requests() {
         for (request, code) in [
             ("LIST /api/v1/namespaces/a/secrets/x", 405),
             ("WATCH /api/v1/namespaces/a/secrets/x", 405),

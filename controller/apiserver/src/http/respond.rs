@@ -1,13 +1,13 @@
-//! From answers to HTTP responses: JSON, YAML or protobuf, whole objects, metadata only, or tables.
+//! Encodes replies as HTTP responses: JSON, YAML or protobuf, as full objects, metadata or tables.
 
 use super::events;
-use super::media::{Format, Shape, Wanted, meta_version};
+use super::media::{Format, ResponseFormat, Shape, meta_version};
 use super::protobuf;
 use super::shapes::{Include, list_metadata, partial, row, scale_table, table_of};
-use crate::answer::{Answer, List};
-use crate::budget;
+use crate::memory_budget;
+use crate::reply::{List, Reply};
 use crate::storage::encode::Stored;
-use crate::storage::raw::Raw;
+use crate::storage::raw::RawItems;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -16,29 +16,29 @@ use serde_json::{Value, json};
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta};
 
-/// Renders a successful answer.
-pub fn answer(answer: Answer, wanted: Wanted, include: &str) -> Result<Response, Status> {
-    match answer {
-        Answer::Object { code, kind, object } => self::object(code, &kind, &object, wanted, include),
-        Answer::Value { code, value } => {
-            let body = match wanted.shape {
+/// Encodes a successful reply.
+pub fn reply(reply: Reply, output: ResponseFormat, include: &str) -> Result<Response, Status> {
+    match reply {
+        Reply::Object { code, kind, object } => self::object(code, &kind, &object, output, include),
+        Reply::Value { code, value } => {
+            let body = match output.shape {
                 Shape::Table { beta } if meta::kind(&value) == "Scale" => {
                     to_bytes(&scale_table(&value, beta, Include::parse(include)?))
                 }
                 _ => to_bytes(&value),
             };
-            Ok(document(code, body, wanted))
+            Ok(document(code, body, output))
         }
-        Answer::List(found) => list(&found.open()?, wanted, include),
-        Answer::Watch(stream) => {
-            let (media, events) = events::watch(*stream, wanted, include)?;
+        Reply::List(found) => list(&found.decrypt()?, output, include),
+        Reply::Watch(stream) => {
+            let (media, events) = events::watch(*stream, output, include)?;
             Ok(response(200, media, events))
         }
     }
 }
 
-fn object(code: u16, kind: &Kind, object: &Stored, wanted: Wanted, include: &str) -> Result<Response, Status> {
-    let body = match (wanted.shape, wanted.format) {
+fn object(code: u16, kind: &Kind, object: &Stored, output: ResponseFormat, include: &str) -> Result<Response, Status> {
+    let body = match (output.shape, output.format) {
         (Shape::Partial { list: true, .. }, _) => return Err(not_a_list(kind, false)),
         (shape, Format::Protobuf) => {
             return Ok(response(code, protobuf::MEDIA, protobuf::object(kind, object, shape)?));
@@ -50,11 +50,11 @@ fn object(code: u16, kind: &Kind, object: &Stored, wanted: Wanted, include: &str
             to_bytes(&table_of(kind, rows, json!({"resourceVersion": object.revision.to_string()}), beta, true))
         }
     };
-    Ok(document(code, body, wanted))
+    Ok(document(code, body, output))
 }
 
-fn list(list: &List, wanted: Wanted, include: &str) -> Result<Response, Status> {
-    let body = match (wanted.shape, wanted.format) {
+fn list(list: &List, output: ResponseFormat, include: &str) -> Result<Response, Status> {
+    let body = match (output.shape, output.format) {
         (Shape::Partial { list: false, .. }, _) => return Err(not_a_list(&list.kind, true)),
         (shape, Format::Protobuf) => {
             return Ok(response(200, protobuf::MEDIA, protobuf::list(list, &list_metadata(list), shape)?));
@@ -63,28 +63,30 @@ fn list(list: &List, wanted: Wanted, include: &str) -> Result<Response, Status> 
         (Shape::Partial { beta, .. }, _) => partial_list(list, beta),
         (Shape::Table { beta }, _) => {
             let include = Include::parse(include)?;
-            let rows = list.shown().map(|item| row(&list.kind, &item, include, beta)).collect();
+            let rows = list.converted().map(|item| row(&list.kind, &item, include, beta)).collect();
             to_bytes(&table_of(&list.kind, rows, list_metadata(list), beta, true))
         }
     };
-    Ok(document(200, body, wanted))
+    Ok(document(200, body, output))
 }
 
-/// Whether a list in this form is made of the stored bytes as they are.
-pub fn is_spliced(wanted: Wanted) -> bool {
-    wanted.format == Format::Json && !wanted.pretty && matches!(wanted.shape, Shape::Plain | Shape::Discovery { .. })
+/// Whether a list in this format is spliced from the stored bytes without parsing.
+pub fn is_spliced(output: ResponseFormat) -> bool {
+    output.format == Format::Json && !output.pretty && matches!(output.shape, Shape::Plain | Shape::Discovery { .. })
 }
 
-/// The memory that it takes to make a whole answer of a list, by what is stored. In protobuf its objects are written one after the other; for most other forms all are parsed.
-pub fn weight(answer: &Answer, wanted: Wanted) -> usize {
-    let Answer::List(list) = answer else { return 0 };
-    let times = if wanted.format == Format::Protobuf || is_spliced(wanted) { 1 } else { budget::PARSED };
+/// Estimates the memory needed to encode a list from its stored size. Protobuf encodes one object at a time; most other
+/// formats parse all of them.
+pub fn encoding_cost(reply: &Reply, output: ResponseFormat) -> usize {
+    let Reply::List(list) = reply else { return 0 };
+    let times =
+        if output.format == Format::Protobuf || is_spliced(output) { 1 } else { memory_budget::PARSED_SIZE_FACTOR };
     let open = usize::from(list.items.is_sealed());
     list.items.bytes().saturating_mul(times + open)
 }
 
 fn not_a_list(kind: &Kind, is_list: bool) -> Status {
-    let (wanted, found, name) = match is_list {
+    let (output, found, name) = match is_list {
         true => ("PartialObjectMetadata", "a list", format!("{}List", kind.kind)),
         false => ("PartialObjectMetadataList", "not a list", kind.kind.clone()),
     };
@@ -92,14 +94,14 @@ fn not_a_list(kind: &Kind, is_list: bool) -> Status {
     Status::failure(
         406,
         "NotAcceptable",
-        format!("you requested {wanted}, but the requested object is {found} (*{package}.{name})"),
+        format!("you requested {output}, but the requested object is {found} (*{package}.{name})"),
     )
 }
 
-/// A body in the wanted format. `json` is JSON text.
-pub fn document(code: u16, json: Vec<u8>, wanted: Wanted) -> Response {
-    match wanted.format {
-        Format::Json if wanted.pretty => {
+/// A response in the negotiated format. `json` is JSON text.
+pub fn document(code: u16, json: Vec<u8>, output: ResponseFormat) -> Response {
+    match output.format {
+        Format::Json if output.pretty => {
             let pretty = serde_json::from_slice::<Value>(&json).and_then(|value| serde_json::to_vec_pretty(&value));
             let mut text = pretty.unwrap_or(json);
             text.push(b'\n');
@@ -133,8 +135,8 @@ pub fn response(code: u16, content_type: &'static str, body: impl Into<Body>) ->
     response
 }
 
-pub fn status(status: &Status, wanted: Wanted) -> Response {
-    let mut response = document(status.code(), to_bytes(&status.to_value()), wanted);
+pub fn status(status: &Status, output: ResponseFormat) -> Response {
+    let mut response = document(status.code(), to_bytes(&status.to_value()), output);
     if let Some(seconds) = status.details.as_ref().map(|d| d.retry_after_seconds).filter(|s| *s > 0) {
         response.headers_mut().insert(http::header::RETRY_AFTER, HeaderValue::from(seconds));
     }
@@ -144,7 +146,7 @@ pub fn status(status: &Status, wanted: Wanted) -> Response {
     response
 }
 
-/// What the warnings of one answer may fill.
+/// Maximum total size of one response's warnings.
 const WARNINGS_BYTES_MAX: usize = 4096;
 
 /// Puts the warnings in `Warning` headers (RFC 7234 section 5.5, code 299).
@@ -172,25 +174,25 @@ fn plain_list(list: &List) -> Vec<u8> {
     out
 }
 
-/// A list has a head, its items, and an end.
+/// A list's parts are its header, its items and its closing brackets.
 fn parts_of(list: &List) -> usize {
     list.items.len() + 2
 }
 
 /// Appends one of the parts of a plain list.
 fn write_part(list: &List, part: usize, out: &mut Vec<u8>) {
-    let is_of_kubernetes = list.kind.is_of_kubernetes();
+    let is_of_kubernetes = list.kind.is_builtin();
     if part == 0 {
         let mut metadata = list_metadata(list);
         if !is_of_kubernetes {
-            // As upstream tells it of kinds without types.
+            // Upstream always includes this field for custom resources.
             metadata["continue"] = json!(list.continue_token);
         }
         let head = json!({"kind": list.kind.list_kind, "apiVersion": list.kind.api_version(), "metadata": metadata});
         out.extend_from_slice(&to_bytes(&head));
         out.pop();
         out.extend_from_slice(b",\"items\":[");
-    } else if let Some(item) = list.shown_at(part - 1) {
+    } else if let Some(item) = list.converted_at(part - 1) {
         if part > 1 {
             out.push(b',');
         }
@@ -200,26 +202,27 @@ fn write_part(list: &List, part: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// A plain list piece by piece: each is written when its client has room for it, so that a list takes no memory but its objects', which the store has anyway.
-pub fn pieces(list: List) -> impl Iterator<Item = Bytes> {
+/// Encodes a plain list lazily in chunks, so that it needs no memory beyond the objects, which are shared with the
+/// store.
+pub fn chunks(list: List) -> impl Iterator<Item = Bytes> {
     let mut parts = 0..parts_of(&list);
     std::iter::from_fn(move || {
-        let mut piece = Vec::with_capacity(budget::SMALL_BYTES + 4096);
-        while piece.len() < budget::SMALL_BYTES
+        let mut chunk = Vec::with_capacity(memory_budget::SMALL_BYTES + 4096);
+        while chunk.len() < memory_budget::SMALL_BYTES
             && let Some(part) = parts.next()
         {
-            write_part(&list, part, &mut piece);
+            write_part(&list, part, &mut chunk);
             if parts.is_empty() {
-                piece.push(b'\n');
+                chunk.push(b'\n');
             }
         }
-        (!piece.is_empty()).then(|| Bytes::from(piece))
+        (!chunk.is_empty()).then(|| Bytes::from(chunk))
     })
 }
 
-/// What a list holds in memory while it is read: a piece, and no objects but its own.
-pub fn own_bytes(list: &List<Raw>) -> usize {
-    budget::SMALL_BYTES + list.items.bytes_max() + list.items.own_bytes()
+/// The memory that a streaming list holds: one chunk, plus objects not shared with the store.
+pub fn streaming_cost(list: &List<RawItems>) -> usize {
+    memory_budget::SMALL_BYTES + list.items.bytes_max() + list.items.own_bytes()
 }
 
 fn to_bytes(value: &Value) -> Vec<u8> {
@@ -227,10 +230,10 @@ fn to_bytes(value: &Value) -> Vec<u8> {
 }
 
 fn partial_list(list: &List, beta: bool) -> Vec<u8> {
-    // An empty list is null here, not []: so the reference server answers.
+    // An empty list is null here rather than [], as upstream.
     let items = match list.items.is_empty() {
         true => Value::Null,
-        false => list.shown().map(|i| partial(&i, beta)).collect(),
+        false => list.converted().map(|i| partial(&i, beta)).collect(),
     };
     to_bytes(&json!({
         "kind": "PartialObjectMetadataList",

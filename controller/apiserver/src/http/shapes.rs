@@ -1,7 +1,7 @@
-//! The shapes in which objects are put to a client beside themselves: tables for terminals, and metadata only.
+//! Alternative representations of objects: Table and PartialObjectMetadata.
 
 use super::media::meta_version;
-use crate::answer::List;
+use crate::reply::List;
 use crate::storage::encode::Stored;
 use crate::storage::peek::peek;
 use jiff::Timestamp;
@@ -53,14 +53,14 @@ pub fn partial(object: &Stored, beta: bool) -> Value {
 
 /// An object as a row of a table.
 pub fn row(kind: &Kind, object: &Stored, include: Include, beta: bool) -> Value {
-    let whole = object.decode();
-    let mut row = json!({"cells": table::row(kind, &whole, Timestamp::now())});
-    if let Some(conditions) = table::row_conditions(kind, &whole) {
+    let decoded = object.decode();
+    let mut row = json!({"cells": table::row(kind, &decoded, Timestamp::now())});
+    if let Some(conditions) = table::row_conditions(kind, &decoded) {
         row["conditions"] = conditions;
     }
     row["object"] = match include {
         Include::Metadata => partial(object, beta),
-        Include::Object => whole,
+        Include::Object => decoded,
         Include::None => Value::Null,
     };
     row
@@ -99,9 +99,9 @@ pub fn scale_table(scale: &Value, beta: bool, include: Include) -> Value {
         "metadata": {"resourceVersion": meta::resource_version(scale)},
         "columnDefinitions": [
             column("Name", "string", "Name of the object that is scaled."),
-            column("Desired", "integer", "Replicas that are wanted."),
-            column("Available", "integer", "Replicas that are there."),
-            column("Age", "string", "Time since the object was made."),
+            column("Desired", "integer", "Desired number of replicas."),
+            column("Available", "integer", "Current number of replicas."),
+            column("Age", "string", "Time since the object was created."),
         ],
         "rows": [{
             "cells": [

@@ -1,4 +1,4 @@
-//! Calls of webhooks, counted and timed by upstream's names.
+//! Metrics for admission and conversion webhook calls, with upstream's names.
 
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use prometheus_client::registry::Registry;
@@ -8,8 +8,8 @@ use std::time::Duration;
 /// Upper bounds of the buckets, in seconds, as upstream has them for webhooks.
 const BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
 
-/// Series by metric and labels. What there can be is bounded by what is configured.
-pub struct Webhooks {
+/// Series by metric and labels. The webhook configurations bound their number.
+pub struct WebhookMetrics {
     admission_durations: Family<Labels, Histogram>,
     conversion_durations: Family<Labels, Histogram>,
     admissions: Family<Labels, Counter>,
@@ -18,24 +18,24 @@ pub struct Webhooks {
     conversions: Family<Labels, Counter>,
 }
 
-/// One call before something is written.
+/// One admission webhook call.
 #[derive(Clone, Copy, Debug)]
-pub struct Admission<'a> {
+pub struct AdmissionSample<'a> {
     pub webhook: &'a str,
     /// `admit` for mutating webhooks, `validating` for the others.
     pub step: &'static str,
     pub operation: &'static str,
-    /// 200 for a yes, otherwise that of the refusal or the failure.
+    /// 200 if allowed, otherwise the code of the denial or failure.
     pub code: u16,
-    /// There was no answer, which is no refusal of the webhook's.
-    pub is_unanswered: bool,
-    /// The write ended by it.
+    /// The call failed, as opposed to the webhook denying the request.
+    pub is_call_error: bool,
+    /// The write was rejected as a result.
     pub is_rejected: bool,
     pub took: Duration,
 }
 
-impl Webhooks {
-    pub fn register(registry: &mut Registry) -> Webhooks {
+impl WebhookMetrics {
+    pub fn register(registry: &mut Registry) -> WebhookMetrics {
         let mut durations = |name: &str| {
             let family: Family<_, _> = Family::new_with_constructor(|| Histogram::new(BUCKETS));
             registry.register(name, "Webhook latency", family.clone());
@@ -48,7 +48,7 @@ impl Webhooks {
             registry.register(name, help, family.clone());
             family
         };
-        Webhooks {
+        WebhookMetrics {
             admission_durations,
             conversion_durations,
             admissions: counter("admission_webhook_request", "Calls to admission webhooks"),
@@ -58,17 +58,17 @@ impl Webhooks {
         }
     }
 
-    pub fn admission(&self, call: &Admission<'_>) {
+    pub fn admission(&self, call: &AdmissionSample<'_>) {
         let (code, rejected) = (call.code.to_string(), call.is_rejected.to_string());
         let (name, operation, step) = (("name", call.webhook), ("operation", call.operation), ("type", call.step));
         let all = [("code", code.as_str()), name, operation, ("rejected", &rejected), step];
         self.admission_durations.get_or_create(&labels(&all[1..])).observe(call.took.as_secs_f64());
         self.admissions.get_or_create(&labels(&all)).inc();
         if call.is_rejected {
-            let error = if call.is_unanswered { "calling_webhook_error" } else { "no_error" };
+            let error = if call.is_call_error { "calling_webhook_error" } else { "no_error" };
             let labels = labels(&[("error_type", error), name, operation, ("rejection_code", &code), step]);
             self.rejections.get_or_create(&labels).inc();
-        } else if call.is_unanswered {
+        } else if call.is_call_error {
             self.failed_open.get_or_create(&labels(&[name, step])).inc();
         }
     }
@@ -87,21 +87,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_told_by_upstreams_names() {
+    fn metrics_use_upstream_names() {
         let metrics = crate::metrics::Metrics::default();
         let webhooks = &metrics.webhooks;
         let took = Duration::from_millis(20);
-        let call = Admission {
+        let call = AdmissionSample {
             webhook: "w.x.y",
             step: "admit",
             operation: "CREATE",
             code: 503,
-            is_unanswered: true,
+            is_call_error: true,
             is_rejected: true,
             took,
         };
         webhooks.admission(&call);
-        webhooks.admission(&Admission { is_rejected: false, ..call });
+        webhooks.admission(&AdmissionSample { is_rejected: false, ..call });
         webhooks.converted("", took);
         let out = metrics.render();
         for line in [

@@ -1,6 +1,7 @@
-//! One request and its answer over a connection that is there: HTTP/1.1, bodies as they come. When either side goes, so does the connection to the other.
+//! Proxies one HTTP/1.1 request over an existing connection, streaming both bodies. When either side disconnects, the
+//! other is closed too.
 
-use crate::reach::Connection;
+use crate::dialer::Connection;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -15,17 +16,17 @@ use std::task::{Context, Poll};
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What the head of an answer may fill: as much as a request's here.
+/// Maximum size of response headers, the same as for requests.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
-/// The connection ends when nobody reads the answer any more.
+/// The connection task, aborted when the response is dropped.
 type Link = AbortOnDropHandle<()>;
 
-/// Sends the request and gives the answer when its head is there. Where the answer changes the protocol, the client's connection (in the request's extensions) and
-/// this one are joined from then on.
+/// Sends the request and returns once the response headers arrive. On a protocol upgrade, the client's connection (from
+/// the request's extensions) is spliced to this one.
 ///
 /// # Errors
-/// Why there is no answer, in words.
+/// A message that describes why there is no response.
 pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Result<Response, String> {
     let client = request.extensions_mut().remove::<OnUpgrade>();
     let mut builder = http1::Builder::new();
@@ -33,18 +34,18 @@ pub async fn exchange(connection: Connection, mut request: Request<Body>) -> Res
     let (mut sender, link) = builder.handshake(TokioIo::new(connection)).await.map_err(|error| cause(&error))?;
     let link = Link::new(tokio::spawn(async move {
         if let Err(error) = link.with_upgrades().await {
-            tracing::debug!("a connection that requests are passed on to ended: {}", cause(&error));
+            tracing::debug!("proxy backend connection failed: {}", cause(&error));
         }
     }));
-    let answer = sender.send_request(request).await.map_err(|error| cause(&error))?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = client.ok_or("the client's connection cannot change its protocol")?;
-        return Ok(join(client, answer, link));
+    let response = sender.send_request(request).await.map_err(|error| cause(&error))?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let client = client.ok_or("the client's connection does not support protocol upgrades")?;
+        return Ok(join(client, response, link));
     }
-    Ok(answer.map(|body| Body::new(Held { body, _link: link })))
+    Ok(response.map(|body| Body::new(ConnectionBody { body, _link: link })))
 }
 
-/// What is at the bottom of an error: the rest only says on which floor it was met.
+/// The root cause of an error.
 fn cause(error: &dyn Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
@@ -53,13 +54,13 @@ fn cause(error: &dyn Error) -> String {
     deepest.to_string()
 }
 
-/// A body that holds the connection that it comes from.
-struct Held {
+/// A body that keeps its connection alive.
+struct ConnectionBody {
     body: Incoming,
     _link: Link,
 }
 
-impl hyper::body::Body for Held {
+impl hyper::body::Body for ConnectionBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -76,21 +77,21 @@ impl hyper::body::Body for Held {
     }
 }
 
-fn join(client: OnUpgrade, mut answer: http::Response<Incoming>, link: Link) -> Response {
-    let server = hyper::upgrade::on(&mut answer);
+fn join(client: OnUpgrade, mut response: http::Response<Incoming>, link: Link) -> Response {
+    let server = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
         let joined = tokio::try_join!(client, server);
-        // It has handed its connection over.
+        // The connection task is finished after the upgrade.
         drop(link);
         match joined {
             Ok((client, server)) => copy(client, server).await,
-            Err(error) => tracing::debug!("two connections could not be joined: {}", cause(&error)),
+            Err(error) => tracing::debug!("failed to upgrade the proxied connection: {}", cause(&error)),
         }
     });
-    answer.map(|_| Body::empty())
+    response.map(|_| Body::empty())
 }
 
-/// Copies both ways until one side has ended. What the server said last is still told.
+/// Copies in both directions until one side closes. The server's remaining data is still delivered.
 async fn copy(client: Upgraded, server: Upgraded) {
     let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server));

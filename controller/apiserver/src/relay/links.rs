@@ -1,20 +1,20 @@
-//! Addresses in answers. What is behind a proxy believes to be at the root of its own host, so an absolute path of its leads a browser to the API instead; it is
-//! made to lead through the proxy again. Source of the rules: what upstream's proxy does with `Location` and with the links of HTML.
+//! Rewrites URLs in proxied responses. A backend assumes that it is at the root of its host, so its absolute paths must
+//! be prefixed with the proxy path. Source of the rules: upstream's handling of `Location` and HTML links.
 
 use std::borrow::Cow;
 
-/// How addresses are to be changed for one request.
+/// The URL rewriter for one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Links {
-    /// The path that leads to what is behind the proxy, without a slash at its end.
+pub struct LinkRewriter {
+    /// The proxy path of the backend, without a trailing slash.
     prefix: String,
-    /// The host by which the client asked.
-    asked: String,
-    /// The host that answers, as it may call itself.
-    own: String,
+    /// The host that the client requested.
+    client_host: String,
+    /// The backend's own host name.
+    backend_host: String,
 }
 
-/// A path with everything escaped that could end a value in HTML.
+/// Percent-encodes every character that could end an HTML attribute value.
 fn escaped(path: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(byte);
     let escape = |byte: u8| {
@@ -34,30 +34,34 @@ fn parts(address: &str) -> Option<(&str, &str, &str)> {
         _ => ("", address),
     };
     let Some(rest) = rest.strip_prefix("//") else {
-        // `mailto:` and its like are no addresses of pages.
+        // Schemes such as `mailto:` are not rewritten.
         return scheme.is_empty().then_some(("", "", rest));
     };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     Some((scheme, &rest[..end], &rest[end..]))
 }
 
-impl Links {
-    pub fn new(prefix: &str, asked: &str, own: &str) -> Links {
-        Links { prefix: escaped(prefix.trim_end_matches('/')), asked: asked.to_owned(), own: own.to_owned() }
+impl LinkRewriter {
+    pub fn new(prefix: &str, client_host: &str, backend_host: &str) -> LinkRewriter {
+        LinkRewriter {
+            prefix: escaped(prefix.trim_end_matches('/')),
+            client_host: client_host.to_owned(),
+            backend_host: backend_host.to_owned(),
+        }
     }
 
-    /// The address as the client should have it; the same one where it leads elsewhere, or is relative.
-    pub fn through<'a>(&self, address: &'a str) -> Cow<'a, str> {
+    /// Rewrites a URL for the client. Relative URLs and those of other hosts are unchanged.
+    pub fn rewrite_url<'a>(&self, address: &'a str) -> Cow<'a, str> {
         let Some((scheme, host, path)) = parts(address) else { return address.into() };
-        let is_ours = host.is_empty() || host == self.asked || host == self.own;
+        let is_ours = host.is_empty() || host == self.client_host || host == self.backend_host;
         if !is_ours || !path.starts_with('/') {
             return address.into();
         }
-        let leads = path
+        let has_prefix = path
             .strip_prefix(self.prefix.as_str())
             .is_some_and(|rest| matches!(rest.chars().next(), None | Some('/' | '?' | '#')));
-        let prefix = if leads { "" } else { &self.prefix };
-        match host == self.asked && !host.is_empty() {
+        let prefix = if has_prefix { "" } else { &self.prefix };
+        match host == self.client_host && !host.is_empty() {
             true => format!("{scheme}//{host}{prefix}{path}").into(),
             false => format!("{prefix}{path}").into(),
         }
@@ -69,9 +73,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_links_lead() {
-        let links = Links::new("/api/v1/namespaces/a/services/s/proxy/", "localhost:8001", "10.0.0.1:80");
-        let check = |address: &str, expect: &str| assert_eq!(links.through(address), expect, "{address}");
+    fn rewrites_only_backend_urls() {
+        let links = LinkRewriter::new("/api/v1/namespaces/a/services/s/proxy/", "localhost:8001", "10.0.0.1:80");
+        let check = |address: &str, expect: &str| assert_eq!(links.rewrite_url(address), expect, "{address}");
         let proxy = |rest: &str| format!("/api/v1/namespaces/a/services/s/proxy{rest}");
         check("/", &proxy("/"));
         check("/login?next=/a#b", &proxy("/login?next=/a#b"));
@@ -95,7 +99,7 @@ mod tests {
             check(same, same);
         }
         check(&proxy("ed"), &proxy(&proxy("ed")));
-        let odd = Links::new("/api/v1/namespaces/a/services/s\"><b>/proxy", "", "");
-        assert_eq!(odd.through("/"), "/api/v1/namespaces/a/services/s%22%3E%3Cb%3E/proxy/");
+        let odd = LinkRewriter::new("/api/v1/namespaces/a/services/s\"><b>/proxy", "", "");
+        assert_eq!(odd.rewrite_url("/"), "/api/v1/namespaces/a/services/s%22%3E%3Cb%3E/proxy/");
     }
 }

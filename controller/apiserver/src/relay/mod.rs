@@ -1,28 +1,28 @@
-//! A client's request, passed on over a connection to somebody else, and the answer passed back: both stream, whatever their size.
+//! A streaming HTTP reverse proxy over an existing connection.
 //!
 //! ```text
-//!   head       what of a head is for the other side, and what was only for this connection or for this server
-//!   exchange   one request and its answer over a connection of HTTP/1.1; an upgrade makes the two connections one
-//!   secure     TLS over a connection that is there
-//!   links      addresses in answers that must lead through the proxy again
-//!   page       the same inside of HTML, while it streams, compressed or not
+//!   headers    removes hop-by-hop and credential headers
+//!   exchange   one HTTP/1.1 request and response, including upgrades
+//!   secure     TLS over an existing connection
+//!   links      rewrites URLs in responses to go through the proxy
+//!   page       rewrites URLs in streaming HTML, compressed or not
 //! ```
 //!
-//! Who may send a request, and where it goes, is decided elsewhere (`sub::proxy`, `aggregate`).
+//! Authorization and routing are done by the callers (`sub::proxy`, `aggregate`).
 
 mod exchange;
-mod head;
+mod headers;
 mod links;
 mod page;
 mod secure;
 
 pub use exchange::exchange;
-pub use head::{answered, asks_upgrade, sent};
-pub use links::Links;
+pub use headers::{filter_response_headers, forwarded_headers, is_upgrade};
+pub use links::LinkRewriter;
 pub use page::rewrite;
 pub use secure::secure;
 
-/// A failure on the way to whoever should answer, in upstream's words.
+/// The error for an unreachable backend, in upstream's wording.
 pub fn unreachable(why: impl std::fmt::Display) -> skiff_api::Status {
     skiff_api::Status::service_unavailable(format!("error trying to reach service: {why}"))
 }

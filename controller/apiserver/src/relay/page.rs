@@ -1,8 +1,8 @@
-//! The links of HTML pages, made to lead through the proxy while a page streams. Only the values of attributes that hold addresses change; the rest goes on as it came.
+//! Rewrites links in streaming HTML to go through the proxy. Only URL attribute values change.
 //!
-//! Not a parser: it finds where tags begin and end (HTML standard, section 13.2.5), which is all that is needed of one.
+//! It is not a full parser: it only finds tag boundaries (HTML standard, section 13.2.5).
 
-use super::links::Links;
+use super::links::LinkRewriter;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -13,11 +13,12 @@ use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, 
 use hyper::body::Body as _;
 use std::io::{self, Write};
 
-/// A tag that is longer goes on as it is.
+/// Longer tags are passed through unchanged.
 const TAG_BYTES_MAX: usize = 64 << 10;
 
-/// The attributes that hold addresses, and the tags that have them. Source: HTML 4.01 and the HTML standard, their indices of attributes.
-const ADDRESSES: &[(&str, &[&str])] = &[
+/// The attributes that hold addresses, and the tags that have them. Source: HTML 4.01 and the HTML standard, their
+/// indices of attributes.
+const URL_ATTRIBUTES: &[(&str, &[&str])] = &[
     ("action", &["form"]),
     ("background", &["body"]),
     ("cite", &["blockquote", "del", "ins", "q"]),
@@ -34,7 +35,7 @@ const ADDRESSES: &[(&str, &[&str])] = &[
     ("src", &["audio", "embed", "frame", "iframe", "img", "input", "script", "source", "video"]),
     ("usemap", &["img", "input", "object"]),
 ];
-/// Elements whose text has no tags, and what ends it.
+/// Raw text elements and their end tags.
 const RAW: &[(&str, &str)] = &[
     ("iframe", "</iframe"),
     ("noembed", "</noembed"),
@@ -46,26 +47,26 @@ const RAW: &[(&str, &str)] = &[
     ("xmp", "</xmp"),
 ];
 
-/// Changes where an answer leads: its `Location`, or the links of its page.
-pub fn rewrite(mut answer: Response, links: Links) -> Response {
-    if let Some(to) = answer.headers().get(LOCATION).and_then(|to| to.to_str().ok()) {
-        if let Ok(to) = HeaderValue::from_str(&links.through(to)) {
-            answer.headers_mut().insert(LOCATION, to);
+/// Rewrites a response's `Location` header or its HTML links.
+pub fn rewrite(mut response: Response, links: LinkRewriter) -> Response {
+    if let Some(to) = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()) {
+        if let Ok(to) = HeaderValue::from_str(&links.rewrite_url(to)) {
+            response.headers_mut().insert(LOCATION, to);
         }
-        return answer;
+        return response;
     }
     let text =
-        |name| answer.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
+        |name| response.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
     if crate::http::media::essence(text(CONTENT_TYPE)) != "text/html" {
-        return answer;
+        return response;
     }
-    // The answer to HEAD, say.
-    if answer.body().is_end_stream() {
-        return answer;
+    // There is no body, as in a response to HEAD.
+    if response.body().is_end_stream() {
+        return response;
     }
-    let Some(page) = Coded::new(text(CONTENT_ENCODING), links) else { return answer };
-    answer.headers_mut().remove(CONTENT_LENGTH);
-    answer.map(|body| {
+    let Some(page) = EncodedPage::new(text(CONTENT_ENCODING), links) else { return response };
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response.map(|body| {
         let pieces = body.into_data_stream().map(|piece| piece.map_err(io::Error::other));
         Body::from_stream(stream::unfold(Some((pieces, page)), |state| async move {
             let (mut pieces, mut page) = state?;
@@ -81,42 +82,43 @@ pub fn rewrite(mut answer: Response, links: Links) -> Response {
     })
 }
 
-/// A page in the coding of its answer.
-enum Coded {
+/// A page rewriter for one content encoding.
+enum EncodedPage {
     Plain(Page<Vec<u8>>),
     Gzip(Box<MultiGzDecoder<Page<GzEncoder<Vec<u8>>>>>),
     Deflate(Box<DeflateDecoder<Page<DeflateEncoder<Vec<u8>>>>>),
 }
 
-impl Coded {
-    /// None for a coding that we do not know: its links stay as they are.
-    fn new(coding: &str, links: Links) -> Option<Coded> {
+impl EncodedPage {
+    /// Returns `None` for an unsupported encoding, whose links are left unchanged.
+    fn new(coding: &str, links: LinkRewriter) -> Option<EncodedPage> {
         let level = Compression::fast();
         Some(match coding.to_ascii_lowercase().as_str() {
-            "" | "identity" => Coded::Plain(Page::new(links, Vec::new())),
+            "" | "identity" => EncodedPage::Plain(Page::new(links, Vec::new())),
             "gzip" | "x-gzip" => {
-                Coded::Gzip(Box::new(MultiGzDecoder::new(Page::new(links, GzEncoder::new(Vec::new(), level)))))
+                EncodedPage::Gzip(Box::new(MultiGzDecoder::new(Page::new(links, GzEncoder::new(Vec::new(), level)))))
             }
-            "deflate" => {
-                Coded::Deflate(Box::new(DeflateDecoder::new(Page::new(links, DeflateEncoder::new(Vec::new(), level)))))
-            }
+            "deflate" => EncodedPage::Deflate(Box::new(DeflateDecoder::new(Page::new(
+                links,
+                DeflateEncoder::new(Vec::new(), level),
+            )))),
             _ => return None,
         })
     }
 
-    /// What the piece completes; a browser shows a page while it comes, so nothing waits that need not.
+    /// Processes a chunk and flushes the output, so that a browser can render progressively.
     fn take(&mut self, piece: &[u8]) -> io::Result<Bytes> {
         let done = match self {
-            Coded::Plain(page) => {
+            EncodedPage::Plain(page) => {
                 page.write_all(piece)?;
                 &mut page.out
             }
-            Coded::Gzip(page) => {
+            EncodedPage::Gzip(page) => {
                 page.write_all(piece)?;
                 page.flush()?;
                 page.get_mut().out.get_mut()
             }
-            Coded::Deflate(page) => {
+            EncodedPage::Deflate(page) => {
                 page.write_all(piece)?;
                 page.flush()?;
                 page.get_mut().out.get_mut()
@@ -127,26 +129,26 @@ impl Coded {
 
     fn end(self) -> io::Result<Bytes> {
         let rest = match self {
-            Coded::Plain(page) => page.end()?,
-            Coded::Gzip(page) => page.finish()?.end()?.finish()?,
-            Coded::Deflate(page) => page.finish()?.end()?.finish()?,
+            EncodedPage::Plain(page) => page.end()?,
+            EncodedPage::Gzip(page) => page.finish()?.end()?.finish()?,
+            EncodedPage::Deflate(page) => page.finish()?.end()?.finish()?,
         };
         Ok(rest.into())
     }
 }
 
-/// Takes a page in pieces, and writes it with other links.
+/// A streaming HTML link rewriter.
 struct Page<W> {
-    links: Links,
+    links: LinkRewriter,
     out: W,
-    /// What cannot be judged before more has come.
+    /// Buffered input that is incomplete.
     pending: Vec<u8>,
-    /// Up to here, whatever comes is no tag: we are in a comment or a script.
+    /// The terminator of the current comment or raw text element.
     until: Option<&'static str>,
 }
 
 impl<W: Write> Page<W> {
-    fn new(links: Links, out: W) -> Page<W> {
+    fn new(links: LinkRewriter, out: W) -> Page<W> {
         Page { links, out, pending: Vec::new(), until: None }
     }
 
@@ -155,13 +157,13 @@ impl<W: Write> Page<W> {
         Ok(self.out)
     }
 
-    /// Writes what can be judged of `text`; how much that was.
-    fn judge(&mut self, text: &[u8]) -> io::Result<usize> {
+    /// Writes the complete part of `text` and returns its length.
+    fn process(&mut self, text: &[u8]) -> io::Result<usize> {
         let mut at = 0;
         loop {
             if let Some(until) = self.until {
                 let found = find(&text[at..], until);
-                // The first letters of the end may be the last that came.
+                // The chunk may end in the middle of the terminator.
                 let end = at + found.unwrap_or((text.len() - at).saturating_sub(until.len() - 1));
                 self.out.write_all(&text[at..end])?;
                 if found.is_none() {
@@ -190,7 +192,7 @@ impl<W: Write> Page<W> {
         for (from, to) in addresses(tag, name) {
             let Ok(address) = std::str::from_utf8(&tag[from..to]) else { continue };
             self.out.write_all(&tag[written..from])?;
-            self.out.write_all(self.links.through(address).as_bytes())?;
+            self.out.write_all(self.links.rewrite_url(address).as_bytes())?;
             written = to;
         }
         self.out.write_all(&tag[written..])
@@ -201,8 +203,8 @@ impl<W: Write> Write for Page<W> {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
         let mut text = std::mem::take(&mut self.pending);
         text.extend_from_slice(piece);
-        let judged = self.judge(&text)?;
-        text.drain(..judged);
+        let consumed = self.process(&text)?;
+        text.drain(..consumed);
         self.pending = text;
         Ok(piece.len())
     }
@@ -218,7 +220,7 @@ fn find(text: &[u8], wanted: &str) -> Option<usize> {
     text.windows(wanted.len()).position(|part| part.eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// How long the tag is with which the text begins; None while its end has not come. What only looks like a tag is one of one letter.
+/// The length of the tag at the start of `text`, or `None` if it is incomplete. A `<` that starts no tag has length 1.
 fn length(text: &[u8]) -> Option<usize> {
     if text.starts_with(COMMENT) {
         return Some(COMMENT.len());
@@ -233,7 +235,7 @@ fn length(text: &[u8]) -> Option<usize> {
     for (at, byte) in text.iter().enumerate().skip(1) {
         match (quote, byte) {
             (None, b'>') => return Some(at + 1),
-            // Elsewhere a quotation mark is a letter like others.
+            // A quote only starts a value after `=`.
             (None, b'"' | b'\'') if before == b'=' => quote = Some(byte),
             (Some(open), byte) if open == byte => quote = None,
             _ => {}
@@ -245,7 +247,7 @@ fn length(text: &[u8]) -> Option<usize> {
     None
 }
 
-/// Where in a tag the values stand that are addresses.
+/// The byte ranges of a tag's URL attribute values.
 fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut at = 1 + name.len();
@@ -275,7 +277,7 @@ fn addresses(tag: &[u8], name: &[u8]) -> Vec<(usize, usize)> {
             attribute.eq_ignore_ascii_case(key.as_bytes())
                 && tags.iter().any(|tag| name.eq_ignore_ascii_case(tag.as_bytes()))
         };
-        if ADDRESSES.iter().any(holds) {
+        if URL_ATTRIBUTES.iter().any(holds) {
             found.push(value);
         }
     }
@@ -288,16 +290,16 @@ mod tests {
     use flate2::read::MultiGzDecoder as Gunzip;
     use std::io::Read as _;
 
-    fn links() -> Links {
-        Links::new("/proxy", "localhost", "10.0.0.1")
+    fn links() -> LinkRewriter {
+        LinkRewriter::new("/proxy", "localhost", "10.0.0.1")
     }
 
     #[test]
     fn links_change_and_nothing_else() {
         let check = |page: &str, expect: &str| {
-            // However it is cut, it is the same page.
+            // The output does not depend on chunk boundaries.
             for size in [1, 3, 7, page.len().max(1)] {
-                let mut coded = Coded::new("", links()).expect("a coding");
+                let mut coded = EncodedPage::new("", links()).expect("a coding");
                 let mut out = Vec::new();
                 for piece in page.as_bytes().chunks(size) {
                     out.extend_from_slice(&coded.take(piece).expect("a piece"));
@@ -329,7 +331,7 @@ mod tests {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
         packed.write_all(b"<a href='/x'>").expect("memory");
         let packed = packed.finish().expect("memory");
-        let mut coded = Coded::new("gzip", links()).expect("a coding");
+        let mut coded = EncodedPage::new("gzip", links()).expect("a coding");
         let mut out = Vec::new();
         for piece in packed.chunks(5) {
             out.extend_from_slice(&coded.take(piece).expect("a piece"));
@@ -338,12 +340,12 @@ mod tests {
         let mut page = String::new();
         Gunzip::new(&out[..]).read_to_string(&mut page).expect("gzip");
         assert_eq!(page, "<a href='/proxy/x'>");
-        assert!(Coded::new("br", links()).is_none());
+        assert!(EncodedPage::new("br", links()).is_none());
     }
 
     #[test]
-    fn a_tag_without_an_end_holds_nothing_up_for_ever() {
-        let mut coded = Coded::new("", links()).expect("a coding");
+    fn unterminated_tag_is_not_buffered_forever() {
+        let mut coded = EncodedPage::new("", links()).expect("a coding");
         let long = format!("<a href='{}", "x".repeat(TAG_BYTES_MAX));
         assert_eq!(coded.take(long.as_bytes()).expect("a piece"), long.as_bytes());
     }

@@ -1,10 +1,11 @@
-//! The ranges that Services get their addresses from: the server's own, and those that ServiceCIDRs add. What is given out of them: [`crate::allocation`].
+//! The cluster IP ranges: the configured ones, plus those that ServiceCIDRs add. [`crate::allocation`] allocates from
+//! them.
 
 mod cache;
-mod keep;
 mod plan;
+mod reconcile;
 
-pub use keep::{ensure, keep};
+pub use reconcile::{ensure, run};
 
 pub use cache::ServiceRanges;
-use cache::{GROUP, OWN, READY, is_ready, ranges};
+use cache::{DEFAULT_NAME, GROUP, READY, is_ready, ranges};

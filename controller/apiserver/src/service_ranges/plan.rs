@@ -1,4 +1,4 @@
-//! What is to be done about a ServiceCIDR, and about addresses that do not fit the Services: decided here, done in `keep`.
+//! Pure decisions of the ServiceCIDR controller and the IPAddress repair loop. `reconcile` carries them out.
 
 use super::{READY, is_ready, ranges};
 use crate::service_cidr::ServiceCidr;
@@ -8,27 +8,27 @@ use skiff_api::meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Keeps a ServiceCIDR until none of its addresses is left alone.
+/// Blocks deletion of a ServiceCIDR while it is the only range that covers an allocated IP.
 pub const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// Every server hears within this time that a range ends, and gives no more addresses out of it; upstream waits as long.
-const LAST_ADDRESSES_SECONDS: i64 = 10;
+/// Grace period in which all servers stop allocating from a terminating range, as upstream.
+const DELETION_GRACE_SECONDS: i64 = 10;
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
     Nothing,
-    /// It is to have the finalizer.
-    Hold,
-    /// Its status is to have this condition.
-    Say(Value),
-    /// Nothing holds it any more.
-    LetGo,
-    /// It may go a little later.
-    Later,
+    /// Add the finalizer.
+    AddFinalizer,
+    /// Set this condition.
+    SetCondition(Value),
+    /// Remove the finalizer.
+    RemoveFinalizer,
+    /// Wait for the grace period.
+    Wait,
 }
 
-fn say(object: &Value, status: &str, reason: &str, message: &str, now: Timestamp) -> Step {
+fn set_ready(object: &Value, status: &str, reason: &str, message: &str, now: Timestamp) -> Step {
     let conditions = meta::list_at(object, &["status", "conditions"]);
-    let is_said = conditions.iter().any(|condition| {
+    let is_set = conditions.iter().any(|condition| {
         [("type", READY), ("status", status), ("reason", reason)]
             .iter()
             .all(|(key, text)| meta::str_at(condition, &[key]) == *text)
@@ -36,19 +36,19 @@ fn say(object: &Value, status: &str, reason: &str, message: &str, now: Timestamp
     let at = meta::format_time(now);
     let condition =
         json!({"type": READY, "status": status, "lastTransitionTime": at, "reason": reason, "message": message});
-    if is_said { Step::Nothing } else { Step::Say(condition) }
+    if is_set { Step::Nothing } else { Step::SetCondition(condition) }
 }
 
-/// What to do about one of `all`; `taken` are the addresses that Services have.
+/// The next step for one of `all`. `taken` are the allocated IPs.
 pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
     let holds = meta::finalizers(object).contains(&FINALIZER);
     let Some(since) = meta::deletion_timestamp(object) else {
         if !holds {
-            return Step::Hold;
+            return Step::AddFinalizer;
         }
         return match is_ready(object) {
             true => Step::Nothing,
-            false => say(object, "True", "", "Kubernetes Service CIDR is ready", now),
+            false => set_ready(object, "True", "", "Kubernetes Service CIDR is ready", now),
         };
     };
     if !holds {
@@ -61,16 +61,16 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
     if taken.iter().any(|address| has(&own, *address) && !has(&others, *address)) {
         let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-        return say(object, "False", "Terminating", message, now);
+        return set_ready(object, "False", "Terminating", message, now);
     }
-    match now.as_second() - since.as_second() >= LAST_ADDRESSES_SECONDS {
-        true => Step::LetGo,
-        false => Step::Later,
+    match now.as_second() - since.as_second() >= DELETION_GRACE_SECONDS {
+        true => Step::RemoveFinalizer,
+        false => Step::Wait,
     }
 }
 
-/// Addresses and the Services that have them, which are not written down; and those that are, though no Service has them.
-pub fn misfits(services: &[Value], addresses: &[Value], managed: &str) -> (Vec<(String, Value)>, Vec<String>) {
+/// Returns the Service IPs that lack an IPAddress, and the IPAddresses that no Service uses.
+pub fn mismatches(services: &[Value], addresses: &[Value], managed: &str) -> (Vec<(String, Value)>, Vec<String>) {
     let of = |service: &Value| {
         let ips = meta::list_at(service, &["spec", "clusterIPs"]).iter().filter_map(Value::as_str);
         ips.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect::<Vec<_>>()
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_life_of_a_range() {
+    fn service_cidr_lifecycle() {
         let now: Timestamp = "2026-01-02T03:04:15Z".parse().unwrap();
         let range = |name: &str, cidr: &str, held: bool, ended: &str, ready: &str| {
             let mut object = json!({"metadata": {"name": name}, "spec": {"cidrs": [cidr]}});
@@ -109,33 +109,33 @@ mod tests {
             let taken: Vec<IpAddr> = taken.iter().map(|ip| ip.parse().unwrap()).collect();
             let all: Vec<Value> = others.iter().chain([object]).cloned().collect();
             let found = match step(object, &all, &taken, now) {
-                Step::Say(condition) => format!("say {}", condition["status"].as_str().unwrap()),
+                Step::SetCondition(condition) => format!("say {}", condition["status"].as_str().unwrap()),
                 other => format!("{other:?}"),
             };
             assert_eq!(found, expect, "{object} {others:?} {taken:?}");
         };
         let small = "10.9.0.0/28";
-        check(&range("a", small, false, "", ""), &[], &[], "Hold");
+        check(&range("a", small, false, "", ""), &[], &[], "AddFinalizer");
         check(&range("a", small, true, "", ""), &[], &[], "say True");
         check(&range("a", small, true, "", "True"), &[], &["10.9.0.1"], "Nothing");
         check(&range("a", small, true, "00", "True"), &[], &["10.9.0.1"], "say False");
         check(&range("a", small, true, "00", "False"), &[], &["10.9.0.1"], "Nothing");
-        check(&range("a", small, true, "00", "False"), &[], &["10.8.0.1"], "LetGo");
-        check(&range("a", small, true, "10", "False"), &[], &[], "Later");
+        check(&range("a", small, true, "00", "False"), &[], &["10.8.0.1"], "RemoveFinalizer");
+        check(&range("a", small, true, "10", "False"), &[], &[], "Wait");
         check(&range("a", small, false, "00", "False"), &[], &[], "Nothing");
         let larger = range("b", "10.9.0.0/16", true, "", "True");
-        check(&range("a", small, true, "00", "True"), std::slice::from_ref(&larger), &["10.9.0.1"], "LetGo");
+        check(&range("a", small, true, "00", "True"), std::slice::from_ref(&larger), &["10.9.0.1"], "RemoveFinalizer");
         let ends_too = range("b", "10.9.0.0/16", true, "01", "True");
         check(&range("a", small, true, "00", "True"), &[ends_too], &["10.9.0.1"], "say False");
     }
 
     #[test]
-    fn addresses_fit_their_services() {
+    fn finds_missing_and_leaked_addresses() {
         let service = |ip: &str| json!({"metadata": {"name": "s"}, "spec": {"clusterIPs": [ip]}});
         let address = |ip: &str, by: &str| json!({"metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/managed-by": by}}});
         let services = [service("10.0.0.1"), service("10.0.0.2"), service("None"), json!({})];
         let addresses = [address("10.0.0.2", "us"), address("10.0.0.3", "us"), address("10.0.0.4", "them")];
-        let (missing, left) = misfits(&services, &addresses, "us");
+        let (missing, left) = mismatches(&services, &addresses, "us");
         assert_eq!(missing.iter().map(|(ip, _)| ip.as_str()).collect::<Vec<_>>(), ["10.0.0.1"]);
         assert_eq!(left, ["10.0.0.3"]);
     }

@@ -1,8 +1,8 @@
-//! The stored form of an object, and how it is spliced into answers without being decoded.
+//! The stored encoding of objects, which is spliced into responses without decoding.
 //!
-//! An object is stored as JSON that begins with `{"kind":...,"apiVersion":...,"metadata":{`; its resourceVersion is not in
-//! it, because it is the revision of the key. An answer is the stored bytes with `"resourceVersion":"N",` put in after that
-//! brace. Items of a list leave kind and apiVersion out, so they begin at `"metadata"`.
+//! An object is stored as JSON that begins with `{"kind":...,"apiVersion":...,"metadata":{`. Its resourceVersion is not
+//! stored, because it is the key's revision. A response inserts `"resourceVersion":"N",` after that brace. List items
+//! omit kind and apiVersion, so they begin at `"metadata"`.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -14,7 +14,7 @@ const METADATA: &[u8] = b"\"metadata\":{";
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub bytes: Bytes,
-    /// Its resourceVersion; 0 for one that is not stored (the answer to a dry run).
+    /// Its resourceVersion, or 0 if it is not stored (the result of a dry run).
     pub revision: Revision,
 }
 
@@ -23,12 +23,12 @@ impl Stored {
         Stored { bytes: kv.value.clone(), revision: kv.mod_revision }
     }
 
-    /// What was stored at `kv`, as an event of `revision` shows it.
+    /// The value of `kv` with `revision` as its resourceVersion, for watch events.
     pub fn at(kv: &KeyValue, revision: Revision) -> Self {
         Stored { bytes: kv.value.clone(), revision }
     }
 
-    /// Encodes an object. What it says of its resourceVersion is dropped; kind and apiVersion are set to the given ones.
+    /// Encodes an object with the given kind and apiVersion, and without its resourceVersion.
     pub fn encode(object: &Value, kind: &str, api_version: &str) -> Bytes {
         let empty = Map::new();
         let object = object.as_object().unwrap_or(&empty);
@@ -53,7 +53,8 @@ impl Stored {
         Bytes::from(out)
     }
 
-    /// The object, with its resourceVersion. Bytes that are not JSON are logged, and decode to an object with empty metadata.
+    /// The object, with its resourceVersion. Bytes that are not JSON are logged, and decode to an object with empty
+    /// metadata.
     pub fn decode(&self) -> Value {
         let mut value: Value = skiff_api::size::parse_stored(&self.bytes).unwrap_or_else(|error| {
             tracing::error!(revision = self.revision, %error, "a stored object is not valid JSON");
@@ -67,14 +68,14 @@ impl Stored {
         value
     }
 
-    /// The version in which it is stored (`v1`, `apps/v1`): it stands at the beginning.
+    /// The stored apiVersion (`v1`, `apps/v1`), read from the start of the bytes.
     pub fn api_version(&self) -> Option<&str> {
         let head = std::str::from_utf8(&self.bytes[..self.metadata_at()?]).ok()?;
         let (_, version) = head.split_once("\"apiVersion\":\"")?;
         version.split('"').next()
     }
 
-    /// Where `"metadata":{` begins. Kind and apiVersion come before it and cannot hold these bytes unescaped.
+    /// The offset of `"metadata":{`. Kind and apiVersion precede it and cannot contain these bytes unescaped.
     fn metadata_at(&self) -> Option<usize> {
         self.bytes.windows(METADATA.len()).position(|w| w == METADATA)
     }

@@ -1,13 +1,13 @@
-//! An object is stored as it was written, and read in the form that is asked for: in another version, where its kind has several, and with the defaults that came into its
-//! schema since. Kinds say how one form becomes another; where only a webhook can say it, `custom::convert` asks.
+//! Converts stored objects on read: to the requested version, and with defaults that were added to the schema since.
+//! `custom::convert` handles conversions that need a webhook.
 
 use super::encode::Stored;
 use serde_json::{Value, json};
 use skiff_api::{Kind, defaults, meta};
 
-/// The object in the form of `kind`; as it is where that is how it is stored.
+/// The object in the version of `kind`, unchanged if no conversion is needed.
 pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
-    if !kind.rules.has_forms() || is_as_read(&stored, kind) {
+    if !kind.rules.has_other_versions() || needs_no_conversion(&stored, kind) {
         return stored;
     }
     let Ok(mut object) = serde_json::from_slice::<Value>(&stored.bytes) else { return stored };
@@ -18,8 +18,8 @@ pub fn as_kind(stored: Stored, kind: &Kind) -> Stored {
     Stored { bytes: Stored::encode(&object, &kind.kind, &kind.api_version()), revision: stored.revision }
 }
 
-/// Found out from the bytes: lists have thousands of objects, of which hardly any needs more.
-fn is_as_read(stored: &Stored, kind: &Kind) -> bool {
+/// Checks the bytes without decoding them, because few objects in a large list need conversion.
+fn needs_no_conversion(stored: &Stored, kind: &Kind) -> bool {
     is_in_version(stored, kind) && !kind.document().is_some_and(|schema| schema.lacks_defaults(&stored.bytes))
 }
 
@@ -28,28 +28,28 @@ pub fn is_in_version(stored: &Stored, kind: &Kind) -> bool {
     stored.api_version().is_none_or(|found| kind.is_version(found))
 }
 
-/// Puts in what came into the schema of its own version after it was written.
+/// Applies the current defaults of the object's own version.
 pub fn fill(object: &mut Value, kind: &Kind) {
     if let Some(schema) = kind.rules.schema_of(meta::api_version(object)) {
         schema.fields().fill(object);
     }
 }
 
-/// An object that is decoded, and in another form.
+/// Converts a decoded object to the version of `kind`.
 pub fn value_as(mut object: Value, kind: &Kind) -> Value {
-    if kind.rules.has_forms() {
+    if kind.rules.has_other_versions() {
         kind.rules.convert(&mut object);
     }
-    hold(&mut object, kind);
+    conform_to_schema(&mut object, kind);
     object["kind"] = json!(kind.kind);
     object["apiVersion"] = json!(kind.api_version());
     object
 }
 
-/// Holds an object that was in another form to the schema of its kind, as if it had been sent.
-pub fn hold(object: &mut Value, kind: &Kind) {
+/// Prunes and defaults a converted object, as if it had been submitted.
+pub fn conform_to_schema(object: &mut Value, kind: &Kind) {
     match kind.schema() {
-        Some(schema) if kind.is_of_kubernetes() => schema.normalize(object),
+        Some(schema) if kind.is_builtin() => schema.normalize(object),
         Some(schema) => {
             schema.prune(object);
             defaults::apply_defaults(kind, object);
@@ -80,9 +80,9 @@ mod tests {
         assert_eq!(same.bytes, bytes);
     }
 
-    /// Boats of v1beta1 (gone), v1 and v2, read as v2.
+    /// Boats stored as v1beta1 (removed), v1 and v2, all read as v2.
     #[test]
-    fn what_was_written_long_ago_is_read_as_of_now() {
+    fn old_objects_are_read_with_current_schema() {
         let version = |name: &str, spec: Value| {
             let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": spec}}});
             json!({"name": name, "served": name == "v2", "storage": name == "v2", "schema": {"openAPIV3Schema": schema}})

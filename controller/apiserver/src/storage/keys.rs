@@ -1,5 +1,5 @@
-//! Where objects live: `/registry/<group or core>/<resource>/<namespace>/<name>`, without the namespace for kinds of the
-//! cluster's scope. Everything of a kind, or of a kind in a namespace, is one range.
+//! Store keys of objects: `/registry/<group or core>/<resource>/<namespace>/<name>`, without the namespace for
+//! cluster-scoped kinds. All objects of a kind, or of a kind in a namespace, form one range.
 
 use skiff_api::Kind;
 use skiff_store::KeyRange;
@@ -13,7 +13,7 @@ pub fn prefix(kind: &Kind) -> String {
     prefix_of(group, resource)
 }
 
-/// The same by names.
+/// The prefix of a resource, by group and plural name.
 pub fn prefix_of(group: &str, resource: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };
     format!("{ROOT}{group}/{resource}/")
@@ -27,14 +27,14 @@ pub fn scope(kind: &Kind, namespace: &str) -> String {
     }
 }
 
-/// The key of one object; `namespace` is ignored for kinds of the cluster's scope.
+/// The key of one object. `namespace` is ignored for cluster-scoped kinds.
 pub fn object(kind: &Kind, namespace: &str, name: &str) -> String {
     let (group, resource) = kind.store_resource();
     let namespace = if kind.namespaced { namespace } else { "" };
     object_of(group, resource, namespace, name)
 }
 
-/// The same by names; an empty namespace means the cluster's scope.
+/// The key of one object, by group and plural name. An empty namespace means cluster scope.
 pub fn object_of(group: &str, resource: &str, namespace: &str, name: &str) -> String {
     let prefix = prefix_of(group, resource);
     match namespace {

@@ -1,14 +1,15 @@
-//! The store as the API sees it: whatever holds values passes here, so that some of them are sealed on their way in and opened on their way out.
+//! The API server's store wrapper, which implements encryption at rest.
 //!
-//! Every reader gets values as they were written, and none can forget to open one. What a key of the store is for decides whether it is sealed when it is written;
-//! what a value looks like decides whether it is opened when it is read. So kinds may be added and taken away, and a cluster that sealed nothing before goes on.
+//! All reads and writes of values pass through it, so no caller can forget to decrypt. The key prefix decides whether a
+//! value is encrypted on write, and the value's format decides whether it is decrypted on read. The set of encrypted
+//! resources can therefore change, and existing plaintext stays readable.
 
 use crate::kinds::Kinds;
 use crate::storage::keys;
 use anyhow::Context as _;
 use bytes::Bytes;
 use skiff_api::kinds;
-use skiff_identity::sealing::{Keyring, Unopened};
+use skiff_identity::sealing::{DecryptError, Keyring};
 use skiff_store::{
     Compare, Event, KeyRange, KeyValue, Op, OpResponse, RangeRequest, RangeResponse, Revision, Store, Txn, TxnResponse,
     WatchBatch, WatchRequest,
@@ -17,38 +18,38 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a write waits until this server has the keys that the plan asks for.
-const READY_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// How long a write waits for this server to get the keys of the current encryption plan.
+const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
-/// Which kinds are sealed, and with what. The default: none, and no key.
+/// The encrypted resources and their keyring. The default encrypts nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Sealing {
     pub keys: Keyring,
     /// The prefixes of the kinds' keys in the store.
     prefixes: Arc<[String]>,
-    plan: Option<Following>,
+    plan: Option<PlanGuard>,
 }
 
-/// A value is sealed by the plan of its moment, or it is not written: a write holds only while the plan in the store is the one that this server's keys follow. So what
-/// was sealed by an older plan, and came late, cannot land after everything was sealed anew.
+/// Guards writes during key rotation. A write only commits if the stored plan is the one that this server's keys match,
+/// so a value with an old key cannot land after re-encryption has finished.
 #[derive(Clone, Debug)]
-pub struct Following {
+pub struct PlanGuard {
     /// The plan's key in the store.
     pub plan: &'static str,
-    /// The revision of the plan that the keys follow (0: there is none); None while this server lacks what it asks for.
+    /// The plan revision that the keys match (0 if there is no plan). `None` while this server lacks a required key.
     pub follows: watch::Receiver<Option<Revision>>,
 }
 
 impl Sealing {
-    /// Seals the kinds that are named as `resource` or `resource.group`.
+    /// Encrypts the kinds that are named as `resource` or `resource.group`.
     ///
     /// # Errors
-    /// A name is of no kind that is stored.
+    /// A name is not a stored resource.
     pub fn new(keys: Keyring, resources: &[String]) -> anyhow::Result<Sealing> {
         let prefix = |name: &String| {
             let (resource, group) = name.split_once('.').unwrap_or((name, ""));
             let kind = kinds::stored(group, resource).with_context(|| {
-                format!("{name:?} names nothing that can be sealed; give resources such as secrets, configmaps or leases.coordination.k8s.io")
+                format!("{name:?} is not a resource that can be encrypted; use names such as secrets, configmaps or leases.coordination.k8s.io")
             })?;
             Ok(keys::prefix(&kind))
         };
@@ -56,39 +57,39 @@ impl Sealing {
         Ok(Sealing { keys, prefixes, plan: None })
     }
 
-    /// Seals by a plan that changes.
+    /// Guards writes with an encryption plan.
     #[must_use]
-    pub fn following(self, following: Following) -> Sealing {
+    pub fn following(self, following: PlanGuard) -> Sealing {
         Sealing { plan: Some(following), ..self }
     }
 
-    /// Seals what lies below a further prefix of the store, outside of the objects.
-    pub fn and(self, prefix: &str) -> Sealing {
+    /// Also encrypts the values under another store prefix.
+    pub fn with_prefix(self, prefix: &str) -> Sealing {
         let prefixes = self.prefixes.iter().cloned().chain([prefix.to_owned()]).collect();
         Sealing { prefixes, ..self }
     }
 
-    /// The prefixes of the keys whose values are sealed.
+    /// The key prefixes whose values are encrypted.
     pub fn prefixes(&self) -> &[String] {
         &self.prefixes
     }
 
-    fn concerns(&self, key: &[u8]) -> bool {
+    fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 }
 
-/// Why something was not read or written.
+/// Why a read or write failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Store(#[from] skiff_store::Error),
     #[error("{key} cannot be read: {why}")]
-    Sealed { key: String, why: Unopened },
+    Sealed { key: String, why: DecryptError },
     #[error("{key} cannot be written: {why}")]
     NotSealed { key: String, why: skiff_identity::Error },
     #[error(
-        "{key} cannot be written: this server does not have the key that seals it; it is given the key by another server, or from a backup of server/sealing.keys (see `skiff sealing status`)"
+        "{key} cannot be written: this server does not have the current encryption key; it must get the key from another server, or from a backup of server/sealing.keys (see `skiff secrets-encrypt status`)"
     )]
     NotReady { key: String },
 }
@@ -102,9 +103,9 @@ pub enum WatchError {
     Sealed(Error),
 }
 
-/// The store with the values of some kinds sealed in it. Clones are the same one.
+/// The store, with transparent encryption of some kinds. Clones share the same state.
 #[derive(Clone)]
-pub struct Objects {
+pub struct ObjectStore {
     store: Store,
     sealing: Sealing,
     kinds: Kinds,
@@ -112,28 +113,28 @@ pub struct Objects {
     is_deleting: bool,
 }
 
-/// Nothing is sealed.
-impl From<Store> for Objects {
-    fn from(store: Store) -> Objects {
-        Objects::new(store, Sealing::default())
+/// No encryption.
+impl From<Store> for ObjectStore {
+    fn from(store: Store) -> ObjectStore {
+        ObjectStore::new(store, Sealing::default())
     }
 }
 
-impl Objects {
-    pub fn new(store: Store, sealing: Sealing) -> Objects {
-        Objects { store, sealing, kinds: Kinds::default(), is_deleting: false }
+impl ObjectStore {
+    pub fn new(store: Store, sealing: Sealing) -> ObjectStore {
+        ObjectStore { store, sealing, kinds: Kinds::default(), is_deleting: false }
     }
 
     /// A handle for the writes that a deletion needs (see [`Store::txn_for_deletion`]).
-    pub fn for_deletion(&self) -> Objects {
-        Objects { is_deleting: true, ..self.clone() }
+    pub fn for_deletion(&self) -> ObjectStore {
+        ObjectStore { is_deleting: true, ..self.clone() }
     }
 
     async fn submit(&self, txn: Txn) -> Result<TxnResponse, skiff_store::Error> {
         if self.is_deleting { self.store.txn_for_deletion(txn).await } else { self.store.txn(txn).await }
     }
 
-    /// For what concerns no value: members, leadership, how far it is.
+    /// The underlying store, for membership, leadership and revisions.
     pub fn store(&self) -> &Store {
         &self.store
     }
@@ -142,7 +143,7 @@ impl Objects {
         &self.sealing
     }
 
-    /// The kinds that objects are of.
+    /// The registry of served kinds.
     pub fn kinds(&self) -> &Kinds {
         &self.kinds
     }
@@ -157,12 +158,12 @@ impl Objects {
         Ok(found)
     }
 
-    /// As [`Objects::range`], with sealed values as they lie; [`Objects::opened`] opens one.
+    /// Like [`ObjectStore::range`], but without decryption; see [`ObjectStore::decrypt`].
     pub async fn range_sealed(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         Ok(self.store.range(request).await?)
     }
 
-    /// As [`Objects::pairs`], with sealed values as they lie.
+    /// Like [`ObjectStore::pairs`], but without decryption.
     pub fn pairs_sealed<'k>(
         &self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -171,23 +172,23 @@ impl Objects {
         Ok(self.store.pairs(keys, revision)?)
     }
 
-    /// Whether this server has the key by which values are sealed now, and so all that there are to be had.
+    /// Whether this server has the current encryption key, and therefore all available keys.
     pub fn has_keys(&self) -> bool {
         self.sealing.plan.as_ref().is_none_or(|following| following.follows.borrow().is_some())
     }
 
-    /// A value in the clear, of a pair that was read from the store itself.
+    /// Decrypts a value that was read directly from the store.
     ///
     /// # Errors
-    /// It is sealed with a key that this server does not have, or is damaged.
-    pub fn opened(&self, kv: &KeyValue) -> Result<Bytes, Error> {
+    /// This server lacks its key, or the value is corrupt.
+    pub fn decrypt(&self, kv: &KeyValue) -> Result<Bytes, Error> {
         Ok(open(&self.sealing.keys, kv)?.unwrap_or_else(|| kv.value.clone()))
     }
 
-    /// Some keys' values in the order of the keys, as of a revision, as this member has them.
+    /// Reads the given keys, in order, from this member at a revision.
     ///
     /// # Errors
-    /// The revision is compacted or not reached yet, or a value does not open.
+    /// The revision is compacted or not reached yet, or a value cannot be decrypted.
     pub fn pairs<'k>(
         &self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -199,11 +200,11 @@ impl Objects {
     }
 
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        let concerned = txn.success.iter().chain(&txn.failure).find_map(|op| match op {
-            Op::Put(put) if self.sealing.concerns(&put.key) => Some(shown(&put.key)),
+        let encrypted_key = txn.success.iter().chain(&txn.failure).find_map(|op| match op {
+            Op::Put(put) if self.sealing.covers(&put.key) => Some(display_key(&put.key)),
             _ => None,
         });
-        let mut done = match (concerned, &self.sealing.plan) {
+        let mut done = match (encrypted_key, &self.sealing.plan) {
             (Some(key), Some(following)) => self.txn_by_plan(txn, key, following.clone()).await?,
             (Some(_), None) => self.submit(self.sealed(txn)?).await?,
             (None, _) => self.submit(txn).await?,
@@ -220,8 +221,8 @@ impl Objects {
         Ok(Watcher { watcher: self.store.watch(request).await?, keys: self.sealing.keys.clone() })
     }
 
-    /// A transaction that holds only while the plan is the one that this server's keys follow; it is sealed and tried again where the plan has moved.
-    async fn txn_by_plan(&self, txn: Txn, key: String, mut following: Following) -> Result<TxnResponse, Error> {
+    /// Runs a transaction conditional on the encryption plan. If the plan changed, it re-encrypts and retries.
+    async fn txn_by_plan(&self, txn: Txn, key: String, mut following: PlanGuard) -> Result<TxnResponse, Error> {
         let tried = async {
             loop {
                 let Ok(follows) = following.follows.wait_for(Option::is_some).await.map(|r| *r) else {
@@ -245,7 +246,7 @@ impl Objects {
                 };
             }
         };
-        tokio::time::timeout(READY_MAX, tried).await.unwrap_or(Err(Error::NotReady { key }))
+        tokio::time::timeout(KEY_WAIT_TIMEOUT, tried).await.unwrap_or(Err(Error::NotReady { key }))
     }
 
     fn sealed(&self, mut txn: Txn) -> Result<Txn, Error> {
@@ -255,11 +256,11 @@ impl Objects {
 
     fn seal(&self, op: &mut Op) -> Result<(), Error> {
         let Op::Put(put) = op else { return Ok(()) };
-        if !self.sealing.concerns(&put.key) {
+        if !self.sealing.covers(&put.key) {
             return Ok(());
         }
         let sealed = self.sealing.keys.seal(&put.key, &put.value);
-        if let Some(sealed) = sealed.map_err(|why| Error::NotSealed { key: shown(&put.key), why })? {
+        if let Some(sealed) = sealed.map_err(|why| Error::NotSealed { key: display_key(&put.key), why })? {
             put.value = Bytes::from(sealed);
         }
         Ok(())
@@ -279,10 +280,10 @@ fn open_pairs(keys: &Keyring, pairs: &mut [KeyValue]) -> Result<(), Error> {
     })
 }
 
-/// The value of a pair where it was sealed.
+/// The plaintext of a value, or `None` if it is not encrypted.
 fn open(keys: &Keyring, kv: &KeyValue) -> Result<Option<Bytes>, Error> {
-    let opened = keys.open(&kv.key, &kv.value);
-    Ok(opened.map_err(|why| Error::Sealed { key: shown(&kv.key), why })?.map(Bytes::from))
+    let decrypt = keys.open(&kv.key, &kv.value);
+    Ok(decrypt.map_err(|why| Error::Sealed { key: display_key(&kv.key), why })?.map(Bytes::from))
 }
 
 fn open_batch(keys: &Keyring, mut batch: WatchBatch) -> Result<WatchBatch, WatchError> {
@@ -294,7 +295,7 @@ fn open_batch(keys: &Keyring, mut batch: WatchBatch) -> Result<WatchBatch, Watch
     Ok(batch)
 }
 
-/// An event in the clear, where something in it was sealed.
+/// The decrypted event, or `None` if nothing in it is encrypted.
 fn open_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
     let now = open(keys, &event.kv)?;
     let before = event.prev.as_deref().map(|kv| open(keys, kv)).transpose()?.flatten();
@@ -309,31 +310,31 @@ fn open_event(keys: &Keyring, event: &Event) -> Result<Option<Event>, Error> {
     Ok(Some(Event::new(event.kind, with(&event.kv, now), prev)))
 }
 
-/// A key of the store as it is shown: the object that it stands for.
-fn shown(key: &[u8]) -> String {
+/// Formats a store key for error messages.
+fn display_key(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     text.strip_prefix(keys::ROOT).unwrap_or(&text).to_owned()
 }
 
-/// A watch of the store whose events are in the clear.
+/// A store watch that decrypts its events.
 pub struct Watcher {
     watcher: skiff_store::Watcher,
     keys: Keyring,
 }
 
 impl Watcher {
-    /// As the store's. Cancel safe.
+    /// The next batch of events. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         let batch = self.watcher.next().await?;
         open_batch(&self.keys, batch)
     }
 
-    /// The next events if they are there already. Never waits.
+    /// The next events, if they are ready. Never waits.
     pub fn try_next(&mut self) -> Result<Option<WatchBatch>, WatchError> {
         self.watcher.try_next().map(|batch| open_batch(&self.keys, batch)).transpose()
     }
 
-    /// How far this watch has come, if nothing is waiting.
+    /// The revision that this watch has reached, if no events are pending.
     pub fn progress(&mut self) -> WatchBatch {
         self.watcher.progress()
     }
@@ -348,9 +349,9 @@ mod tests {
     const SECRET: &str = "/registry/core/secrets/a/b";
     const OTHER: &str = "/registry/core/configmaps/a/b";
 
-    async fn objects() -> Objects {
+    async fn objects() -> ObjectStore {
         let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
-        Objects::new(Store::in_memory().await, Sealing::new(keys, &["secrets".into()]).unwrap())
+        ObjectStore::new(Store::in_memory().await, Sealing::new(keys, &["secrets".into()]).unwrap())
     }
 
     fn get(key: &str) -> RangeRequest {
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kinds_that_are_named_lie_sealed_and_are_read_in_the_clear() {
+    async fn listed_kinds_are_encrypted_transparently() {
         let objects = objects().await;
         let mut watcher =
             objects.watch(WatchRequest { range: KeyRange::prefix(b"/".to_vec()), start_revision: 1 }).await.unwrap();
@@ -386,14 +387,14 @@ mod tests {
         assert_eq!(seen, [expect.clone(), expect].concat());
     }
 
-    /// What a cluster wrote before it had a key is read as it is; what it cannot open is an error that says what to do, for lists and watches alike.
+    /// Existing plaintext stays readable. A missing key gives an actionable error in both lists and watches.
     #[tokio::test]
-    async fn old_values_are_read_and_a_missing_key_is_told() {
+    async fn reads_plaintext_and_reports_missing_key() {
         let objects = objects().await;
         objects.store().txn(put(SECRET, "{plain}")).await.unwrap();
         assert_eq!(objects.range(get(SECRET)).await.unwrap().kvs[0].value, "{plain}");
         objects.txn(put(SECRET, "{}")).await.unwrap();
-        let keyless = Objects::from(objects.store().clone());
+        let keyless = ObjectStore::from(objects.store().clone());
         let error = keyless.range(get(SECRET)).await.unwrap_err().to_string();
         assert!(error.contains("core/secrets/a/b") && error.contains("sealing.keys"), "{error}");
         let mut watcher =
@@ -407,25 +408,25 @@ mod tests {
         assert!(matches!(ended, WatchError::Sealed(_)), "{ended}");
     }
 
-    /// What is sealed by a plan that has moved is not written: it is sealed anew once the keys follow, and refused while they do not.
+    /// A write under an outdated plan does not commit. It is re-encrypted once the keys catch up, or fails.
     #[tokio::test]
-    async fn a_write_holds_by_the_plan_of_its_moment() {
+    async fn write_requires_current_encryption_plan() {
         const PLAN: &str = "/plan";
         let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
         let (moved, follows) = watch::channel(Some(0));
         let sealing = Sealing::new(keys.clone(), &["secrets".into()]).unwrap();
-        let sealing = sealing.following(Following { plan: PLAN, follows });
-        let objects = Objects::new(Store::in_memory().await, sealing);
+        let sealing = sealing.following(PlanGuard { plan: PLAN, follows });
+        let objects = ObjectStore::new(Store::in_memory().await, sealing);
         let with = async || sealed_with(&objects.store().range(get(SECRET)).await.unwrap().kvs[0].value);
         objects.txn(put(SECRET, "one")).await.unwrap();
         let old = keys.keys().current;
         assert_eq!(with().await, old);
-        // The plan moves; this server has not heard of it.
+        // The plan changes without this server noticing.
         let plan = objects.store().txn(put(PLAN, "another key")).await.unwrap().revision;
         let refused = objects.txn(put(SECRET, "two")).await.unwrap_err().to_string();
-        assert!(refused.contains("core/secrets/a/b") && refused.contains("skiff sealing status"), "{refused}");
+        assert!(refused.contains("core/secrets/a/b") && refused.contains("skiff secrets-encrypt status"), "{refused}");
         assert_eq!(objects.range(get(SECRET)).await.unwrap().kvs[0].value, "one");
-        // Others do not wait for it.
+        // Unencrypted writes are not blocked.
         objects.txn(put(OTHER, "two")).await.unwrap();
         let (writer, late) = (objects.clone(), put(SECRET, "three"));
         let writing = tokio::spawn(async move { writer.txn(late).await });
@@ -438,7 +439,7 @@ mod tests {
         moved.send_replace(Some(plan));
         assert!(writing.await.unwrap().unwrap().succeeded);
         assert_eq!(with().await, Some(key.id));
-        // What fails by its own condition says so, with its own answers.
+        // A transaction whose own condition fails returns its own responses.
         let mut raced = put(SECRET, "four");
         raced.compare.push(Compare::mod_revision(SECRET, 0));
         let raced = objects.txn(raced).await.unwrap();
@@ -446,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn only_kinds_that_are_stored_can_be_sealed() {
+    fn only_stored_kinds_can_be_encrypted() {
         let ok = |name: &str| Sealing::new(Keyring::default(), &[name.to_owned()]).is_ok();
         for (name, expect) in [
             ("secrets", true),

@@ -1,12 +1,12 @@
-//! Looking at one field of stored bytes without decoding the rest: what selectors need from an object of some kilobytes
-//! are a few labels or one word.
+//! Extracts single fields from stored JSON without decoding the rest. Selectors need only a few labels or fields of
+//! each object.
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt;
 
-/// The value at `path`, if every step of it is there.
+/// The value at `path`, if it exists.
 pub fn peek(json: &[u8], path: &[&str]) -> Option<Value> {
     let mut decoder = serde_json::Deserializer::from_slice(json);
     Step(path).deserialize(&mut decoder).ok().flatten()
@@ -20,7 +20,7 @@ pub fn peek_text(json: &[u8], path: &[&str]) -> Option<String> {
     }
 }
 
-/// Some paths of an object.
+/// A tree of field paths.
 #[derive(Clone, Debug, Default)]
 pub struct Paths(Vec<(String, Paths)>);
 
@@ -36,7 +36,7 @@ impl Paths {
     fn add(&mut self, path: &[&str]) {
         let Some((first, rest)) = path.split_first() else { return };
         match self.0.iter_mut().find(|(name, _)| name == first) {
-            // What is there whole already stays whole.
+            // A parent path already includes this one.
             Some((_, below)) if below.0.is_empty() => {}
             Some((_, below)) if rest.is_empty() => below.0.clear(),
             Some((_, below)) => below.add(rest),
@@ -49,7 +49,7 @@ impl Paths {
     }
 }
 
-/// The object with nothing in it but what lies at the paths; None for bytes that are no object.
+/// The object reduced to the given paths. Returns `None` if the bytes are not a JSON object.
 pub fn project(json: &[u8], paths: &Paths) -> Option<Value> {
     let mut decoder = serde_json::Deserializer::from_slice(json);
     Part(paths).deserialize(&mut decoder).ok().filter(Value::is_object)
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_what_the_paths_name() {
+    fn projection_keeps_only_given_paths() {
         let check = |paths: &[&[&str]], expect: &str| {
             let json = br#"{"a":[1,{"b":2}],"metadata":{"labels":{"x":"y"},"n":null},"spec":{"nodeName":"n1","c":{"d":1,"e":2}},"t":"u"}"#;
             let found = project(json, &Paths::of(paths.iter().map(|path| path.to_vec())));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_is_there() {
+    fn peeks_existing_paths() {
         let check = |path: &[&str], expect: Option<&str>| {
             let json =
                 br#"{"a":[1,{"b":2}],"metadata":{"labels":{"x":"y"},"n":null},"spec":{"nodeName":"n1"},"t":"u"}"#;

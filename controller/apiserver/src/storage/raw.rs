@@ -1,49 +1,50 @@
-//! The objects of a list as they lie in the store, where some are sealed. To open thousands takes memory and time: whoever answers with them finds room first.
+//! List items as read from the store, still encrypted at rest. Decrypting thousands costs memory and time, so the
+//! response reserves memory first.
 
 use super::encode::Stored;
-use super::objects::{Error, Objects};
+use super::objects::{Error, ObjectStore};
 use skiff_store::KeyValue;
 
-/// Objects of which some may still be sealed.
+/// Stored objects, some of which may still be encrypted.
 #[derive(Default)]
-pub struct Raw {
+pub struct RawItems {
     items: Vec<Stored>,
-    /// Those that are sealed, by their places among the items, as they were read.
+    /// The encrypted items with their indices.
     sealed: Vec<(usize, KeyValue)>,
-    /// Who opens them.
-    store: Option<Objects>,
+    /// The store that decrypts them.
+    store: Option<ObjectStore>,
 }
 
-/// Nothing is sealed.
-impl From<Vec<Stored>> for Raw {
-    fn from(items: Vec<Stored>) -> Raw {
-        Raw { items, ..Raw::default() }
+/// Plaintext items.
+impl From<Vec<Stored>> for RawItems {
+    fn from(items: Vec<Stored>) -> RawItems {
+        RawItems { items, ..RawItems::default() }
     }
 }
 
-impl Raw {
-    /// None yet of this store.
-    pub fn of(store: &Objects) -> Raw {
-        Raw { store: Some(store.clone()), ..Raw::default() }
+impl RawItems {
+    /// An empty list for this store.
+    pub fn of(store: &ObjectStore) -> RawItems {
+        RawItems { store: Some(store.clone()), ..RawItems::default() }
     }
 
-    /// Appends a pair as [`Objects::range_sealed`] reads it.
+    /// Appends a pair from [`ObjectStore::range_sealed`].
     pub fn push(&mut self, kv: &KeyValue) {
-        // An object in the clear is JSON.
+        // Plaintext objects are JSON.
         if kv.value.first() != Some(&b'{') {
             self.sealed.push((self.items.len(), kv.clone()));
         }
         self.items.push(Stored::of(kv));
     }
 
-    /// The objects in the clear.
+    /// Decrypts the objects.
     ///
     /// # Errors
-    /// One is sealed with a key that this server does not have, or is damaged.
-    pub fn open(mut self) -> Result<Vec<Stored>, Error> {
+    /// This server lacks an object's key, or the object is corrupt.
+    pub fn decrypt(mut self) -> Result<Vec<Stored>, Error> {
         if let Some(store) = self.store {
             for (index, kv) in self.sealed {
-                self.items[index].bytes = store.opened(&kv)?;
+                self.items[index].bytes = store.decrypt(&kv)?;
             }
         }
         Ok(self.items)
@@ -67,7 +68,7 @@ impl Raw {
         self.items.iter().map(|item| item.bytes.len()).max().unwrap_or(0)
     }
 
-    /// What the list holds in memory once it is open: the objects that were sealed or made for it. The others are the store's, which has them anyway.
+    /// The memory that the decrypted list owns. Plaintext objects that are shared with the store are not counted.
     pub fn own_bytes(&self) -> usize {
         let own = self.items.iter().filter(|item| item.bytes.is_unique()).map(|item| item.bytes.len());
         let sealed = self.sealed.iter().map(|(_, kv)| kv.value.len());

@@ -1,9 +1,9 @@
-//! A log or a watch in the messages of a WebSocket: what browsers ask for, who cannot read an answer while it grows.
+//! Sends a log or a watch as WebSocket messages, for browsers that cannot read a streaming response.
 //!
-//! Source: binary.k8s.io and base64.binary.k8s.io for logs, where a message is a piece of the log as it is or in base64; a watch has
-//! no protocol, and each event is a message of text.
+//! Source: binary.k8s.io and base64.binary.k8s.io for logs, where a message is a raw or base64 chunk. A watch has no
+//! subprotocol, and each event is a text message.
 
-use super::PING_EVERY;
+use super::PING_INTERVAL;
 use super::upgrade::Upgrade;
 use crate::http::protobuf;
 use axum::body::Body;
@@ -21,34 +21,34 @@ use tokio::time::Instant;
 const LOG: &[&str] = &["binary.k8s.io", "base64.binary.k8s.io", ""];
 const WATCH: &[&str] = &["binary.k8s.io", "base64.binary.k8s.io", ""];
 
-/// What a message holds.
+/// The encoding of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum Encoding {
     Bytes,
     Base64,
     Text,
 }
 
-/// Where a message ends.
+/// How the body is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cut {
+enum Framing {
     Anywhere,
     /// An event in JSON is a line.
     Line,
-    /// An event in protobuf comes after its length, which a message has of itself.
+    /// A protobuf event has a length prefix, which is stripped because messages have their own.
     Sized,
 }
 
-impl Cut {
-    /// Takes the first whole message off what came.
+impl Framing {
+    /// Removes the first complete message from the buffer.
     fn take(self, pending: &mut BytesMut) -> Option<Bytes> {
         match self {
-            Cut::Anywhere => None,
-            Cut::Line => {
+            Framing::Anywhere => None,
+            Framing::Line => {
                 let end = pending.iter().position(|byte| *byte == b'\n')? + 1;
                 Some(pending.split_to(end).freeze())
             }
-            Cut::Sized => {
+            Framing::Sized => {
                 let len = u32::from_be_bytes(*pending.first_chunk()?);
                 let end = usize::try_from(len).ok()?.checked_add(size_of::<u32>())?;
                 (pending.len() >= end).then(|| pending.split_to(end).freeze().slice(size_of::<u32>()..))
@@ -57,48 +57,48 @@ impl Cut {
     }
 }
 
-impl Form {
+impl Encoding {
     fn message(self, data: Bytes) -> Message {
         match self {
-            Form::Bytes => Message::Binary(data),
-            Form::Base64 => Message::Text(BASE64_STANDARD.encode(&data).into()),
-            Form::Text => Message::Text(String::from_utf8_lossy(&data).into_owned().into()),
+            Encoding::Bytes => Message::Binary(data),
+            Encoding::Base64 => Message::Text(BASE64_STANDARD.encode(&data).into()),
+            Encoding::Text => Message::Text(String::from_utf8_lossy(&data).into_owned().into()),
         }
     }
 }
 
-/// Whether the client asks for an answer in messages.
-pub fn is_asked(parts: &Parts) -> bool {
-    super::upgrade::asks(parts, "websocket")
+/// Whether the client requests a WebSocket.
+pub fn is_websocket(parts: &Parts) -> bool {
+    super::upgrade::requests_upgrade(parts, "websocket")
 }
 
-/// Sends the body of a good answer in messages; another answer stays as it is.
-pub async fn in_messages(parts: &mut Parts, answer: Response, is_watch: bool) -> Result<Response, Status> {
-    if !answer.status().is_success() {
-        return Ok(answer);
+/// Sends a successful response's body as messages. Other responses are returned unchanged.
+pub async fn send_as_messages(parts: &mut Parts, response: Response, is_watch: bool) -> Result<Response, Status> {
+    if !response.status().is_success() {
+        return Ok(response);
     }
     let known = if is_watch { WATCH } else { LOG };
     let Upgrade::WebSocket(upgrade, protocol) = Upgrade::take(parts, known, &[]).await? else {
-        return Ok(answer);
+        return Ok(response);
     };
-    let is_protobuf = answer.headers().get(CONTENT_TYPE).is_some_and(|media| media == protobuf::MEDIA_OF_WATCHES);
-    let cut = match is_watch {
-        true if is_protobuf => Cut::Sized,
-        true => Cut::Line,
-        false => Cut::Anywhere,
+    let is_protobuf = response.headers().get(CONTENT_TYPE).is_some_and(|media| media == protobuf::WATCH_MEDIA);
+    let framing = match is_watch {
+        true if is_protobuf => Framing::Sized,
+        true => Framing::Line,
+        false => Framing::Anywhere,
     };
     let form = match protocol {
-        "base64.binary.k8s.io" => Form::Base64,
-        _ if cut == Cut::Line => Form::Text,
-        _ => Form::Bytes,
+        "base64.binary.k8s.io" => Encoding::Base64,
+        _ if framing == Framing::Line => Encoding::Text,
+        _ => Encoding::Bytes,
     };
-    Ok(upgrade.on_upgrade(move |socket| send(socket, answer.into_body(), form, cut)))
+    Ok(upgrade.on_upgrade(move |socket| send(socket, response.into_body(), form, framing)))
 }
 
-async fn send(socket: WebSocket, body: Body, form: Form, cut: Cut) {
+async fn send(socket: WebSocket, body: Body, form: Encoding, framing: Framing) {
     let (mut sink, mut source) = socket.split();
     let listening = async {
-        // Nothing that it says matters, but that it is still there.
+        // Client messages are ignored; reading only detects a disconnect.
         while let Some(Ok(message)) = source.next().await {
             if matches!(message, Message::Close(_)) {
                 return;
@@ -108,7 +108,7 @@ async fn send(socket: WebSocket, body: Body, form: Form, cut: Cut) {
     let sending = async {
         let mut pieces = body.into_data_stream();
         let mut pending = BytesMut::new();
-        let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+        let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let piece = tokio::select! {
                 piece = pieces.next() => piece,
@@ -120,7 +120,7 @@ async fn send(socket: WebSocket, body: Body, form: Form, cut: Cut) {
                 }
             };
             let Some(Ok(piece)) = piece else { break };
-            for message in messages(&mut pending, piece, cut) {
+            for message in messages(&mut pending, piece, framing) {
                 if sink.send(form.message(message)).await.is_err() {
                     return;
                 }
@@ -132,14 +132,13 @@ async fn send(socket: WebSocket, body: Body, form: Form, cut: Cut) {
     tokio::select! { () = listening => {}, () = sending => {} }
 }
 
-/// What a piece of the body completes: itself, or the events that end in it. A watch's piece ends with an event, so that no more than
-/// one piece waits.
-fn messages(pending: &mut BytesMut, piece: Bytes, cut: Cut) -> Vec<Bytes> {
-    if cut == Cut::Anywhere {
+/// The messages that a chunk completes. A watch's chunks end on event boundaries, so at most one is buffered.
+fn messages(pending: &mut BytesMut, piece: Bytes, framing: Framing) -> Vec<Bytes> {
+    if framing == Framing::Anywhere {
         return vec![piece];
     }
     pending.extend_from_slice(&piece);
-    std::iter::from_fn(|| cut.take(pending)).collect()
+    std::iter::from_fn(|| framing.take(pending)).collect()
 }
 
 #[cfg(test)]
@@ -149,15 +148,15 @@ mod tests {
     #[test]
     fn an_event_is_a_message() {
         let mut pending = BytesMut::new();
-        let mut check = |piece: &'static str, cut: Cut, expect: &[&'static str]| {
+        let mut check = |piece: &'static str, framing: Framing, expect: &[&'static str]| {
             let expect: Vec<Bytes> = expect.iter().map(|text| Bytes::from_static(text.as_bytes())).collect();
-            assert_eq!(messages(&mut pending, Bytes::from_static(piece.as_bytes()), cut), expect, "{piece:?}");
+            assert_eq!(messages(&mut pending, Bytes::from_static(piece.as_bytes()), framing), expect, "{piece:?}");
         };
-        check("a\nb", Cut::Anywhere, &["a\nb"]);
-        check("a\nb\nc", Cut::Line, &["a\n", "b\n"]);
-        check("d\n", Cut::Line, &["cd\n"]);
-        check("\0\0\0\x02ab\0\0", Cut::Sized, &["ab"]);
-        check("\0\x01c", Cut::Sized, &["c"]);
-        assert_eq!(Form::Base64.message(Bytes::from_static(b"hi")), Message::Text("aGk=".into()));
+        check("a\nb", Framing::Anywhere, &["a\nb"]);
+        check("a\nb\nc", Framing::Line, &["a\n", "b\n"]);
+        check("d\n", Framing::Line, &["cd\n"]);
+        check("\0\0\0\x02ab\0\0", Framing::Sized, &["ab"]);
+        check("\0\x01c", Framing::Sized, &["c"]);
+        assert_eq!(Encoding::Base64.message(Bytes::from_static(b"hi")), Message::Text("aGk=".into()));
     }
 }

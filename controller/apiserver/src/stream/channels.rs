@@ -1,27 +1,27 @@
-//! Channels in the messages of a WebSocket: which protocols there are, and how a channel's number and data become a message.
+//! The channel subprotocols of WebSocket streams, and their message encoding.
 //!
-//! Source: `channel.k8s.io` and its kin. In the binary ones a message is the channel's number as a byte, then data; in the
-//! base64 ones, made for browsers, it is text: the number as a digit, then the data in base64. Without a protocol it is binary.
+//! Source: `channel.k8s.io` and its variants. A binary message is the channel number as a byte, then the data. The
+//! base64 variants, for browsers, use text: the number as a digit, then base64 data. The default is binary.
 
 use axum::extract::ws::Message;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-/// What a protocol's name means.
+/// The features of a subprotocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dialect {
+pub struct ChannelProtocol {
     base64: bool,
     /// Channel 255 closes another (version 5).
     pub closes: bool,
-    /// The end is told as a `Status` (version 4 and 5); before, only a failure was told, by its message.
+    /// The exit is reported as a `Status` (versions 4 and 5). Older versions only report a failure's message.
     pub status: bool,
 }
 
-impl Dialect {
-    pub fn of(protocol: &str) -> Dialect {
+impl ChannelProtocol {
+    pub fn of(protocol: &str) -> ChannelProtocol {
         let version = protocol.split('.').next().unwrap_or_default();
-        Dialect {
+        ChannelProtocol {
             base64: protocol.contains("base64."),
             closes: version == "v5",
             status: matches!(version, "v4" | "v5"),
@@ -39,7 +39,7 @@ impl Dialect {
         Message::Binary(bytes.freeze())
     }
 
-    /// A channel's number and data; None for a message that holds neither.
+    /// Decodes a channel number and data. Returns `None` for other messages.
     pub fn decode(self, message: Message) -> Option<(u8, Bytes)> {
         let mut data = match message {
             Message::Binary(data) => data,
@@ -64,9 +64,9 @@ mod tests {
     #[test]
     fn messages() {
         let check = |protocol: &str, message: Message| {
-            let dialect = Dialect::of(protocol);
-            assert_eq!(dialect.encode(1, b"hi"), message, "{protocol:?}");
-            assert_eq!(dialect.decode(message), Some((1, Bytes::from_static(b"hi"))), "{protocol:?}");
+            let channels = ChannelProtocol::of(protocol);
+            assert_eq!(channels.encode(1, b"hi"), message, "{protocol:?}");
+            assert_eq!(channels.decode(message), Some((1, Bytes::from_static(b"hi"))), "{protocol:?}");
         };
         for binary in ["", "channel.k8s.io", "v4.channel.k8s.io", "v5.channel.k8s.io"] {
             check(binary, Message::Binary(Bytes::from_static(b"\x01hi")));
@@ -74,11 +74,13 @@ mod tests {
         for base64 in ["base64.channel.k8s.io", "v4.base64.channel.k8s.io"] {
             check(base64, Message::Text("1aGk=".into()));
             for bad in ["", "/aGk=", "1%%%"] {
-                assert_eq!(Dialect::of(base64).decode(Message::Text(bad.into())), None, "{bad:?}");
+                assert_eq!(ChannelProtocol::of(base64).decode(Message::Text(bad.into())), None, "{bad:?}");
             }
         }
-        assert_eq!(Dialect::of("").decode(Message::Binary(Bytes::new())), None);
-        assert!(Dialect::of("v5.channel.k8s.io").closes && !Dialect::of("v4.channel.k8s.io").closes);
-        assert!(Dialect::of("v4.base64.channel.k8s.io").status && !Dialect::of("channel.k8s.io").status);
+        assert_eq!(ChannelProtocol::of("").decode(Message::Binary(Bytes::new())), None);
+        assert!(ChannelProtocol::of("v5.channel.k8s.io").closes && !ChannelProtocol::of("v4.channel.k8s.io").closes);
+        assert!(
+            ChannelProtocol::of("v4.base64.channel.k8s.io").status && !ChannelProtocol::of("channel.k8s.io").status
+        );
     }
 }

@@ -1,16 +1,16 @@
-//! Which container a stream leads to, and where it runs.
+//! Resolves the pod, node and container that a log, exec or attach request targets.
 
 use crate::call::Call;
 use crate::node::Target;
 use crate::state::State;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
 
 /// The pod of the call and the node that it is on.
 pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String), Status> {
-    let pod = state.must_read(&call.kind, call.namespace(), call.name(), Fresh::Linearizable).await?.decode();
+    let pod = state.must_read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?.decode();
     let node = meta::str_at(&pod, &["spec", "nodeName"]).to_string();
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", call.name())));
@@ -24,7 +24,7 @@ pub async fn scheduled_pod(state: &State, call: &Call) -> Result<(Value, String)
     Ok((pod, node))
 }
 
-/// The container that is meant: the one named, the only one, or the annotated default.
+/// The target container: the named one, the only one, or the annotated default.
 pub fn choose_container(call: &Call, pod: &Value) -> Result<String, Status> {
     let name = meta::name(pod);
     let named = call.query.text("container");

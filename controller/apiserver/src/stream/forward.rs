@@ -1,13 +1,13 @@
-//! Port-forward: each connection that a client accepts is a pair of streams, one for data and one for what went wrong.
+//! Port-forward over SPDY. Each client connection is a pair of streams, one for data and one for errors.
 //!
-//! Source: the portforward.k8s.io protocol. Streams carry the headers `streamtype` (`data` or `error`), `port` and `requestid`, which
-//! pairs them. The pair becomes one [`NodeRequest::PortForward`].
+//! Source: the portforward.k8s.io protocol. Streams carry the headers `streamtype` (`data` or `error`), `port` and
+//! `requestid`, which pairs them. Each pair becomes one [`NodeRequest::PortForward`].
 
-use super::channels::Dialect;
+use super::channels::ChannelProtocol;
+use super::route::{PodRoute, parse_final_status};
 use super::spdy::{Incoming, Session, Stream};
 use super::upgrade::{Upgrade, switch_to_spdy, tunnel};
-use super::way::{Way, ended};
-use super::{PING_EVERY, ports};
+use super::{PING_INTERVAL, ports};
 use crate::call::Call;
 use crate::node::{Frame, NodeRequest, NodeStream, channel};
 use axum::response::Response;
@@ -21,10 +21,10 @@ use tokio::time::Instant;
 /// The protocol, and its name when it comes through a WebSocket.
 pub const PROTOCOL: &str = "portforward.k8s.io";
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Everything that is spoken over a WebSocket, best first: the tunnel, or ports as channels.
+/// The WebSocket subprotocols in order of preference: the SPDY tunnel, then channels.
 pub const WEBSOCKET: &[&str] = &[TUNNEL, "v4.channel.k8s.io", "v4.base64.channel.k8s.io", ""];
-/// Streams whose other half has not come yet.
-const HALVES_MAX: usize = 256;
+/// Maximum number of unpaired streams.
+const UNPAIRED_MAX: usize = 256;
 
 /// The ports of the query: `ports=80&ports=81` or `ports=80,81`. Only clients that use channels name them here.
 pub fn ports(call: &Call) -> Result<Vec<u16>, Status> {
@@ -32,7 +32,7 @@ pub fn ports(call: &Call) -> Result<Vec<u16>, Status> {
     let ports: Vec<u16> = words.map(port).collect::<Result<_, _>>()?;
     if ports.len() > ports::PORTS_MAX {
         let message =
-            format!("{} ports are more than one request forwards; the most is {}", ports.len(), ports::PORTS_MAX);
+            format!("cannot forward {} ports in one request; the maximum is {}", ports.len(), ports::PORTS_MAX);
         return Err(Status::bad_request(message));
     }
     Ok(ports)
@@ -46,25 +46,27 @@ fn port(word: &str) -> Result<u16, Status> {
     }
 }
 
-pub fn start(upgrade: Upgrade, way: Way, ports: Vec<u16>) -> Result<Response, Status> {
-    let way = Arc::new(way);
+pub fn start(upgrade: Upgrade, route: PodRoute, ports: Vec<u16>) -> Result<Response, Status> {
+    let route = Arc::new(route);
     Ok(match upgrade {
-        Upgrade::WebSocket(upgrade, TUNNEL) => upgrade.on_upgrade(move |socket| serve(tunnel(socket), way)),
+        Upgrade::WebSocket(upgrade, TUNNEL) => upgrade.on_upgrade(move |socket| serve(tunnel(socket), route)),
         Upgrade::WebSocket(..) if ports.is_empty() => {
             return Err(Status::bad_request("query parameter \"ports\" is required"));
         }
         Upgrade::WebSocket(upgrade, protocol) => {
-            upgrade.on_upgrade(move |socket| ports::serve(socket, Dialect::of(protocol), way, ports))
+            upgrade.on_upgrade(move |socket| ports::serve(socket, ChannelProtocol::of(protocol), route, ports))
         }
-        Upgrade::Spdy(on_upgrade, protocol) => switch_to_spdy(on_upgrade, protocol, move |session| serve(session, way)),
+        Upgrade::Spdy(on_upgrade, protocol) => {
+            switch_to_spdy(on_upgrade, protocol, move |session| serve(session, route))
+        }
     })
 }
 
-/// Pairs streams until the client goes away; what it left open is dropped with it.
-async fn serve(mut session: Session, way: Arc<Way>) {
-    let mut halves: HashMap<String, Stream> = HashMap::new();
+/// Pairs streams until the client disconnects, which closes all its connections.
+async fn serve(mut session: Session, route: Arc<PodRoute>) {
+    let mut unpaired: HashMap<String, Stream> = HashMap::new();
     let mut running = JoinSet::new();
-    let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+    let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         let stream = tokio::select! {
             stream = session.accept() => stream,
@@ -80,24 +82,24 @@ async fn serve(mut session: Session, way: Arc<Way>) {
         let Some(stream) = stream else { return };
         let id = stream.header("requestid").to_string();
         let is_data = stream.header("streamtype") == "data";
-        match halves.remove(&id) {
+        match unpaired.remove(&id) {
             Some(other) if (other.header("streamtype") == "data") != is_data => {
                 let (data, error) = if is_data { (stream, other) } else { (other, stream) };
-                running.spawn(forward(way.clone(), data, error));
+                running.spawn(forward(route.clone(), data, error));
             }
             // An unpaired or surplus stream is reset by being dropped.
-            _ if halves.len() >= HALVES_MAX => {}
+            _ if unpaired.len() >= UNPAIRED_MAX => {}
             _ => {
-                halves.insert(id, stream);
+                unpaired.insert(id, stream);
             }
         }
     }
 }
 
-/// One connection. A failure is told on the error stream; then both streams end.
-async fn forward(way: Arc<Way>, data: Stream, error: Stream) {
+/// Forwards one connection. A failure is reported on the error stream, then both streams close.
+async fn forward(route: Arc<PodRoute>, data: Stream, error: Stream) {
     let problem = match port(data.header("port")) {
-        Ok(port) => connect(&way, port, data).await.err(),
+        Ok(port) => connect(&route, port, data).await.err(),
         Err(status) => Some(status),
     };
     if let Some(status) = problem {
@@ -106,11 +108,11 @@ async fn forward(way: Arc<Way>, data: Stream, error: Stream) {
     error.send.finish().await;
 }
 
-async fn connect(way: &Way, port: u16, data: Stream) -> Result<(), Status> {
-    let request = NodeRequest::PortForward { target: way.target.clone(), port };
-    let NodeStream { send: to_node, receive: mut from_node } = way.nodes.open(&way.node, request).await?;
+async fn connect(route: &PodRoute, port: u16, data: Stream) -> Result<(), Status> {
+    let request = NodeRequest::PortForward { target: route.target.clone(), port };
+    let NodeStream { send: to_node, receive: mut from_node } = route.nodes.open(&route.node, request).await?;
     let Stream { mut receive, send, .. } = data;
-    // Both directions run by themselves: a pod that waits until its answer is read must not keep us from reading it.
+    // The directions run independently, so that a pod that is blocked on writing cannot cause a deadlock.
     let up = async {
         loop {
             let (frame, over) = match receive.recv().await {
@@ -119,7 +121,7 @@ async fn connect(way: &Way, port: u16, data: Stream) -> Result<(), Status> {
                 None => (Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) }, true),
             };
             if to_node.send(frame).await.is_err() || over {
-                // The client's half is over; the pod's goes on.
+                // The client half-closed; keep reading from the pod.
                 return std::future::pending().await;
             }
         }
@@ -128,7 +130,7 @@ async fn connect(way: &Way, port: u16, data: Stream) -> Result<(), Status> {
         while let Some(frame) = from_node.recv().await {
             match frame.channel {
                 channel::DATA if send.data(frame.data.clone()).await.is_err() => return Ok(()),
-                channel::ERROR => return ended(&frame.data),
+                channel::ERROR => return parse_final_status(&frame.data),
                 _ => {}
             }
         }

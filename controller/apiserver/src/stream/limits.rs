@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// How often a client is asked for a sign of life. While a full queue keeps us from reading what a client sends, it is the failing
-/// write that tells that the client is gone; and middle boxes see that the connection is in use.
-pub(super) const PING_EVERY: Duration = Duration::from_secs(10);
+/// Ping interval. While backpressure stops reads, a failed ping is the only sign that the client is gone. Pings also
+/// keep middleboxes from closing the connection.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is passed on as one piece of a stream; the queues on the way hold so many pieces.
-pub(super) const PIECE_BYTES_MAX: usize = 32 << 10;
+/// Maximum size of one chunk. Queues are bounded by chunk count.
+pub(super) const CHUNK_BYTES_MAX: usize = 32 << 10;

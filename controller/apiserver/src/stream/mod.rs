@@ -1,14 +1,13 @@
-//! Exec, attach and port-forward between a client and a container: two transports, three protocols.
+//! Exec, attach and port-forward streams between a client and a container, over WebSocket or SPDY.
 //!
 //! ```text
-//!   WebSocket  v5.channel.k8s.io and older    remote, ports        one message, one frame of a channel (channels)
+//!   WebSocket  v5.channel.k8s.io and older    remote, ports        one message per channel frame (channels)
 //!   WebSocket  SPDY/3.1+portforward.k8s.io    tunnel -> spdy       a byte stream inside messages
 //!   Upgrade    SPDY/3.1                       spdy                 the byte stream itself
 //! ```
 //!
-//! Logs and watches can come in a WebSocket's messages too (`body`).
-//!
-//! All others become frames of a [`crate::node::NodeStream`].
+//! All three are translated to frames of a [`crate::node::NodeStream`]. Logs and watches can also be sent as WebSocket
+//! messages (`body`).
 
 pub mod body;
 mod channels;
@@ -17,29 +16,29 @@ mod forward;
 mod limits;
 mod ports;
 mod remote;
+mod route;
 pub mod spdy;
 mod upgrade;
-mod way;
 
-pub use way::ended;
+pub use route::parse_final_status;
 
 use crate::call::Call;
 use crate::node::NodeRequest;
 use crate::state::State;
 use axum::response::Response;
 use http::request::Parts;
-use limits::{PIECE_BYTES_MAX, PING_EVERY};
+use limits::{CHUNK_BYTES_MAX, PING_INTERVAL};
 use skiff_api::status::Status;
 use upgrade::Upgrade;
 
-/// Answers the request with an upgrade; the streams live on in a task of their own.
+/// Upgrades the request and runs the streams in a separate task.
 pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Response, Status> {
     let (pod, node) = container::scheduled_pod(state, call).await?;
     if call.info.subresource == "portforward" {
         let target = container::target(&pod, "");
         let ports = forward::ports(call)?;
         let upgrade = Upgrade::take(parts, forward::WEBSOCKET, &[forward::PROTOCOL]).await?;
-        return forward::start(upgrade, way::Way { nodes: state.reach.nodes.clone(), node, target }, ports);
+        return forward::start(upgrade, route::PodRoute { nodes: state.dialer.nodes.clone(), node, target }, ports);
     }
     let container = container::choose_container(call, &pod)?;
     let (stdin, stdout, tty) = (call.query.flag("stdin"), call.query.flag("stdout"), call.query.flag("tty"));
@@ -60,7 +59,7 @@ pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Res
         }
     };
     let upgrade = Upgrade::take(parts, remote::WEBSOCKET, remote::SPDY).await?;
-    let stream = state.reach.nodes.open(&node, request).await?;
-    let wanted = remote::Wanted { stdin, stdout, stderr, tty };
-    Ok(remote::start(upgrade, stream, wanted))
+    let stream = state.dialer.nodes.open(&node, request).await?;
+    let streams = remote::RequestedStreams { stdin, stdout, stderr, tty };
+    Ok(remote::start(upgrade, stream, streams))
 }

@@ -1,12 +1,12 @@
-//! Port-forward in the channels of a WebSocket, as clients in browsers, Python and JavaScript do it: two channels for each port of
-//! the request, data both ways and errors from the pod.
+//! Port-forward over WebSocket channels, as browser, Python and JavaScript clients use it. Each port has a data channel
+//! and an error channel.
 //!
-//! Source: the v4.channel.k8s.io protocol of port-forward. Each channel begins with the number of its port, two bytes, the low one
-//! first. One WebSocket is one connection to each port; there is no end of one direction alone.
+//! Source: the v4.channel.k8s.io protocol of port-forward. Each channel starts with its port number as two
+//! little-endian bytes. One WebSocket is one connection to each port, and there is no half-close.
 
-use super::channels::Dialect;
-use super::way::{Way, ended};
-use super::{PIECE_BYTES_MAX, PING_EVERY};
+use super::channels::ChannelProtocol;
+use super::route::{PodRoute, parse_final_status};
+use super::{CHUNK_BYTES_MAX, PING_INTERVAL};
 use crate::node::{Frame, NodeRequest, NodeStream, channel};
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use bytes::Bytes;
@@ -17,13 +17,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Messages that wait in each direction.
+/// Messages buffered in each direction.
 const QUEUE: usize = 8;
-/// Ports of one request: a channel's number is a byte, or one digit.
+/// Maximum ports per request. A channel number is a byte or a single character.
 pub const PORTS_MAX: usize = 16;
 
-/// Serves all ports until the client goes or every connection has ended.
-pub async fn serve(socket: WebSocket, dialect: Dialect, way: Arc<Way>, ports: Vec<u16>) {
+/// Forwards all ports until the client disconnects or all connections close.
+pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRoute>, ports: Vec<u16>) {
     let (mut sink, mut source) = socket.split();
     let (out, mut messages) = mpsc::channel(QUEUE);
     let mut inputs = Vec::new();
@@ -31,8 +31,8 @@ pub async fn serve(socket: WebSocket, dialect: Dialect, way: Arc<Way>, ports: Ve
     for (index, port) in (0u8..).zip(ports) {
         let (input, received) = mpsc::channel(QUEUE);
         inputs.push(input);
-        let side = Side { dialect, data: index * 2, out: out.clone() };
-        connections.spawn(connection(way.clone(), port, side, received));
+        let side = PortChannels { dialect, data: index * 2, out: out.clone() };
+        connections.spawn(connection(route.clone(), port, side, received));
     }
     drop(out);
     let reading = async {
@@ -43,7 +43,7 @@ pub async fn serve(socket: WebSocket, dialect: Dialect, way: Arc<Way>, ports: Ve
             let Some((number, mut data)) = dialect.decode(message) else { continue };
             let Some(input) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
             while !data.is_empty() {
-                let piece = data.split_to(data.len().min(PIECE_BYTES_MAX));
+                let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
                 if input.send(piece).await.is_err() {
                     break;
                 }
@@ -51,7 +51,7 @@ pub async fn serve(socket: WebSocket, dialect: Dialect, way: Arc<Way>, ports: Ve
         }
     };
     let writing = async {
-        let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+        let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let message = tokio::select! {
                 message = messages.recv() => message,
@@ -64,41 +64,46 @@ pub async fn serve(socket: WebSocket, dialect: Dialect, way: Arc<Way>, ports: Ve
             }
         }
     };
-    // The connections end with this, as they are dropped.
+    // Returning drops the connections.
     tokio::select! { () = reading => {}, () = writing => {} }
 }
 
-/// Where a connection's messages go.
-struct Side {
-    dialect: Dialect,
+/// The outgoing channels of one port.
+struct PortChannels {
+    dialect: ChannelProtocol,
     data: u8,
     out: mpsc::Sender<Message>,
 }
 
-impl Side {
-    async fn say(&self, number: u8, data: &[u8]) -> bool {
+impl PortChannels {
+    async fn send_on(&self, number: u8, data: &[u8]) -> bool {
         self.out.send(self.dialect.encode(number, data)).await.is_ok()
     }
 }
 
-async fn connection(way: Arc<Way>, port: u16, side: Side, received: mpsc::Receiver<Bytes>) {
+async fn connection(route: Arc<PodRoute>, port: u16, side: PortChannels, received: mpsc::Receiver<Bytes>) {
     for number in [side.data, side.data + 1] {
-        if !side.say(number, &port.to_le_bytes()).await {
+        if !side.send_on(number, &port.to_le_bytes()).await {
             return;
         }
     }
-    if let Err(status) = relay(&way, port, &side, received).await {
-        side.say(side.data + 1, status.message.as_bytes()).await;
+    if let Err(status) = relay(&route, port, &side, received).await {
+        side.send_on(side.data + 1, status.message.as_bytes()).await;
     }
 }
 
-async fn relay(way: &Way, port: u16, side: &Side, mut received: mpsc::Receiver<Bytes>) -> Result<(), Status> {
-    let request = NodeRequest::PortForward { target: way.target.clone(), port };
-    let NodeStream { send, mut receive } = way.nodes.open(&way.node, request).await?;
+async fn relay(
+    route: &PodRoute,
+    port: u16,
+    side: &PortChannels,
+    mut received: mpsc::Receiver<Bytes>,
+) -> Result<(), Status> {
+    let request = NodeRequest::PortForward { target: route.target.clone(), port };
+    let NodeStream { send, mut receive } = route.nodes.open(&route.node, request).await?;
     let up = async {
         while let Some(data) = received.recv().await {
             if send.send(Frame { channel: channel::DATA, data }).await.is_err() {
-                // The pod reads no more; what it wrote is still to be told.
+                // The pod stopped reading, but its output must still be delivered.
                 break;
             }
         }
@@ -107,8 +112,8 @@ async fn relay(way: &Way, port: u16, side: &Side, mut received: mpsc::Receiver<B
     let down = async {
         while let Some(frame) = receive.recv().await {
             match frame.channel {
-                channel::DATA if !side.say(side.data, &frame.data).await => return Ok(()),
-                channel::ERROR => return ended(&frame.data),
+                channel::DATA if !side.send_on(side.data, &frame.data).await => return Ok(()),
+                channel::ERROR => return parse_final_status(&frame.data),
                 _ => {}
             }
         }

@@ -1,13 +1,13 @@
-//! Remote commands (exec, attach): the channels of a WebSocket, or the streams of SPDY, joined to those of a node.
+//! Exec and attach: connects WebSocket channels or SPDY streams to a node's stream.
 //!
-//! Source: the v4 and v5.channel.k8s.io protocols. A WebSocket message is a channel number and data; v5 adds channel 255, by which a
-//! client closes another. How the command ended is a `Status` on the error channel, after all output.
+//! Source: the v4 and v5.channel.k8s.io protocols. A WebSocket message is a channel number and data; v5 adds channel
+//! 255, which closes another channel. The exit status is a `Status` on the error channel, after all output.
 
-use super::channels::Dialect;
+use super::channels::ChannelProtocol;
 use super::spdy::session::CLOSE_WAIT_MAX;
 use super::spdy::{Inbox, Incoming, Session, Stream, session};
 use super::upgrade::{Upgrade, switch_to_spdy};
-use super::{PIECE_BYTES_MAX, PING_EVERY};
+use super::{CHUNK_BYTES_MAX, PING_INTERVAL};
 use crate::node::{Frame, NodeStream, channel};
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use axum::response::Response;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Protocols over WebSocket, best first; the last is what a client speaks that names none.
+/// WebSocket subprotocols in order of preference. The last applies if the client names none.
 pub const WEBSOCKET: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -36,16 +36,16 @@ const STREAMS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Which channels the client uses.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct RequestedStreams {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
     pub tty: bool,
 }
 
-impl Wanted {
-    /// Whether a frame from the node is for the client; what it did not ask for is dropped.
-    fn hears(self, channel: u8) -> bool {
+impl RequestedStreams {
+    /// Whether the client requested this channel. Frames of other channels are dropped.
+    fn receives(self, channel: u8) -> bool {
         match channel {
             channel::STDOUT => self.stdout,
             channel::STDERR => self.stderr,
@@ -54,82 +54,87 @@ impl Wanted {
     }
 
     /// The first channel that the client reads.
-    fn first_heard(self) -> u8 {
+    fn first_output_channel(self) -> u8 {
         match self {
-            Wanted { stdout: true, .. } => channel::STDOUT,
-            Wanted { stderr: true, .. } => channel::STDERR,
+            RequestedStreams { stdout: true, .. } => channel::STDOUT,
+            RequestedStreams { stderr: true, .. } => channel::STDERR,
             _ => channel::ERROR,
         }
     }
 }
 
-pub fn start(upgrade: Upgrade, node: NodeStream, wanted: Wanted) -> Response {
+pub fn start(upgrade: Upgrade, node: NodeStream, requested: RequestedStreams) -> Response {
     match upgrade {
         Upgrade::WebSocket(upgrade, protocol) => {
-            upgrade.on_upgrade(move |socket| websocket(socket, node, wanted, Dialect::of(protocol)))
+            upgrade.on_upgrade(move |socket| websocket(socket, node, requested, ChannelProtocol::of(protocol)))
         }
         Upgrade::Spdy(on_upgrade, protocol) => {
-            switch_to_spdy(on_upgrade, protocol, move |session| spdy(session, node, wanted))
+            switch_to_spdy(on_upgrade, protocol, move |session| spdy(session, node, requested))
         }
     }
 }
 
-/// What the client is told when the node says no more, but not how the command ended.
+/// The status sent when the node's stream ends without an exit status.
 fn lost() -> Bytes {
     let status = Status::internal_error("the stream to the node ended before the command did");
     Bytes::from(status.to_value().to_string())
 }
 
-/// Whether a frame from the client is for the node. `closes` says whether the protocol has channel 255.
-fn accepts(frame: &Frame, wanted: Wanted, closes: bool) -> bool {
+/// Whether to forward a client frame. `closes` is true if the protocol has channel 255.
+fn accepts(frame: &Frame, requested: RequestedStreams, closes: bool) -> bool {
     match frame.channel {
-        channel::STDIN => wanted.stdin,
-        channel::RESIZE => wanted.tty,
+        channel::STDIN => requested.stdin,
+        channel::RESIZE => requested.tty,
         channel::CLOSE => closes && frame.data.as_ref() == [channel::STDIN],
         _ => false,
     }
 }
 
-async fn websocket(mut socket: WebSocket, node: NodeStream, wanted: Wanted, dialect: Dialect) {
-    // An empty message on the first channel that the client reads says that the command is connected.
-    if socket.send(dialect.encode(wanted.first_heard(), &[])).await.is_err() {
+async fn websocket(mut socket: WebSocket, node: NodeStream, requested: RequestedStreams, dialect: ChannelProtocol) {
+    // An empty message on the client's first channel signals that the command is connected.
+    if socket.send(dialect.encode(requested.first_output_channel(), &[])).await.is_err() {
         return;
     }
-    // Both directions run by themselves: a command that waits until its output is read must not keep us from reading it.
+    // The directions run independently, so that a command that is blocked on output cannot cause a deadlock.
     let (mut sink, mut source) = socket.split();
     let NodeStream { send, mut receive } = node;
     let output = async {
-        if !to_client(&mut receive, &mut sink, wanted, dialect).await {
+        if !to_client(&mut receive, &mut sink, requested, dialect).await {
             // The client has left, but input that it sent before may still be unread.
             receive.close();
             std::future::pending::<()>().await;
         }
     };
-    let whole = tokio::select! {
-        () = to_node(&mut source, &send, wanted, dialect) => false,
+    let is_complete = tokio::select! {
+        () = to_node(&mut source, &send, requested, dialect) => false,
         () = output => true,
     };
     drop(send);
-    if whole {
-        // A connection that is closed with something unread is reset, and takes back what the client has not read yet.
+    if is_complete {
+        // Drain first: closing with unread input sends a TCP reset, which discards output that the client has not read.
         let rest = async { while let Some(Ok(_)) = source.next().await {} };
         let _ = tokio::time::timeout(CLOSE_WAIT_MAX, rest).await;
     }
 }
 
-/// Passes on what the client says, until it says no more.
-async fn to_node(source: &mut SplitStream<WebSocket>, node: &mpsc::Sender<Frame>, wanted: Wanted, dialect: Dialect) {
+/// Forwards client input until the client closes.
+async fn to_node(
+    source: &mut SplitStream<WebSocket>,
+    node: &mpsc::Sender<Frame>,
+    requested: RequestedStreams,
+    dialect: ChannelProtocol,
+) {
     while let Some(Ok(received)) = source.next().await {
         if matches!(received, Message::Close(_)) {
             return;
         }
         let Some((channel, mut data)) = dialect.decode(received) else { continue };
-        // In pieces, so that the queues' lengths bound their bytes; an empty one is passed on too.
+        // Split into chunks, so that queue lengths bound memory. Empty messages are forwarded too.
         loop {
-            let piece = data.split_to(data.len().min(PIECE_BYTES_MAX));
+            let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
             let frame = Frame { channel, data: piece };
-            if accepts(&frame, wanted, dialect.closes) {
-                // A command that reads no more ends by its status.
+            if accepts(&frame, requested, dialect.closes) {
+                // If the command stopped reading, its exit status follows.
                 let _ = node.send(frame).await;
             }
             if data.is_empty() {
@@ -139,14 +144,14 @@ async fn to_node(source: &mut SplitStream<WebSocket>, node: &mpsc::Sender<Frame>
     }
 }
 
-/// Passes on what the node says, until the command ended; true if the client was sent all of it.
+/// Forwards node output until the command exits. Returns whether the client was sent all of it.
 async fn to_client(
     node: &mut mpsc::Receiver<Frame>,
     sink: &mut SplitSink<WebSocket, Message>,
-    wanted: Wanted,
-    dialect: Dialect,
+    requested: RequestedStreams,
+    dialect: ChannelProtocol,
 ) -> bool {
-    let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+    let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         let frame = tokio::select! {
             frame = node.recv() => frame.unwrap_or_else(|| Frame { channel: channel::ERROR, data: lost() }),
@@ -160,7 +165,7 @@ async fn to_client(
         let over = frame.channel == channel::ERROR;
         let data = if over && !dialect.status { failure(&frame.data) } else { Some(frame.data) };
         if let Some(data) = data
-            && wanted.hears(frame.channel)
+            && requested.receives(frame.channel)
             && sink.send(dialect.encode(frame.channel, &data)).await.is_err()
         {
             return false;
@@ -172,7 +177,7 @@ async fn to_client(
     }
 }
 
-/// How the oldest protocols tell the end: a failure by its message, success by nothing.
+/// The exit status in the oldest protocols: a failure's message, or nothing on success.
 fn failure(status: &[u8]) -> Option<Bytes> {
     match serde_json::from_slice::<Status>(status) {
         Ok(status) if status.status == "Success" => None,
@@ -182,19 +187,19 @@ fn failure(status: &[u8]) -> Option<Bytes> {
 }
 
 /// The streams that a SPDY client opened, by channel.
-async fn streams(session: &mut Session, wanted: Wanted) -> Option<HashMap<u8, Stream>> {
+async fn streams(session: &mut Session, requested: RequestedStreams) -> Option<HashMap<u8, Stream>> {
     let expected = [
         ("error", channel::ERROR, true),
-        ("stdin", channel::STDIN, wanted.stdin),
-        ("stdout", channel::STDOUT, wanted.stdout),
-        ("stderr", channel::STDERR, wanted.stderr),
-        ("resize", channel::RESIZE, wanted.tty),
+        ("stdin", channel::STDIN, requested.stdin),
+        ("stdout", channel::STDOUT, requested.stdout),
+        ("stderr", channel::STDERR, requested.stderr),
+        ("resize", channel::RESIZE, requested.tty),
     ];
-    let count = expected.iter().filter(|(_, _, wanted)| *wanted).count();
+    let count = expected.iter().filter(|(_, _, requested)| *requested).count();
     let mut found = HashMap::new();
     while found.len() < count {
         let stream = session.accept().await?;
-        let row = expected.iter().find(|(name, _, wanted)| *wanted && *name == stream.header("streamtype"));
+        let row = expected.iter().find(|(name, _, requested)| *requested && *name == stream.header("streamtype"));
         if let Some((_, channel, _)) = row {
             found.insert(*channel, stream);
         }
@@ -202,8 +207,10 @@ async fn streams(session: &mut Session, wanted: Wanted) -> Option<HashMap<u8, St
     Some(found)
 }
 
-async fn spdy(mut session: Session, mut node: NodeStream, wanted: Wanted) {
-    let Ok(Some(streams)) = tokio::time::timeout(STREAMS_WAIT_MAX, streams(&mut session, wanted)).await else { return };
+async fn spdy(mut session: Session, mut node: NodeStream, requested: RequestedStreams) {
+    let Ok(Some(streams)) = tokio::time::timeout(STREAMS_WAIT_MAX, streams(&mut session, requested)).await else {
+        return;
+    };
     let mut outputs: HashMap<u8, session::Sender> = HashMap::new();
     for (channel, stream) in streams {
         let Stream { receive, send, .. } = stream;
@@ -213,10 +220,10 @@ async fn spdy(mut session: Session, mut node: NodeStream, wanted: Wanted) {
             tokio::spawn(feed(channel, receive, node.send.clone()));
         }
     }
-    let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+    let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         tokio::select! {
-            // No stream is opened later; the end of the connection is what this waits for.
+            // No more streams are expected; this only detects a disconnect.
             stream = session.accept() => if stream.is_none() { return },
             _ = pings.tick() => {
                 if session.is_broken() {
@@ -244,7 +251,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, wanted: Wanted) {
     session.close().await;
 }
 
-/// Passes on what the client sends on one stream, and that it ended.
+/// Forwards one client stream, including its end.
 async fn feed(channel: u8, mut receive: Inbox, node: mpsc::Sender<Frame>) {
     while let Some(Incoming::Data(data)) = receive.recv().await {
         if node.send(Frame { channel, data }).await.is_err() {

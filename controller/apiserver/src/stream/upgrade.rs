@@ -1,4 +1,4 @@
-//! From an HTTP request to a connection of another protocol: WebSocket (RFC 6455) or SPDY/3.1, whichever the client asks for.
+//! Upgrades an HTTP request to WebSocket (RFC 6455) or SPDY/3.1.
 
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
@@ -21,16 +21,16 @@ const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-v
 /// The largest message that a client may send: kubectl's are 32 KiB.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// An upgrade that the client asked for, with the protocol that both sides know.
+/// A requested upgrade, with the negotiated subprotocol.
 pub enum Upgrade {
     WebSocket(Box<WebSocketUpgrade>, &'static str),
     Spdy(OnUpgrade, &'static str),
 }
 
 impl Upgrade {
-    /// Settles the protocol; each list is in order of preference.
+    /// Negotiates the subprotocol. Each list is in order of preference.
     pub async fn take(parts: &mut Parts, websocket: &[&'static str], spdy: &[&'static str]) -> Result<Self, Status> {
-        if asks(parts, "websocket") {
+        if requests_upgrade(parts, "websocket") {
             let upgrade = WebSocketUpgrade::from_request_parts(parts, &()).await;
             let upgrade = upgrade.map_err(|e| Status::bad_request(format!("the WebSocket cannot be opened: {e}")))?;
             let asked: Vec<&str> = upgrade.requested_protocols().filter_map(|v| v.to_str().ok()).collect();
@@ -40,7 +40,7 @@ impl Upgrade {
             let upgrade = if protocol.is_empty() { upgrade } else { upgrade.protocols([protocol]) };
             return Ok(Upgrade::WebSocket(Box::new(upgrade), protocol));
         }
-        if asks(parts, "SPDY/3.1") {
+        if requests_upgrade(parts, "SPDY/3.1") {
             let values = parts.headers.get_all(STREAM_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
             let asked: Vec<&str> = values.flat_map(|v| v.split(',')).map(str::trim).collect();
             let protocol = choose(&asked, spdy)?;
@@ -52,8 +52,8 @@ impl Upgrade {
     }
 }
 
-/// Whether the client asks for an upgrade to this protocol.
-pub fn asks(parts: &Parts, protocol: &str) -> bool {
+/// Whether the client requests an upgrade to this protocol.
+pub fn requests_upgrade(parts: &Parts, protocol: &str) -> bool {
     let values = parts.headers.get_all(UPGRADE).iter().filter_map(|v| v.to_str().ok());
     values.flat_map(|v| v.split(',')).any(|v| v.trim().eq_ignore_ascii_case(protocol))
 }
@@ -66,7 +66,7 @@ fn choose(asked: &[&str], known: &[&'static str]) -> Result<&'static str, Status
     })
 }
 
-/// The answer to a SPDY upgrade; `run` gets the connection.
+/// The 101 response to a SPDY upgrade. `run` receives the connection.
 pub fn switch_to_spdy<F>(
     on_upgrade: OnUpgrade,
     protocol: &'static str,

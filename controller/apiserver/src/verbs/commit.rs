@@ -1,30 +1,31 @@
-//! The last step of every write: one transaction that holds only if nothing changed since the object was read.
+//! Commits an API write to the store as one compare-and-swap transaction.
 
-use crate::allocation::Claims;
+use crate::allocation::AllocationChanges;
 use crate::state::State;
 use crate::storage::encode::Stored;
+use crate::storage::errors::store_status;
 use crate::storage::keys;
 use crate::storage::objects::Error;
-use crate::storage::read::Fresh;
-use crate::storage::refusal::store_status;
+use crate::storage::read::Consistency;
 use bytes::Bytes;
 use skiff_api::status::Status;
 use skiff_store::{Compare, Op, Revision, Term, Txn};
 
-/// A pod stops only after it has left its EndpointSlices, and an agent reports that it is gone only after its earlier status reports were stored.
+/// A pod stops only after it has left its EndpointSlices, and an agent reports that it is gone only after its earlier
+/// status reports were stored.
 const NEEDED_TO_DELETE_PODS: [(&str, &str); 3] = [("", "pods"), ("", "nodes"), ("discovery.k8s.io", "endpointslices")];
 /// How much an object may grow while the store is full: enough for a timestamp, finalizers and conditions.
 const DELETION_GROWTH_BYTES_MAX: usize = 4096;
 
-/// How a write ended.
+/// The result of a commit.
 #[derive(Debug)]
 pub enum Committed {
     Done(Stored),
-    /// Somebody else was faster: read again.
+    /// A concurrent write won; read again and retry.
     Raced,
 }
 
-/// Another object that changes with a write, if nobody else changed it meanwhile.
+/// A conditional update of another object in the same transaction.
 #[derive(Debug, Clone)]
 pub struct Put {
     pub key: String,
@@ -33,19 +34,19 @@ pub struct Put {
     pub value: Bytes,
 }
 
-/// A write of one key with what belongs to it.
+/// A write of one key and its related changes.
 #[derive(Debug, Default)]
 pub struct Write {
     pub key: String,
     /// The revision at which the object was read; 0 when it must not exist.
     pub expected: Revision,
-    /// What to store; None deletes.
+    /// The value to store. `None` deletes the key.
     pub value: Option<Bytes>,
-    /// Addresses and ports taken and given back with this write.
-    pub claims: Claims,
-    /// What else must be so: the namespace that the object is created in is there.
+    /// IPs and ports that this write allocates or releases.
+    pub claims: AllocationChanges,
+    /// Additional conditions, such as the existence of the object's namespace.
     pub guards: Vec<Compare>,
-    /// Objects that change in the same moment: quotas that count this one.
+    /// Objects updated in the same transaction: the quotas that count this one.
     pub also: Vec<Put>,
     pub fence: Option<Term>,
 }
@@ -83,8 +84,8 @@ pub async fn commit(state: &State, write: Write) -> Result<Committed, Status> {
     Ok(Committed::Done(Stored { bytes: write.value.unwrap_or_default(), revision: response.revision }))
 }
 
-/// Whether a deletion may depend on this write: it removes an object, marks one for deletion, updates a terminating one (as the removal of a finalizer
-/// does), or updates one of [`NEEDED_TO_DELETE_PODS`].
+/// Whether a deletion may depend on this write: it removes an object, marks one for deletion, updates a terminating one
+/// (as the removal of a finalizer does), or updates one of [`NEEDED_TO_DELETE_PODS`].
 async fn is_deletion(state: &State, key: &str, value: Option<&Bytes>) -> Result<bool, Status> {
     let Some(value) = value else { return Ok(true) };
     let is_needed =
@@ -92,6 +93,6 @@ async fn is_deletion(state: &State, key: &str, value: Option<&Bytes>) -> Result<
     if !is_needed && !skiff_api::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
         return Ok(false);
     }
-    let stored = state.read_key(key, Fresh::Linearizable).await?;
+    let stored = state.read_key(key, Consistency::Linearizable).await?;
     Ok(stored.is_some_and(|stored| value.len() <= stored.bytes.len() + DELETION_GROWTH_BYTES_MAX))
 }

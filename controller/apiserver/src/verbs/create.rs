@@ -1,18 +1,18 @@
-//! `create`: decode, default, admit, prepare, validate, and put it where nothing is yet.
+//! The `create` verb: decode, default, admit, validate and insert.
 
 use crate::admission::{self, Admission, Operation};
 use crate::allocation;
-use crate::answer::Answer;
 use crate::auth::authorize;
 use crate::auth::rbac::Attributes;
 use crate::call::Call;
 use crate::custom::convert;
 use crate::decode;
 use crate::metadata;
+use crate::reply::Reply;
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::options;
 use serde_json::Value;
@@ -21,12 +21,12 @@ use skiff_api::status::Status;
 use skiff_api::{apply, defaults, strategy, validate};
 use skiff_store::Compare;
 
-/// How often a generated name or an address is drawn again.
+/// Maximum attempts when a generated name or IP collides.
 const ATTEMPTS_MAX: usize = 8;
-/// The same where quotas count the object: everybody who creates in the namespace then writes the same quota.
+/// Maximum attempts when a quota is charged, because all creates in the namespace contend for it.
 const QUOTA_ATTEMPTS_MAX: usize = 100;
 
-pub async fn create(state: &State, call: &mut Call) -> Result<Answer, Status> {
+pub async fn create(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "CreateOptions")?;
     let mut object = decode::object(call)?;
     check_namespace(call, &mut object)?;
@@ -34,8 +34,8 @@ pub async fn create(state: &State, call: &mut Call) -> Result<Answer, Status> {
     insert(state, call, object, true).await
 }
 
-/// A change that makes its object needs the right to create it, beside its own (as upstream: create by update and by apply).
-pub async fn require_right(state: &State, call: &Call) -> Result<(), Status> {
+/// An update or apply that creates an object also requires the `create` permission, as upstream.
+pub async fn authorize_create(state: &State, call: &Call) -> Result<(), Status> {
     let wanted = Attributes { verb: "create".into(), ..Attributes::from(&call.info) };
     authorize::require(&state.authorizer, &call.user, &wanted).await
 }
@@ -47,7 +47,7 @@ pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
     if call.kind.namespaced && wanted.is_empty() {
         return Err(Status::bad_request("an empty namespace may not be set during creation"));
     }
-    // What has no namespace is taken without the one that its file gives it.
+    // The namespace of a cluster-scoped object is silently dropped.
     if call.kind.namespaced && !given.is_empty() && given != wanted {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
@@ -60,15 +60,15 @@ pub fn check_namespace(call: &Call, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// An object that is to be made, with what is the same for each attempt.
+/// A new object and the state that all attempts share.
 struct Draft {
-    /// Complete but for what is drawn anew each time: addresses.
+    /// The mutated object, without the IPs that each attempt allocates.
     object: Value,
-    /// The name is drawn: one that is taken is no error.
+    /// The name is generated, so a collision is retried.
     is_generated: bool,
-    /// Whoever names a version means an object that is there.
-    names_version: bool,
-    /// What must not change before the object is there.
+    /// The client set a resourceVersion, which is invalid for a create.
+    has_resource_version: bool,
+    /// Conditions that must still hold at commit.
     guards: Vec<Compare>,
 }
 
@@ -81,48 +81,57 @@ impl Draft {
         }
         // An applier has recorded its fields already.
         if track {
-            metadata::track(&call.kind, None, &mut object, &call.manager(), apply::Operation::Update, "", now);
+            metadata::track_managed_fields(
+                &call.kind,
+                None,
+                &mut object,
+                &call.manager(),
+                apply::Operation::Update,
+                "",
+                now,
+            );
         }
         let guards = guards(state, call).await?;
         let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
         admission.mutate(&mut object).await?;
         check_namespace(call, &mut object)?;
-        let names_version = !matches!(meta::resource_version(&object), "" | "0");
+        let has_resource_version = !matches!(meta::resource_version(&object), "" | "0");
         metadata::stamp_new(&mut object, &state.config.outside, now);
         let is_generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
-        Ok(Draft { object, is_generated, names_version, guards })
+        Ok(Draft { object, is_generated, has_resource_version, guards })
     }
 
-    /// Gives the object another name of its own, where that is drawn.
-    fn draw_name(&mut self, state: &State) {
+    /// Generates a new name if the object uses `generateName`.
+    fn generate_name(&mut self, state: &State) {
         if self.is_generated {
             metadata::generate_name(&mut self.object, &state.config.outside);
         }
     }
 }
 
-/// The namespace as it is admitted, and the definition of the object's kind: what is made while either goes would stay behind.
+/// Conditions that the namespace and the CRD are unchanged. An object created during their deletion would be orphaned.
 async fn guards(state: &State, call: &Call) -> Result<Vec<Compare>, Status> {
     let mut guards = state.definitions.guards(&call.kind)?;
-    let namespace = admission::namespace_of_new(state, call).await?;
+    let namespace = admission::check_target_namespace(state, call).await?;
     guards.extend(namespace.map(|(key, revision)| Compare::mod_revision(key.into_bytes(), revision)));
     Ok(guards)
 }
 
-/// Prepares, validates and admits an object that has its name, and says what is to be written for it. Others are asked about it unless `is_asked`.
-async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: bool) -> Result<Write, Status> {
+/// Prepares, validates and admits a named object, and builds its write. Validating webhooks are skipped if
+/// `is_reviewed`.
+async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_reviewed: bool) -> Result<Write, Status> {
     let kind = call.kind.clone();
     strategy::prepare_for_create(&kind, object);
     let errors = validate::create(&kind, object);
     super::validation::finish(state, call, object, None, errors).await?;
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
     admission.validate(object).await?;
-    if !is_asked {
-        admission.ask(object).await?;
+    if !is_reviewed {
+        admission.call_validating_webhooks(object).await?;
     }
     let claims = allocation::claim(state, &kind, object, None).await?;
     let also = admission::quota::charge(state, call, object, None).await?;
-    call.warn_of_write(object, None);
+    call.add_write_warnings(object, None);
     Ok(Write {
         key: keys::object(&kind, call.key_namespace(), meta::name(object)),
         expected: 0,
@@ -135,47 +144,47 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: b
 }
 
 /// Stores a decoded, defaulted object. With `track`, managed fields are recorded for the request's manager.
-pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) -> Result<Answer, Status> {
+pub async fn insert(state: &State, call: &mut Call, object: Value, track: bool) -> Result<Reply, Status> {
     let kind = call.kind.clone();
     let mut draft = Draft::admit(state, call, object, track).await?;
     let mut attempt = 0;
-    draft.draw_name(state);
-    let mut is_asked = false;
+    draft.generate_name(state);
+    let mut is_reviewed = false;
     loop {
         attempt += 1;
         let mut object = draft.object.clone();
-        let mut write = prepare(state, call, &mut object, is_asked).await?;
-        is_asked = true;
+        let mut write = prepare(state, call, &mut object, is_reviewed).await?;
+        is_reviewed = true;
         let (key, name) = (write.key.clone(), meta::name(&object));
         if call.dry_run() {
-            if let Some(existing) = state.read_key(&key, Fresh::Linearizable).await? {
+            if let Some(existing) = state.read_key(&key, Consistency::Linearizable).await? {
                 return Err(exists(call, name, &existing));
             }
             let object = Stored { bytes: write.value.unwrap_or_default(), revision: 0 };
-            return Ok(Answer::Object { code: 201, kind, object });
+            return Ok(Reply::Object { code: 201, kind, object });
         }
-        if draft.names_version {
+        if draft.has_resource_version {
             return Err(Status::generic("resourceVersion should not be set on objects to be created"));
         }
         write.guards.clone_from(&draft.guards);
         let attempts_max = if write.also.is_empty() { ATTEMPTS_MAX } else { QUOTA_ATTEMPTS_MAX };
         if let Committed::Done(object) = commit(state, write).await? {
-            return Ok(Answer::Object { code: 201, kind, object });
+            return Ok(Reply::Object { code: 201, kind, object });
         }
-        match state.read_key(&key, Fresh::Linearizable).await? {
+        match state.read_key(&key, Consistency::Linearizable).await? {
             Some(existing) if !draft.is_generated => return Err(exists(call, name, &existing)),
             _ if attempt >= attempts_max => {
                 return Err(Status::server_timeout(&kind.group, &kind.plural, "create", 1));
             }
             Some(_) => {
-                draft.draw_name(state);
-                is_asked = false;
+                draft.generate_name(state);
+                is_reviewed = false;
             }
-            // Somebody took the address, or the namespace or its quota changed: the same once more.
+            // An IP collided, or the namespace or its quota changed. Retry with the same name.
             None => {}
         }
-        // They may have been changed while others were asked.
-        if !call.kind.is_of_kubernetes() {
+        // The CRD may have changed during the webhook calls.
+        if !call.kind.is_builtin() {
             state.definitions.reach(&state.store).await?;
         }
         draft.guards = guards(state, call).await?;

@@ -1,15 +1,15 @@
-//! `delete` and `deletecollection`: at once, after a grace period, or when the last finalizer is gone.
+//! The `delete` and `deletecollection` verbs, with grace periods and finalizers.
 
 use crate::admission::{Admission, Operation};
 use crate::allocation;
-use crate::answer::{Answer, List};
 use crate::call::Call;
+use crate::reply::{List, Reply};
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
-use crate::verbs::deletion::DeleteOptions;
+use crate::verbs::delete_options::DeleteOptions;
 use crate::verbs::read;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -25,37 +25,38 @@ pub fn is_finished(kind: &Kind, object: &Value) -> bool {
     meta::is_being_deleted(object)
         && meta::finalizers(object).is_empty()
         && meta::i64_at(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
-        && (kind.rules.deletion() != Deletion::Emptied || meta::list_at(object, &["spec", "finalizers"]).is_empty())
+        && (kind.rules.deletion() != Deletion::AfterContents
+            || meta::list_at(object, &["spec", "finalizers"]).is_empty())
 }
 
-/// What to do with an object that someone wants deleted.
+/// The action for a delete request.
 #[derive(Debug)]
 enum Step {
-    /// It stays as it is: it is being deleted already.
+    /// No change; the object is already being deleted.
     Stay,
-    /// Keep it, marked; its finalizers or its agent end it.
+    /// Mark it for deletion. Its finalizers or its agent complete the deletion.
     Mark(Value),
-    /// The object as its deletion leaves it, for the answer.
+    /// Remove it. The value is its final state, for the response.
     Remove(Value),
 }
 
 /// Decides, as a function of the object and the clock.
 fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) -> Step {
     let mut new = object.clone();
-    let orphans = kind.rules.orphans() && !meta::is_being_deleted(object);
+    let orphans = kind.rules.orphans_by_default() && !meta::is_being_deleted(object);
     let finalizers = options.finalizers(meta::finalizers(object), orphans);
     match finalizers.is_empty() {
         true => meta::unset(&mut new, "finalizers"),
         false => meta::set(&mut new, "finalizers", json!(finalizers)),
     }
-    if kind.rules.deletion() == Deletion::Emptied {
+    if kind.rules.deletion() == Deletion::AfterContents {
         return plan_emptied(kind, object, new, now);
     }
     let marked = meta::is_being_deleted(object);
     let old_grace = meta::i64_at(object, &["metadata", "deletionGracePeriodSeconds"]);
     let mut grace = strategy::grace_period(kind, object, options.grace_seconds);
     if let (true, Some(old)) = (marked, old_grace) {
-        // A deletion under way can only be hastened.
+        // A repeated delete can only shorten the grace period.
         grace = if options.grace_seconds.is_some() { grace.min(old) } else { old };
     }
     let until = |grace: i64| match meta::deletion_timestamp(object).zip(old_grace) {
@@ -82,11 +83,11 @@ fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) ->
     Step::Mark(new)
 }
 
-/// What has content (a namespace, the definition of a kind) goes when that is gone: its finalizers say so.
+/// Plans the deletion of a Namespace or CRD, whose finalizers hold it until its content is gone.
 fn plan_emptied(kind: &Kind, object: &Value, mut new: Value, now: Timestamp) -> Step {
     if !meta::is_being_deleted(object) {
         meta::set(&mut new, "deletionTimestamp", meta::format_time(now));
-        kind.rules.begin_end(&mut new, now);
+        kind.rules.mark_terminating(&mut new, now);
         return Step::Mark(new);
     }
     if meta::list_at(object, &["spec", "finalizers"]).is_empty() && meta::finalizers(object).is_empty() {
@@ -95,24 +96,24 @@ fn plan_emptied(kind: &Kind, object: &Value, mut new: Value, now: Timestamp) -> 
     if new == *object { Step::Stay } else { Step::Mark(new) }
 }
 
-/// Who still has to agree to a deletion.
+/// The admission checks that a deletion still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consent {
-    /// The rules of the cluster, and the webhooks.
-    Wanted,
-    /// The rules of the cluster: the webhooks were asked about it as something else.
-    OfRules,
-    /// Nobody.
-    Given,
+pub enum DeleteAdmission {
+    /// Built-in rules and webhooks.
+    Full,
+    /// Built-in rules only; webhooks already reviewed the request.
+    RulesOnly,
+    /// No admission.
+    Skip,
 }
 
-pub async fn delete(state: &State, call: &mut Call) -> Result<Answer, Status> {
+pub async fn delete(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let options = DeleteOptions::read(call)?;
     let name = call.name().to_string();
-    if let Some(text) = call.kind.clone().rules.told_of_orphans().filter(|_| !options.says_of_dependents()) {
+    if let Some(text) = call.kind.clone().rules.orphan_warning().filter(|_| !options.has_propagation_policy()) {
         call.warn(text);
     }
-    delete_one(state, call, &name, &options, Consent::Wanted).await
+    delete_one(state, call, &name, &options, DeleteAdmission::Full).await
 }
 
 /// Deletes one object of the call's kind and namespace.
@@ -121,34 +122,34 @@ pub async fn delete_one(
     call: &mut Call,
     name: &str,
     options: &DeleteOptions,
-    mut consent: Consent,
-) -> Result<Answer, Status> {
+    mut checks: DeleteAdmission,
+) -> Result<Reply, Status> {
     let kind = call.kind.clone();
     let namespace = call.key_namespace().to_string();
     let key = keys::object(&kind, &namespace, name);
     let mut options = options.clone();
     let mut marked = None;
     for _ in 0..ATTEMPTS_MAX {
-        let found = state.must_read(&kind, &namespace, name, Fresh::Linearizable).await;
+        let found = state.must_read(&kind, &namespace, name, Consistency::Linearizable).await;
         let found = found.map(|current| (current.decode(), current));
         let found = found.and_then(|(object, current)| {
             check_preconditions(&kind, name, &object, &options).map(|()| (object, current))
         });
         let (object, current) = match (found, &marked) {
-            // Its node heard of the mark and was faster: it is gone, as was asked, or another has its name already.
+            // The agent finished the deletion first. The object is gone, or its name was reused.
             (Err(status), Some(last)) if matches!(status.code(), 404 | 409) => {
-                return Ok(Answer::ok(&kind, Stored::clone(last)));
+                return Ok(Reply::ok(&kind, Stored::clone(last)));
             }
             (found, _) => found?,
         };
-        admit(state, call, &object, consent).await?;
-        // It stays in the version in which it is stored: a deletion needs nobody who converts.
+        admit(state, call, &object, checks).await?;
+        // Keep the stored version, so that deletion never depends on a conversion webhook.
         let encode = |object: &Value| Stored::encode(object, &kind.kind, meta::api_version(object));
         let step = plan(&kind, &object, &options, state.now());
         let mut write = Write { key: key.clone(), expected: current.revision, fence: call.fence, ..Default::default() };
         let removed = matches!(step, Step::Remove(_));
         let bytes = match step {
-            Step::Stay => return Ok(Answer::ok(&kind, current)),
+            Step::Stay => return Ok(Reply::ok(&kind, current)),
             Step::Mark(new) => {
                 let bytes = encode(&new);
                 write.value = Some(bytes.clone());
@@ -159,28 +160,28 @@ pub async fn delete_one(
                 encode(&last)
             }
         };
-        match carry_out(state, write, bytes, options.dry_run).await? {
+        match commit_step(state, write, bytes, options.dry_run).await? {
             Committed::Done(_) if removed && !kind.rules.is_returned_by_deletion() => {
                 let status = Status::deleted(&kind.group, &kind.plural, name, meta::uid(&object));
-                return Ok(Answer::success(status));
+                return Ok(Reply::success(status));
             }
-            // A pod that ends at once is marked first, so that watchers see it go; now it goes.
-            // The version that was asked for was the one that was marked.
+            // A pod with no grace period is marked first, so that watchers see the change, and then removed. The
+            // resourceVersion precondition applied to the first step only.
             Committed::Done(stored) if !removed && is_finished(&kind, &stored.decode()) && !options.dry_run => {
                 options.uid = Some(meta::uid(&object).to_owned());
                 options.resource_version = None;
-                consent = if consent == Consent::Wanted { Consent::OfRules } else { consent };
+                checks = if checks == DeleteAdmission::Full { DeleteAdmission::RulesOnly } else { checks };
                 marked = Some(stored);
             }
-            Committed::Done(stored) => return Ok(Answer::ok(&kind, stored)),
+            Committed::Done(stored) => return Ok(Reply::ok(&kind, stored)),
             Committed::Raced => {}
         }
     }
     Err(Status::conflict(&kind.group, &kind.plural, name, Status::MODIFIED))
 }
 
-/// Marks an object or takes it away; `bytes`: what it is then, or was last.
-async fn carry_out(state: &State, write: Write, bytes: Bytes, dry_run: bool) -> Result<Committed, Status> {
+/// Commits the mark or removal. `bytes` is the object's resulting or final state.
+async fn commit_step(state: &State, write: Write, bytes: Bytes, dry_run: bool) -> Result<Committed, Status> {
     if dry_run {
         return Ok(Committed::Done(Stored { bytes, revision: write.expected }));
     }
@@ -191,21 +192,21 @@ async fn carry_out(state: &State, write: Write, bytes: Bytes, dry_run: bool) -> 
     })
 }
 
-/// Whether the object may be deleted.
-async fn admit(state: &State, call: &mut Call, object: &Value, consent: Consent) -> Result<(), Status> {
+/// Runs admission for a deletion.
+async fn admit(state: &State, call: &mut Call, object: &Value, checks: DeleteAdmission) -> Result<(), Status> {
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Delete, old: Some(object) };
-    if consent != Consent::Given {
+    if checks != DeleteAdmission::Skip {
         admission.validate(&Value::Null).await?;
     }
-    if consent == Consent::Wanted { admission.review(&mut Value::Null).await } else { Ok(()) }
+    if checks == DeleteAdmission::Full { admission.review(&mut Value::Null).await } else { Ok(()) }
 }
 
 fn check_preconditions(kind: &Kind, name: &str, object: &Value, options: &DeleteOptions) -> Result<(), Status> {
-    let refuse = |detail: String| Err(Status::conflict(&kind.group, &kind.kind, name, &detail));
+    let conflict = |detail: String| Err(Status::conflict(&kind.group, &kind.kind, name, &detail));
     if let Some(uid) = &options.uid
         && uid != meta::uid(object)
     {
-        return refuse(format!(
+        return conflict(format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been deleted and \
              then recreated",
             meta::uid(object)
@@ -214,7 +215,7 @@ fn check_preconditions(kind: &Kind, name: &str, object: &Value, options: &Delete
     if let Some(version) = &options.resource_version
         && version != meta::resource_version(object)
     {
-        return refuse(format!(
+        return conflict(format!(
             "the ResourceVersion in the precondition ({version}) does not match the ResourceVersion in record ({}). The object \
              might have been modified",
             meta::resource_version(object)
@@ -223,20 +224,20 @@ fn check_preconditions(kind: &Kind, name: &str, object: &Value, options: &Delete
     Ok(())
 }
 
-pub async fn delete_collection(state: &State, call: &mut Call) -> Result<Answer, Status> {
+pub async fn delete_collection(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let options = DeleteOptions::read(call)?;
-    let Answer::List(list) = read::list(state, call).await? else {
-        return Err(Status::internal_error("a list did not answer with a list"));
+    let Reply::List(list) = read::list(state, call).await? else {
+        return Err(Status::internal_error("list returned an unexpected response type"));
     };
-    let list = list.open()?;
+    let list = list.decrypt()?;
     let mut gone = Vec::new();
     let prefix_kind = call.kind.clone();
     for item in &list.items {
         let object = item.decode();
         let name = meta::name(&object).to_string();
         call.info.namespace = meta::namespace(&object).to_string();
-        match delete_one(state, call, &name, &options, Consent::Wanted).await {
-            Ok(Answer::Object { object, .. }) => gone.push(object),
+        match delete_one(state, call, &name, &options, DeleteAdmission::Full).await {
+            Ok(Reply::Object { object, .. }) => gone.push(object),
             Ok(_) => gone.push(item.clone()),
             Err(status) if status.code() == 404 => {}
             Err(status) => return Err(status),
@@ -249,7 +250,7 @@ pub async fn delete_collection(state: &State, call: &mut Call) -> Result<Answer,
         continue_token: String::new(),
         remaining: None,
     };
-    Ok(Answer::List(gone.into()))
+    Ok(Reply::List(gone.into()))
 }
 
 #[cfg(test)]
@@ -257,14 +258,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_period_can_be_planned() {
+    fn handles_extreme_grace_periods() {
         let kind = skiff_api::kinds::by_kind("", "v1", "Pod").unwrap();
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
         for own in [0, 1, -1, i64::MAX, i64::MIN] {
             for asked in [None, Some(0), Some(1), Some(-1), Some(i64::MAX), Some(i64::MIN)] {
                 let mut pod = json!({"metadata": {"name": "p", "generation": 1}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": own}});
                 let options = DeleteOptions { grace_seconds: asked, ..Default::default() };
-                // Deleted, and deleted again in every way.
+                // Delete it again with various grace periods.
                 for again in [None, Some(0), Some(5), Some(i64::MAX)] {
                     if let Step::Mark(marked) = plan(&kind, &pod, &options, now) {
                         assert!(meta::deletion_timestamp(&marked).is_some(), "{own} {asked:?}");
@@ -275,7 +276,7 @@ mod tests {
                 }
             }
         }
-        // What others stored does not matter either.
+        // Extreme stored values are handled too.
         for (at, grace) in [
             ("9999-12-30T22:00:00Z", i64::MIN),
             ("-009999-01-02T01:59:59Z", i64::MAX),

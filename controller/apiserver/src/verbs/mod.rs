@@ -1,9 +1,9 @@
-//! The verbs that work on every kind alike; what is special to a kind is in its row, its rules and its subresources.
+//! The generic verb handlers. Kind-specific behavior is in each kind's rules and subresources.
 
 pub mod commit;
 pub mod create;
 pub mod delete;
-pub mod deletion;
+pub mod delete_options;
 pub mod options;
 pub mod patch;
 pub mod read;

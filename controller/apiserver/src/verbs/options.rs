@@ -1,11 +1,11 @@
-//! Options of writes: what may be asked for, checked before anything else happens.
+//! Validates the query options of write requests.
 
 use crate::call::Call;
 use serde_json::json;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 
-/// Checks dryRun, fieldValidation and fieldManager. `options` is the kind that the refusal names, such as `CreateOptions`.
+/// Checks dryRun, fieldValidation and fieldManager. `options` is the kind to name in errors, such as `CreateOptions`.
 pub fn check(call: &Call, options: &str) -> Result<(), Status> {
     let mut errors = Vec::new();
     let manager = call.query.text("fieldManager");
@@ -31,10 +31,10 @@ pub fn check(call: &Call, options: &str) -> Result<(), Status> {
     if !matches!(validation, "" | "Ignore" | "Warn" | "Strict") {
         errors.push(FieldError::not_supported("fieldValidation", validation, &["", "Ignore", "Strict", "Warn"]));
     }
-    refuse(options, &errors)
+    fail_on_errors(options, &errors)
 }
 
-/// A character as Go's `%#U` prints it: its number, and itself where it can be seen.
+/// Formats a character like Go's `%#U`.
 fn go_rune(c: char) -> String {
     let number = format!("U+{:04X}", u32::from(c));
     if c.is_control() { number } else { format!("{number} '{c}'") }
@@ -47,7 +47,7 @@ pub fn dry_run_errors(values: &[&str]) -> Vec<FieldError> {
     vec![FieldError::not_supported("dryRun", json!(values), &["All"])]
 }
 
-pub fn refuse(options: &str, errors: &[FieldError]) -> Result<(), Status> {
+pub fn fail_on_errors(options: &str, errors: &[FieldError]) -> Result<(), Status> {
     match errors {
         [] => Ok(()),
         errors => Err(Status::invalid("meta.k8s.io", options, "", errors)),

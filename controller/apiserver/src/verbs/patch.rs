@@ -1,10 +1,10 @@
-//! `patch`: the four ways to say what should change, each a function of the current object.
+//! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
-use crate::answer::Answer;
 use crate::call::{Body, Call};
 use crate::decode::{self, FieldValidation};
+use crate::reply::Reply;
 use crate::state::State;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use crate::verbs::update::{Changed, change, check_name};
 use crate::verbs::{create, options};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ pub const APPLY: &str = "application/apply-patch+yaml";
 
 const ACCEPTED: &[&str] = &[JSON, MERGE, STRATEGIC, APPLY];
 
-/// A patch that has been read.
+/// A parsed patch.
 pub enum Document {
     Json(Bytes),
     Merge(Value),
@@ -80,8 +80,8 @@ impl Document {
         match self {
             Document::Json(bytes) => patch::json_patch(doc, bytes),
             Document::Merge(value) => patch::merge_patch(doc, value),
-            // Only the types of built-in kinds say how their lists merge.
-            Document::Strategic(value) => match kind.schema().filter(|_| kind.is_of_kubernetes()) {
+            // Only built-in kinds have list merge strategies.
+            Document::Strategic(value) => match kind.schema().filter(|_| kind.is_builtin()) {
                 Some(schema) => patch::strategic(schema, doc, value),
                 None => Err(Status::unsupported_media_type(&[JSON, MERGE, APPLY])),
             },
@@ -101,7 +101,7 @@ fn json_type(value: &Value) -> &'static str {
     }
 }
 
-pub async fn patch(state: &State, call: &mut Call) -> Result<Answer, Status> {
+pub async fn patch(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let document = Document::read(call)?;
     options::check(call, "PatchOptions")?;
     if let Document::Apply(applied) = document {
@@ -109,20 +109,20 @@ pub async fn patch(state: &State, call: &mut Call) -> Result<Answer, Status> {
     }
     change(state, call, |call, old| {
         let kind = call.kind.clone();
-        let object = take_patched(call, &kind, old, &document)?;
+        let object = apply_and_check(call, &kind, old, &document)?;
         Ok(Changed { object, tracked: false })
     })
     .await
 }
 
-/// Checks and completes what a patch made, as if it had been sent whole.
-pub fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
+/// Applies a patch, then checks and defaults the result like a request body.
+pub fn apply_and_check(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
     let mut patched = document.patched(kind, old)?;
     size::check(&patched, Some(old))?;
-    let refuse = |why: String| {
+    let invalid = |why: String| {
         let text = match document {
             Document::Strategic(value) => go_map(value),
-            // As it was before it was cleaned: made again for the rare refusal, rather than kept for every write.
+            // Recompute the unpruned result for this rare error, rather than cloning it on every write.
             _ => document.patched(kind, old).unwrap_or_default().to_string(),
         };
         let error = FieldError::invalid("patch", text, why);
@@ -132,24 +132,24 @@ pub fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Docume
         check_name(call, &patched)?;
         return Err(Status::bad_request("the patch removes apiVersion"));
     }
-    if !kind.is_of_kubernetes() && !meta::kind(&patched).is_empty() && meta::kind(&patched) != kind.kind {
+    if !kind.is_builtin() && !meta::kind(&patched).is_empty() && meta::kind(&patched) != kind.kind {
         let error = FieldError::invalid("kind", meta::kind(&patched), format!("must be {}", kind.kind));
         return Err(Status::invalid(&kind.group, meta::kind(&patched), call.name(), &[error]));
     }
     let is_other = |key: &str, expected: &str| patched.get(key).is_some_and(|found| found != "" && found != expected);
     // Upstream still converts from beta versions that it no longer serves, so old patch files keep working.
-    let is_beta = kind.is_of_kubernetes() && meta::api_version(&patched).contains("beta");
+    let is_beta = kind.is_builtin() && meta::api_version(&patched).contains("beta");
     if is_other("kind", &kind.kind) || (is_other("apiVersion", &kind.api_version()) && !is_beta) {
         let why = format!(
             "no kind {:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
             meta::kind(&patched),
             meta::api_version(&patched)
         );
-        return Err(refuse(why));
+        return Err(invalid(why));
     }
     let mut problems = Vec::new();
-    decode::clean(&mut patched, kind, &mut problems).map_err(refuse)?;
-    decode::tell(call, &problems, |all| refuse(format!("strict decoding error: {all}")))?;
+    decode::clean(&mut patched, kind, &mut problems).map_err(invalid)?;
+    decode::report_problems(call, &problems, |all| invalid(format!("strict decoding error: {all}")))?;
     check_name(call, &patched)?;
     create::check_namespace(call, &mut patched)?;
     defaults::apply_defaults(kind, &mut patched);
@@ -172,8 +172,8 @@ fn go_map(value: &Value) -> String {
     }
 }
 
-/// Server-side apply: creates the object when it is not there.
-async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value) -> Result<Answer, Status> {
+/// Server-side apply. Creates the object if it does not exist.
+async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value) -> Result<Reply, Status> {
     let kind = call.kind.clone();
     size::check(&applied, None)?;
     check_applied(call, &kind, &applied)?;
@@ -184,7 +184,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
         && let Body::Raw { bytes, .. } = &call.body
     {
         let duplicates = decode::yaml(bytes).map(|d| d.duplicates).unwrap_or_default();
-        decode::tell(call, &duplicates, |_| {
+        decode::report_problems(call, &duplicates, |_| {
             let all = decode::yaml_problem(&duplicates);
             Status::bad_request(format!("error strict decoding YAML: error converting YAML to JSON: {all}"))
         })?;
@@ -192,7 +192,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
     let manager = call.manager();
     let force = call.query.flag("force");
     let subresource = call.info.subresource.clone();
-    let existing = state.read(&kind, call.key_namespace(), call.name(), Fresh::Linearizable).await?;
+    let existing = state.read(&kind, call.key_namespace(), call.name(), Consistency::Linearizable).await?;
     if existing.is_none() {
         if !subresource.is_empty() {
             return Err(call.not_found());
@@ -204,7 +204,7 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
             );
             return Err(call.conflict(call.name(), &detail));
         }
-        create::require_right(state, call).await?;
+        create::authorize_create(state, call).await?;
         check_name(call, &applied)?;
         meta::unset(&mut applied, "resourceVersion");
         let mut object = apply::apply(&kind, schema, None, &applied, &manager, force, &subresource, state.now())?;
@@ -230,13 +230,13 @@ async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value)
     .await
 }
 
-/// Merging looks at the shape of values only: a quantity, say, is any string to it.
+/// Checks value formats, such as quantities, which the merge treats as plain strings.
 fn check_values(schema: &TypeDef, object: &Value) -> Result<(), Status> {
-    let refuse = |(path, why): (String, String)| Status::bad_request(format!("error decoding {path}: {why}"));
-    schema.type_error_at(object).map_or(Ok(()), |found| Err(refuse(found)))
+    let invalid = |(path, why): (String, String)| Status::bad_request(format!("error decoding {path}: {why}"));
+    schema.type_error_at(object).map_or(Ok(()), |found| Err(invalid(found)))
 }
 
-/// What an applied configuration must say of itself.
+/// Validates the type, name and namespace of an apply configuration.
 pub fn check_applied(call: &Call, kind: &Kind, applied: &Value) -> Result<(), Status> {
     if !applied.is_object() {
         return Err(Status::bad_request("error decoding YAML: the document is not an object"));
@@ -252,6 +252,6 @@ pub fn check_applied(call: &Call, kind: &Kind, applied: &Value) -> Result<(), St
     if !meta::name(applied).is_empty() {
         check_name(call, applied)?;
     }
-    // The namespace is checked, but not added: what is applied is what the client sent.
+    // The namespace is checked but not added, so that exactly the client's object is applied.
     create::check_namespace(call, &mut applied.clone())
 }

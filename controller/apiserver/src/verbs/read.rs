@@ -1,51 +1,51 @@
-//! `get` and `list`: stored bytes found, filtered, and handed on as they are.
+//! The `get` and `list` verbs, which filter and return stored bytes without decoding them.
 
-use crate::answer::{Answer, List};
 use crate::call::Call;
 use crate::custom::convert;
+use crate::reply::{List, Reply};
 use crate::state::State;
 use crate::storage::continue_token::ContinueToken;
+use crate::storage::errors::store_status;
 use crate::storage::keys;
-use crate::storage::objects::{Error as ObjectsError, Objects};
-use crate::storage::raw::Raw;
-use crate::storage::read::Fresh;
-use crate::storage::refusal::store_status;
+use crate::storage::objects::{Error as ObjectsError, ObjectStore};
+use crate::storage::raw::RawItems;
+use crate::storage::read::Consistency;
 use crate::verbs::selection::Selection;
-use crate::verbs::versions::{check_options, parse_version, reach};
+use crate::verbs::versions::{check_options, parse_version, wait_for_revision};
 use serde_json::json;
 use skiff_api::status::Status;
 use skiff_store::{Error as StoreError, KeyRange, KeyValue, RangeRequest, RangeResponse, Revision};
 
-/// Pairs read at once where a selector may leave many out.
+/// Keys read per batch when a selector may skip many.
 const CHUNK: usize = 500;
 
-pub async fn get(state: &State, call: &Call) -> Result<Answer, Status> {
+pub async fn get(state: &State, call: &Call) -> Result<Reply, Status> {
     let fresh = freshness(state, call.query.text("resourceVersion")).await?;
     let object = state.must_read(&call.kind, call.namespace(), call.name(), fresh).await?;
-    Ok(Answer::ok(&call.kind, object))
+    Ok(Reply::ok(&call.kind, object))
 }
 
-/// What a version in a get or list asks of the read; waits until this member has reached it.
-async fn freshness(state: &State, version: &str) -> Result<Fresh, Status> {
+/// The consistency that a resourceVersion implies. Waits until this member has reached it.
+async fn freshness(state: &State, version: &str) -> Result<Consistency, Status> {
     match parse_version(version)? {
-        None => Ok(Fresh::Linearizable),
-        Some(0) => Ok(Fresh::Local),
+        None => Ok(Consistency::Linearizable),
+        Some(0) => Ok(Consistency::Local),
         Some(version) => {
-            reach(state, version).await?;
-            Ok(Fresh::Local)
+            wait_for_revision(state, version).await?;
+            Ok(Consistency::Local)
         }
     }
 }
 
-pub async fn list(state: &State, call: &Call) -> Result<Answer, Status> {
+pub async fn list(state: &State, call: &Call) -> Result<Reply, Status> {
     check_options(call, false)?;
     let mut limit = call.query.integer("limit")?.and_then(|l| usize::try_from(l).ok()).unwrap_or(0);
     if call.query.text("resourceVersion") == "0" {
-        // "Any version" comes in one piece, as from the reference server's cache.
+        // resourceVersion 0 is not paginated, as with upstream's watch cache.
         limit = 0;
     }
     let selection = Selection::parse(call)?;
-    if selection.is_of_converted() {
+    if selection.needs_conversion() {
         limit = 0;
     }
     let version = parse_version(call.query.text("resourceVersion"))?;
@@ -60,10 +60,10 @@ pub async fn list(state: &State, call: &Call) -> Result<Answer, Status> {
         || limit > 0 && call.query.text("resourceVersionMatch").is_empty() && version.is_some_and(|v| v != 0);
     // At which revision to read, and how fresh "latest" has to be.
     let (revision, fresh) = match (&token, version) {
-        (Some(token), _) => (token.revision.unwrap_or(0), Fresh::Linearizable),
+        (Some(token), _) => (token.revision.unwrap_or(0), Consistency::Linearizable),
         (None, Some(v)) if exact && v != 0 => {
-            reach(state, v).await?;
-            (v, Fresh::Local)
+            wait_for_revision(state, v).await?;
+            (v, Consistency::Local)
         }
         (None, _) => (0, freshness(state, call.query.text("resourceVersion")).await?),
     };
@@ -71,44 +71,44 @@ pub async fn list(state: &State, call: &Call) -> Result<Answer, Status> {
         && token.is_none()
         && let Some(listed) = pick_list(state, call, &selection, limit, fresh).await?
     {
-        return Ok(Answer::List(listed));
+        return Ok(Reply::List(listed));
     }
     let page = Page { selection: &selection, limit, revision, fresh, token };
     let mut list = read_list(state, call, &page).await?;
-    if selection.is_of_converted() {
-        let mut open = list.open()?;
+    if selection.needs_conversion() {
+        let mut open = list.decrypt()?;
         open.items = convert::to_kind(&state.converter, &call.kind, open.items).await?;
         open.items.retain(|item| selection.has_fields(item));
         list = open.into();
     }
-    Ok(Answer::List(list))
+    Ok(Reply::List(list))
 }
 
-/// The newest objects by the index of labels and fields; None where the objects themselves must be walked over.
+/// Lists through the selector index. Returns `None` if a scan is needed.
 async fn pick_list(
     state: &State,
     call: &Call,
     selection: &Selection,
     limit: usize,
-    fresh: Fresh,
-) -> Result<Option<List<Raw>>, Status> {
+    fresh: Consistency,
+) -> Result<Option<List<RawItems>>, Status> {
     let prefix = keys::scope(&call.kind, call.key_namespace());
-    let Some(wanted) = selection.wanted(&prefix) else { return Ok(None) };
+    let Some(query) = selection.index_query(&prefix) else { return Ok(None) };
     let since = state.now().as_second();
-    let Some((picked, at)) = state.selected.pick(&state.store, &call.kinds, &wanted, fresh).await else {
+    let Some((picked, at)) = state.selector_cache.pick(&state.store, &call.kinds, &query, fresh).await else {
         return Ok(None);
     };
-    let mut shown: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
-    shown.retain(|key| selection.key_matches(key.as_bytes()));
-    let more = limit > 0 && shown.len() > limit;
+    let mut matching_keys: Vec<String> = picked.iter().map(|key| format!("{}{key}", keys::ROOT)).collect();
+    matching_keys.retain(|key| selection.key_matches(key.as_bytes()));
+    let more = limit > 0 && matching_keys.len() > limit;
     if more {
-        shown.truncate(limit);
+        matching_keys.truncate(limit);
     }
-    let mut pairs = Vec::with_capacity(shown.len());
-    // In parts, so that no write waits long for a reader.
-    for part in shown.chunks(CHUNK) {
+    let mut pairs = Vec::with_capacity(matching_keys.len());
+    // Read in batches, so that writers are not blocked for long.
+    for part in matching_keys.chunks(CHUNK) {
         match state.store.pairs_sealed(part.iter().map(String::as_bytes), at) {
-            // Nothing was written for so long that what the index knows is compacted: it is still so, and the walk reads it.
+            // The index's revision was compacted during an idle period, so fall back to a scan.
             Err(ObjectsError::Store(StoreError::Compacted { .. })) => return Ok(None),
             found => pairs.extend(found.map_err(store_status)?),
         }
@@ -121,24 +121,24 @@ async fn pick_list(
         }
         None => String::new(),
     };
-    let mut items = Raw::of(&state.store);
+    let mut items = RawItems::of(&state.store);
     pairs.iter().for_each(|kv| items.push(kv));
     Ok(Some(List { kind: call.kind.clone(), items, revision: at, continue_token, remaining: None }))
 }
 
-/// What a list asks for, and where it goes on.
+/// The parameters of one list page.
 struct Page<'a> {
     selection: &'a Selection,
     /// How many objects it may have; 0 for all.
     limit: usize,
     /// 0 for the newest.
     revision: Revision,
-    fresh: Fresh,
+    fresh: Consistency,
     token: Option<ContinueToken>,
 }
 
 impl Page<'_> {
-    /// How many pairs to read at once: with a limit and a selector, one reads on in pieces until the page is full.
+    /// The batch size. With a limit and a selector, batches are read until the page is full.
     fn pairs_at_once(&self) -> usize {
         match (self.limit, self.selection.is_everything()) {
             (0, _) => 0,
@@ -147,10 +147,11 @@ impl Page<'_> {
         }
     }
 
-    /// Takes what is selected of the pairs; the index of the one that was looked at last when the page was full.
-    fn take(&self, pairs: &[KeyValue], store: &Objects, items: &mut Raw) -> Result<Option<usize>, Status> {
-        // A selector looks into a sealed object, but what it sees is not kept.
-        let open = |kv: &KeyValue| store.opened(kv).map(|value| KeyValue { value, ..kv.clone() }).map_err(store_status);
+    /// Adds the matching pairs. Returns the index of the last one if the page is full.
+    fn take(&self, pairs: &[KeyValue], store: &ObjectStore, items: &mut RawItems) -> Result<Option<usize>, Status> {
+        // Decrypt only for matching; the plaintext is not retained.
+        let open =
+            |kv: &KeyValue| store.decrypt(kv).map(|value| KeyValue { value, ..kv.clone() }).map_err(store_status);
         for (index, kv) in pairs.iter().enumerate() {
             if self.selection.is_everything() || self.selection.matches(&open(kv)?) {
                 items.push(kv);
@@ -162,38 +163,38 @@ impl Page<'_> {
         Ok(None)
     }
 
-    /// When the first page was asked for: that is how old the whole list is.
+    /// When the first page was read, which is the age of the list.
     fn since(&self, state: &State) -> i64 {
         let first = self.token.as_ref().filter(|token| token.revision.is_some());
         first.map_or_else(|| state.now().as_second(), |token| token.since)
     }
 }
 
-async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<Raw>, Status> {
+async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<RawItems>, Status> {
     let prefix = keys::scope(&call.kind, call.key_namespace());
     let mut range = match &page.token {
         Some(token) => KeyRange { start: format!("{prefix}{}", token.start).into(), end: keys::range(&prefix).end },
         None => page.selection.range(&call.kind, call.key_namespace()),
     };
-    if page.token.as_ref().is_some_and(|token| token.is_old(state.now())) {
+    if page.token.as_ref().is_some_and(|token| token.is_expired(state.now())) {
         return Err(too_old(page.token.as_ref(), &prefix, &range));
     }
     let since = page.since(state);
-    // Where a client that comes too late goes on: what was read of this page is not answered.
-    let begun = range.clone();
-    let mut items = Raw::of(&state.store);
+    // The start of this page, where the client resumes if the revision is compacted.
+    let page_start = range.clone();
+    let mut items = RawItems::of(&state.store);
     let mut at = page.revision;
     loop {
         let request = RangeRequest {
             range: range.clone(),
             limit: page.pairs_at_once(),
             revision: at,
-            serializable: page.fresh == Fresh::Local,
+            serializable: page.fresh == Consistency::Local,
             ..Default::default()
         };
         let response = match state.store.range_sealed(request).await {
             Err(ObjectsError::Store(StoreError::Compacted { .. })) => {
-                return Err(too_old(page.token.as_ref(), &prefix, &begun));
+                return Err(too_old(page.token.as_ref(), &prefix, &page_start));
             }
             other => other.map_err(store_status)?,
         };
@@ -213,7 +214,7 @@ async fn read_list(state: &State, call: &Call, page: &Page<'_>) -> Result<List<R
     }
 }
 
-/// The token and the count for what follows the item at `index`.
+/// The continue token and the count of items after `index`.
 fn page_end(
     response: &RangeResponse,
     index: usize,

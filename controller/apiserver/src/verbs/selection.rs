@@ -1,10 +1,10 @@
-//! Which objects a list or watch is about: labels and fields, as they are marked beside the stored bytes.
+//! Label and field selection for lists and watches.
 
 use crate::call::Call;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::storage::peek::Paths;
-use crate::storage::selected::{Marks, Wanted};
+use crate::storage::selector::{SelectorAttrs, SelectorQuery};
 use skiff_api::Kind;
 use skiff_api::selector::{FieldSelector, LabelSelector, fields};
 use skiff_api::status::Status;
@@ -18,12 +18,12 @@ pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
     prefix: String,
-    /// What must be read of an object.
+    /// The paths that must be read from each object.
     paths: Paths,
 }
 
 impl Selection {
-    /// The selection of a call. A name for which the call was authorized is demanded of every object, wherever it stood.
+    /// The selection of a call. If the call was authorized by name, only that name matches.
     pub fn parse(call: &Call) -> Result<Self, Status> {
         let selection = Self::of(&call.kind, call.query.text("labelSelector"), call.query.text("fieldSelector"))?;
         let name = &call.info.name;
@@ -45,7 +45,7 @@ impl Selection {
             labels: LabelSelector::parse(labels).map_err(|e| Status::bad_request(e.to_string()))?,
             fields: FieldSelector::parse(kind, fields)?,
             prefix: keys::prefix(kind),
-            paths: Marks::paths(kind),
+            paths: SelectorAttrs::paths(kind),
         })
     }
 
@@ -53,13 +53,13 @@ impl Selection {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// The name that the fields demand, when they demand one.
+    /// The name that the field selector requires, if any.
     fn name(&self) -> Option<&str> {
         let term = self.fields.terms().iter().find(|t| t.field == "metadata.name" && !t.negated)?;
         (!term.value.is_empty()).then_some(term.value.as_str())
     }
 
-    /// The keys that can match: one key where the fields demand a name.
+    /// The keys that can match: a single key if a name is required.
     pub fn range(&self, kind: &Kind, namespace: &str) -> KeyRange {
         match self.name() {
             Some(name) if !kind.namespaced || !namespace.is_empty() => {
@@ -69,57 +69,57 @@ impl Selection {
         }
     }
 
-    /// Whether its fields show only in the version that is asked for, which a webhook makes: then objects match by the rest, and whoever has them converted asks
-    /// [`Selection::has_fields`].
-    pub fn is_of_converted(&self) -> bool {
+    /// Whether the field selector only applies after webhook conversion. The caller must then convert the objects and
+    /// check [`Selection::has_fields`].
+    pub fn needs_conversion(&self) -> bool {
         let own = self.fields.terms().iter().filter(|term| !fields::is_in_key(&term.field));
-        own.into_iter().any(|term| !self.kind.rules.is_found_as_stored(&term.field))
+        own.into_iter().any(|term| !self.kind.rules.matches_without_conversion(&term.field))
     }
 
     /// Whether an object in the version of the kind has the fields.
     pub fn has_fields(&self, object: &Stored) -> bool {
-        Marks::of(&self.kind, &self.paths, &object.bytes).have_fields(&self.fields)
+        SelectorAttrs::of(&self.kind, &self.paths, &object.bytes).matches_fields(&self.fields)
     }
 
     /// Whether stored bytes match.
     pub fn matches(&self, kv: &KeyValue) -> bool {
-        self.key_matches(&kv.key) && (self.asks_keys_only() || self.have(&self.marks(kv)))
+        self.key_matches(&kv.key) && (self.is_key_only() || self.attrs_match(&self.attrs(kv)))
     }
 
-    /// Whether an object matches that is in an event, before it and after it. What the objects are asked for is found out once for all watches.
+    /// Whether the object matches before and after an event. Its attributes are extracted once for all watches.
     pub fn matches_event(&self, event: &Event) -> (bool, bool) {
         let put = event.kind == EventKind::Put;
-        if self.asks_keys_only() {
+        if self.is_key_only() {
             let matches = self.key_matches(&event.kv.key);
             return (matches && event.prev.is_some(), matches && put);
         }
         if !self.key_matches(&event.kv.key) {
             return (false, false);
         }
-        let make = || EventMarks {
+        let make = || EventAttrs {
             of: self.kind.clone(),
-            before: event.prev.as_ref().map(|prev| self.marks(prev)),
-            after: put.then(|| self.marks(&event.kv)),
+            before: event.prev.as_ref().map(|prev| self.attrs(prev)),
+            after: put.then(|| self.attrs(&event.kv)),
         };
-        let mut marks = event.memo.get_or_make(make);
+        let mut attrs = event.memo.get_or_init(make);
         // A kind that was replaced just now may have had other fields, and its watches have not ended yet.
-        if !Arc::ptr_eq(&marks.of, &self.kind) && marks.of.rules.stored_fields() != self.kind.rules.stored_fields() {
-            marks = Arc::new(make());
+        if !Arc::ptr_eq(&attrs.of, &self.kind) && attrs.of.rules.stored_fields() != self.kind.rules.stored_fields() {
+            attrs = Arc::new(make());
         }
-        let have = |marks: &Option<Marks>| marks.as_ref().is_some_and(|marks| self.have(marks));
-        (have(&marks.before), have(&marks.after))
+        let attrs_match = |attrs: &Option<SelectorAttrs>| attrs.as_ref().is_some_and(|attrs| self.attrs_match(attrs));
+        (attrs_match(&attrs.before), attrs_match(&attrs.after))
     }
 
-    fn marks(&self, kv: &KeyValue) -> Marks {
-        Marks::of(&self.kind, &self.paths, &kv.value)
+    fn attrs(&self, kv: &KeyValue) -> SelectorAttrs {
+        SelectorAttrs::of(&self.kind, &self.paths, &kv.value)
     }
 
-    fn have(&self, marks: &Marks) -> bool {
-        marks.have_labels(&self.labels) && (self.is_of_converted() || marks.have_fields(&self.fields))
+    fn attrs_match(&self, attrs: &SelectorAttrs) -> bool {
+        attrs.matches_labels(&self.labels) && (self.needs_conversion() || attrs.matches_fields(&self.fields))
     }
 
-    /// Whether the keys answer without a look at the objects.
-    fn asks_keys_only(&self) -> bool {
+    /// Whether the key alone decides the match.
+    fn is_key_only(&self) -> bool {
         self.labels.is_everything() && self.fields.terms().iter().all(|term| fields::is_in_key(&term.field))
     }
 
@@ -132,18 +132,18 @@ impl Selection {
         })
     }
 
-    /// What the index is to look for in a namespace (empty for all); None where the keys alone answer, or nearly so.
-    pub fn wanted<'a>(&'a self, scope: &'a str) -> Option<Wanted<'a>> {
+    /// The index query for a scope. `None` if the keys alone are enough, or the index does not apply.
+    pub fn index_query<'a>(&'a self, scope: &'a str) -> Option<SelectorQuery<'a>> {
         let scope = scope.strip_prefix(keys::ROOT)?;
-        let in_index = !self.asks_keys_only() && self.name().is_none() && !self.is_of_converted();
-        in_index.then_some(Wanted { scope, labels: &self.labels, fields: &self.fields })
+        let in_index = !self.is_key_only() && self.name().is_none() && !self.needs_conversion();
+        in_index.then_some(SelectorQuery { scope, labels: &self.labels, fields: &self.fields })
     }
 }
 
-/// What the objects of an event are asked for.
-struct EventMarks {
-    /// As which kind.
+/// The selectable attributes of an event's old and new objects.
+struct EventAttrs {
+    /// The kind that they were extracted for.
     of: Arc<Kind>,
-    before: Option<Marks>,
-    after: Option<Marks>,
+    before: Option<SelectorAttrs>,
+    after: Option<SelectorAttrs>,
 }

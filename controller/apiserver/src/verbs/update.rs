@@ -1,19 +1,19 @@
-//! `update`, and the loop that all changes of existing objects share.
+//! The `update` verb, and the read-modify-write loop that all updates share.
 //!
-//! A change is a function from the current object to the new one. It runs again when somebody else wrote in between,
-//! unless the client named the version that it saw: then it is told of the conflict.
+//! A change is a function from the current object to the new one. It is retried after a concurrent write, unless the
+//! client specified a resourceVersion, in which case the client gets a conflict.
 
 use crate::admission::{Admission, Operation, quota};
 use crate::allocation;
-use crate::answer::Answer;
 use crate::call::Call;
 use crate::custom::convert;
 use crate::decode;
 use crate::metadata;
+use crate::reply::Reply;
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use crate::verbs::commit::{Committed, Write, commit};
 use crate::verbs::{create, delete, options};
 use serde_json::Value;
@@ -23,36 +23,36 @@ use skiff_api::validate::FieldError;
 use skiff_api::{Kind, apply, defaults, meta, strategy, validate};
 use skiff_store::Revision;
 
-/// How often a change is tried again when others write the same object.
+/// Maximum attempts under concurrent writes.
 const ATTEMPTS_MAX: usize = 16;
 
-/// What a change makes of an object.
+/// The result of a change function.
 pub struct Changed {
     pub object: Value,
     /// The applier has recorded its fields already.
     pub tracked: bool,
 }
 
-pub async fn update(state: &State, call: &mut Call) -> Result<Answer, Status> {
+pub async fn update(state: &State, call: &mut Call) -> Result<Reply, Status> {
     options::check(call, "UpdateOptions")?;
     let mut sent = decode::object(call)?;
     check_name(call, &sent)?;
     create::check_namespace(call, &mut sent)?;
     defaults::apply_defaults(&call.kind, &mut sent);
-    if call.kind.rules.is_created_by_update() && call.info.subresource.is_empty() {
-        let found = state.read(&call.kind, call.namespace(), call.name(), Fresh::Linearizable).await?;
+    if call.kind.rules.allows_create_on_update() && call.info.subresource.is_empty() {
+        let found = state.read(&call.kind, call.namespace(), call.name(), Consistency::Linearizable).await?;
         if found.is_none() {
             if !matches!(meta::resource_version(&sent), "" | "0") {
                 return Err(call.conflict(call.name(), "StorageError: invalid object, Code: 4, Key: , ResourceVersion: 0, AdditionalErrorMsg: Precondition failed"));
             }
-            create::require_right(state, call).await?;
+            create::authorize_create(state, call).await?;
             meta::unset(&mut sent, "resourceVersion");
             return create::insert(state, call, sent, true).await;
         }
     }
     // Inside the change, so that a missing object is reported as missing.
     change(state, call, |call, _| {
-        if call.kind.rules.must_name_version() && matches!(meta::resource_version(&sent), "" | "0") {
+        if call.kind.rules.requires_resource_version() && matches!(meta::resource_version(&sent), "" | "0") {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
             return Err(Status::invalid(&call.kind.group, &call.kind.plural, call.name(), &[error]));
         }
@@ -77,29 +77,30 @@ pub fn check_name(call: &Call, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Carries a change out on the call's object, through its own path or its `status`.
+/// Applies a change to the call's object, through its main resource or a subresource.
 pub async fn change(
     state: &State,
     call: &mut Call,
     mut make: impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
-) -> Result<Answer, Status> {
+) -> Result<Reply, Status> {
     let kind = call.kind.clone();
     let key = keys::object(&kind, call.namespace(), call.name());
     for attempt in 0..ATTEMPTS_MAX {
-        let fresh = if attempt == 0 && state.store.revision() > 0 { Fresh::Local } else { Fresh::Linearizable };
+        let fresh =
+            if attempt == 0 && state.store.revision() > 0 { Consistency::Local } else { Consistency::Linearizable };
         let mut current = state.read_key(&key, fresh).await?;
-        if current.is_none() && fresh == Fresh::Local {
-            current = state.read_key(&key, Fresh::Linearizable).await?;
+        if current.is_none() && fresh == Consistency::Local {
+            current = state.read_key(&key, Consistency::Linearizable).await?;
         }
         let current = current.ok_or_else(|| call.not_found())?;
         let old = convert::one(&state.converter, &kind, current.clone()).await?.decode();
         let outcome = attempt_change(state, call, &key, &current, &old, &mut make).await;
         match outcome {
-            Ok(Some(answer)) => return Ok(answer),
+            Ok(Some(reply)) => return Ok(reply),
             Ok(None) => {}
-            // What was read locally may have been behind: a refusal is only given on what is true now.
-            Err(_) if fresh == Fresh::Local => {
-                let latest = state.read_key(&key, Fresh::Linearizable).await?;
+            // The local read may have been stale, so only return an error that holds for the latest version.
+            Err(_) if fresh == Consistency::Local => {
+                let latest = state.read_key(&key, Consistency::Linearizable).await?;
                 if latest.as_ref().map(|l| l.revision) == Some(current.revision) {
                     return Err(outcome.err().unwrap_or_else(Status::unauthorized));
                 }
@@ -110,16 +111,16 @@ pub async fn change(
     Err(call.conflict(call.name(), Status::MODIFIED))
 }
 
-/// Whether two encodings say the same; the order of keys does not count.
+/// Whether two encodings are equal, ignoring key order.
 fn is_same(a: &[u8], b: &[u8]) -> bool {
     let value = |bytes| serde_json::from_slice::<Value>(bytes).ok();
     a == b || a.len() == b.len() && value(a).is_some_and(|a| Some(a) == value(b))
 }
 
-/// What a client says of the object that it means must be true of the one that is there.
+/// Checks the UID and resourceVersion preconditions.
 pub fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revision) -> Result<(), Status> {
     let (name, uid, version) = (meta::name(old), meta::uid(new), meta::resource_version(new));
-    // Who replaces an object by its uid means that one; a patch that changes the uid is merely wrong.
+    // In an update the UID is a precondition. In a patch, changing it is a validation error.
     if call.info.verb == "update" && !uid.is_empty() && uid != meta::uid(old) {
         let detail = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", meta::uid(old));
         return Err(call.conflict(name, &detail));
@@ -136,7 +137,7 @@ pub fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revis
     Err(call.conflict(name, Status::MODIFIED))
 }
 
-/// Undoes what may not be changed by this path, and finds what is wrong with the rest.
+/// Resets the fields that this subresource may not change, and validates the rest.
 fn prepare(kind: &Kind, subresource: &str, new: &mut Value, old: &Value) -> Vec<FieldError> {
     match subresource {
         "finalize" => Vec::new(),
@@ -163,7 +164,7 @@ fn prepare(kind: &Kind, subresource: &str, new: &mut Value, old: &Value) -> Vec<
     }
 }
 
-/// One attempt, on the object as it was read; None if somebody else wrote it meanwhile.
+/// Makes one attempt. Returns `None` after a concurrent write.
 async fn attempt_change(
     state: &State,
     call: &mut Call,
@@ -171,16 +172,24 @@ async fn attempt_change(
     current: &Stored,
     old: &Value,
     make: &mut impl FnMut(&mut Call, &Value) -> Result<Changed, Status>,
-) -> Result<Option<Answer>, Status> {
+) -> Result<Option<Reply>, Status> {
     let kind = call.kind.clone();
     let Changed { object: mut new, tracked } = make(call, old)?;
     check_preconditions(call, &new, old, current.revision)?;
     metadata::dedupe_owners(call, &mut new);
-    metadata::keep_system_fields(&mut new, old);
+    metadata::preserve_system_fields(&mut new, old);
     let subresource = call.info.subresource.clone();
     if !tracked {
         let (manager, now) = (call.manager(), state.now());
-        metadata::track(&kind, Some(old), &mut new, &manager, apply::Operation::Update, &subresource, now);
+        metadata::track_managed_fields(
+            &kind,
+            Some(old),
+            &mut new,
+            &manager,
+            apply::Operation::Update,
+            &subresource,
+            now,
+        );
     }
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.mutate(&mut new).await?;
@@ -188,29 +197,29 @@ async fn attempt_change(
     super::validation::finish(state, call, &mut new, Some(old), errors).await?;
     let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
-    admission.ask(&new).await?;
+    admission.call_validating_webhooks(&new).await?;
     let claims = allocation::claim(state, &kind, &mut new, Some(old)).await?;
     let also = quota::charge(state, call, &new, Some(old)).await?;
-    call.warn_of_write(&new, Some(old));
+    call.add_write_warnings(&new, Some(old));
     apply::restore_times_if_unchanged(old, &mut new);
     let bytes = convert::to_store(&state.converter, &kind, &new).await?;
     if call.dry_run() {
-        return Ok(Some(Answer::ok(&kind, Stored { bytes, revision: current.revision })));
+        return Ok(Some(Reply::ok(&kind, Stored { bytes, revision: current.revision })));
     }
     let write = Write { key: key.into(), expected: current.revision, fence: call.fence, ..Default::default() };
     if delete::is_finished(&kind, &new) {
         // The last finalizer is gone: this write is the deletion.
         let write = Write { claims: allocation::release(&kind, old), ..write };
         return Ok(match commit(state, write).await? {
-            Committed::Done(_) => Some(Answer::ok(&kind, Stored { bytes, revision: current.revision })),
+            Committed::Done(_) => Some(Reply::ok(&kind, Stored { bytes, revision: current.revision })),
             Committed::Raced => None,
         });
     }
     if is_same(&bytes, &current.bytes) {
-        return Ok(Some(Answer::ok(&kind, current.clone())));
+        return Ok(Some(Reply::ok(&kind, current.clone())));
     }
     Ok(match commit(state, Write { value: Some(bytes), claims, also, ..write }).await? {
-        Committed::Done(object) => Some(Answer::ok(&kind, object)),
+        Committed::Done(object) => Some(Reply::ok(&kind, object)),
         Committed::Raced => None,
     })
 }

@@ -1,10 +1,10 @@
-//! The validation of a write that needs more than the object: the store, the cluster's configuration or cryptography.
+//! Write validation that needs more than the object: the store, the cluster's configuration or cryptography.
 
 use crate::call::Call;
-use crate::families;
+use crate::ip_families;
 use crate::state::State;
 use crate::storage::keys;
-use crate::storage::read::Fresh;
+use crate::storage::read::Consistency;
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
@@ -16,7 +16,8 @@ const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 /// The sizes of RSA keys whose signatures ring can verify.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
-/// Adds to the `errors` of the kind's own rules, and rejects the write if there are any. Completes a Service's IP families.
+/// Adds to the `errors` of the kind's own rules, and rejects the write if there are any. Completes a Service's IP
+/// families.
 pub async fn finish(
     state: &State,
     call: &mut Call,
@@ -28,7 +29,7 @@ pub async fn finish(
     if kind.is("", "Service") && call.info.subresource.is_empty() && !errors.is_empty() {
         let first = validate::service_addresses(new);
         if first.is_empty() {
-            families::settle(&state.config, call, new, old)?;
+            ip_families::assign_families(&state.config, call, new, old)?;
         } else {
             errors = first;
         }
@@ -38,12 +39,12 @@ pub async fn finish(
     }
     let is_new_request = old.is_none() && kind.is("certificates.k8s.io", "CertificateSigningRequest");
     if is_new_request && errors.iter().all(|error| error.field != "spec.request") {
-        errors.extend(signing_request(new).err().map(|why| FieldError::invalid_unshown("spec.request", why)));
+        errors.extend(signing_request(new).err().map(|why| FieldError::invalid_without_value("spec.request", why)));
     }
     if !errors.is_empty() {
         return Err(Status::invalid(&kind.group, &kind.kind, meta::name(old.unwrap_or(new)), &errors));
     }
-    families::settle(&state.config, call, new, old)
+    ip_families::assign_families(&state.config, call, new, old)
 }
 
 /// Admin access reaches devices that other namespaces use, so an administrator must have allowed it by a label.
@@ -54,7 +55,7 @@ async fn admin_access(
     old: Option<&Value>,
 ) -> Result<Option<FieldError>, Status> {
     let Some(field) = new_admin_access(new, old) else { return Ok(None) };
-    let found = state.read_key(&keys::object_of("", "namespaces", "", namespace), Fresh::Linearizable).await?;
+    let found = state.read_key(&keys::object_of("", "namespaces", "", namespace), Consistency::Linearizable).await?;
     let is_allowed = found.is_some_and(|found| meta::label(&found.decode(), ADMIN_ACCESS_LABEL) == Some("true"));
     let detail = format!("admin access to devices requires the label `{ADMIN_ACCESS_LABEL}: true` on the namespace");
     Ok((!is_allowed).then(|| FieldError::forbidden(field, detail)))

@@ -1,8 +1,8 @@
-//! What a read or a watch may ask about versions, and waiting until this member has reached one.
+//! Validates resourceVersion options of reads and watches, and waits for a revision.
 
 use crate::call::Call;
 use crate::state::State;
-use crate::storage::refusal::{store_status, too_large_version};
+use crate::storage::errors::{store_status, too_large_version};
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
 use skiff_store::Revision;
@@ -22,8 +22,8 @@ pub fn parse_version(text: &str) -> Result<Option<Revision>, Status> {
     }
 }
 
-/// Waits up to three seconds for a revision, as the reference server does.
-pub async fn reach(state: &State, version: Revision) -> Result<(), Status> {
+/// Waits up to three seconds for a revision, as upstream does.
+pub async fn wait_for_revision(state: &State, version: Revision) -> Result<(), Status> {
     if state.store.revision() >= version {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub async fn reach(state: &State, version: Revision) -> Result<(), Status> {
     }
 }
 
-/// The rules of list options, in the words of the reference server.
+/// Validates list options, with upstream's messages.
 pub fn check_options(call: &Call, watch: bool) -> Result<(), Status> {
     let query = &call.query;
     let matching = query.text("resourceVersionMatch");

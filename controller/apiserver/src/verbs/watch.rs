@@ -1,19 +1,18 @@
-//! `watch`: the changes of a collection, from a version on, without a gap.
+//! The `watch` verb: a gapless stream of a collection's changes from a resourceVersion.
 //!
-//! The state machine of one watch: first the initial events (when the client gave no version, or asked for them), then what
-//! the store's watch delivers. A selector turns changes into appearances: an object that begins to match is ADDED, one
-//! that ceases to match is DELETED.
+//! A watch first sends the initial events (if the client gave no version, or requested them), then the store's events.
+//! With a selector, an object that starts to match is ADDED and one that stops matching is DELETED.
 
 use crate::call::Call;
-use crate::custom::{Served, convert};
+use crate::custom::{KindMonitor, convert};
 use crate::state::State;
 use crate::storage::encode::Stored;
+use crate::storage::errors::store_status;
 use crate::storage::forms;
 use crate::storage::objects::{WatchError, Watcher};
-use crate::storage::read::Fresh;
-use crate::storage::refusal::store_status;
+use crate::storage::read::Consistency;
 use crate::verbs::selection::Selection;
-use crate::verbs::versions::{check_options, parse_version, reach};
+use crate::verbs::versions::{check_options, parse_version, wait_for_revision};
 use skiff_api::Kind;
 use skiff_api::status::Status;
 use skiff_store::{Event, RangeRequest, Revision, WatchBatch, WatchError as StoreWatchError, WatchRequest};
@@ -22,15 +21,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a client that asked for bookmarks gets one.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(55);
-/// A watch without a time-out ends somewhere between this and twice this, so that clients spread over servers.
+/// Interval between bookmarks.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
+/// A watch without a timeout ends after one to two times this duration, which spreads clients across servers.
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
 
 /// How many events a webhook converts at once.
-const CONVERTED_MAX: usize = 500;
+const CONVERSION_BATCH_MAX: usize = 500;
 
-/// No watch lasts longer, whatever its client asks for.
+/// Upper limit for a client's timeout.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,20 +49,20 @@ impl Change {
     }
 }
 
-/// What a watch says.
+/// A watch event.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "an error ends the watch; boxing it would only clutter")]
-pub enum Notice {
+pub enum WatchEvent {
     Change {
         change: Change,
         object: Stored,
     },
-    /// Everything up to this revision has been told; `initial_end` closes the initial events.
+    /// All events up to this revision have been sent. `initial_end` marks the end of the initial events.
     Bookmark {
         revision: Revision,
         initial_end: bool,
     },
-    /// The watch cannot go on; it ends after this.
+    /// A terminal error.
     Error(Status),
 }
 
@@ -71,12 +70,12 @@ pub enum Notice {
 pub struct WatchStream {
     pub kind: Arc<Kind>,
     selection: Selection,
-    served: Served,
+    served: KindMonitor,
     watcher: Option<Watcher>,
-    ready: VecDeque<Notice>,
-    /// By whom objects are converted of which only a webhook knows another version.
+    ready: VecDeque<WatchEvent>,
+    /// The state for webhook conversion, if the kind needs it.
     converter: Option<Arc<State>>,
-    /// How many of those that are ready are converted.
+    /// The number of queued events that are already converted.
     converted: usize,
     bookmarks: bool,
     next_bookmark: Instant,
@@ -110,11 +109,11 @@ pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Statu
     open(state, &call.kind, call.key_namespace(), selection, options).await
 }
 
-/// How a watch begins and ends.
+/// Start and stop conditions of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub bookmarks: bool,
-    /// Tell what is there before telling what changes.
+    /// Send the existing objects before any changes.
     pub initial: bool,
     /// Close the initial events with a marked bookmark.
     pub initial_bookmark: bool,
@@ -135,23 +134,28 @@ pub async fn open(
     let mut ready = VecDeque::new();
     let mut from = options.version;
     if options.initial {
-        reach(state, options.version).await?;
-        let fresh = if options.version == 0 && !options.initial_bookmark { Fresh::Linearizable } else { Fresh::Local };
-        let request = RangeRequest { range: range.clone(), serializable: fresh == Fresh::Local, ..Default::default() };
+        wait_for_revision(state, options.version).await?;
+        let fresh = if options.version == 0 && !options.initial_bookmark {
+            Consistency::Linearizable
+        } else {
+            Consistency::Local
+        };
+        let request =
+            RangeRequest { range: range.clone(), serializable: fresh == Consistency::Local, ..Default::default() };
         let response = state.store.range(request).await.map_err(store_status)?;
         for kv in response.kvs.iter().filter(|kv| selection.matches(kv)) {
-            ready.push_back(Notice::Change { change: Change::Added, object: Stored::of(kv) });
+            ready.push_back(WatchEvent::Change { change: Change::Added, object: Stored::of(kv) });
         }
         from = response.revision;
         if options.initial_bookmark {
-            ready.push_back(Notice::Bookmark { revision: from, initial_end: true });
+            ready.push_back(WatchEvent::Bookmark { revision: from, initial_end: true });
         }
     }
     let watcher = state.store.watch(WatchRequest { range, start_revision: from.saturating_add(1) }).await;
     let (watcher, failed) = match watcher {
         Ok(watcher) => (Some(watcher), false),
         Err(error) => {
-            ready.push_back(Notice::Error(watch_status(&error, options.version)));
+            ready.push_back(WatchEvent::Error(watch_status(&error, options.version)));
             (None, true)
         }
     };
@@ -161,13 +165,13 @@ pub async fn open(
     Ok(WatchStream {
         kind: kind.clone(),
         selection,
-        served: Served::follow(state.store.kinds(), kind),
+        served: KindMonitor::follow(state.store.kinds(), kind),
         watcher,
         ready,
         converter: kind.rules.conversion().map(|_| state.clone()),
         converted: 0,
         bookmarks: options.bookmarks,
-        next_bookmark: now + BOOKMARK_EVERY,
+        next_bookmark: now + BOOKMARK_INTERVAL,
         deadline: now + lifetime,
         seen: from,
         last_bookmark: from,
@@ -175,14 +179,14 @@ pub async fn open(
     })
 }
 
-fn watch_status(error: &WatchError, asked: Revision) -> Status {
+fn watch_status(error: &WatchError, requested: Revision) -> Status {
     let error = match error {
         WatchError::Store(error) => error,
         WatchError::Sealed(error) => return Status::internal_error(error),
     };
     match error {
         StoreWatchError::Compacted { oldest, .. } => {
-            Status::expired(format!("too old resource version: {asked} ({oldest})"))
+            Status::expired(format!("too old resource version: {requested} ({oldest})"))
         }
         StoreWatchError::Lagged { .. } => {
             Status::expired("The watch fell behind and its queue is full; list again and watch from there.")
@@ -192,18 +196,18 @@ fn watch_status(error: &WatchError, asked: Revision) -> Status {
 }
 
 impl WatchStream {
-    /// The next thing to tell, its object in the version of the watch's kind; None when the watch is over. Cancel safe.
-    pub async fn next(&mut self) -> Option<Notice> {
+    /// The next event, with its object in the watched version. Returns `None` when the watch has ended. Cancel safe.
+    pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
             while let Some(state) = self.converter.clone().filter(|_| self.converted == 0 && !self.ready.is_empty()) {
                 self.convert(&state).await;
             }
             self.converted = self.converted.saturating_sub(1);
             match self.ready.pop_front() {
-                Some(Notice::Change { change, object }) => {
-                    return Some(Notice::Change { change, object: forms::as_kind(object, &self.kind) });
+                Some(WatchEvent::Change { change, object }) => {
+                    return Some(WatchEvent::Change { change, object: forms::as_kind(object, &self.kind) });
                 }
-                Some(notice) => return Some(notice),
+                Some(watch_event) => return Some(watch_event),
                 None => {}
             }
             if self.failed {
@@ -213,12 +217,12 @@ impl WatchStream {
             let wake = if self.bookmarks { self.deadline.min(self.next_bookmark) } else { self.deadline };
             let next = tokio::select! {
                 biased;
-                // What comes from now on may be in another form: its client watches again.
+                // The CRD changed, so the client must restart the watch.
                 is_gone = self.served.ended() => {
                     if !is_gone {
                         return self.end();
                     }
-                    self.take_last();
+                    self.drain_final_events();
                     continue;
                 }
                 next = tokio::time::timeout_at(wake, watcher.next()) => next,
@@ -227,13 +231,13 @@ impl WatchStream {
                 Ok(Ok(batch)) => self.take(&batch),
                 Ok(Err(error)) => {
                     self.failed = true;
-                    self.ready.push_back(Notice::Error(watch_status(&error, self.seen)));
+                    self.ready.push_back(WatchEvent::Error(watch_status(&error, self.seen)));
                 }
                 Err(_) if Instant::now() >= self.deadline => return self.end(),
                 Err(_) => {
-                    self.next_bookmark = Instant::now() + BOOKMARK_EVERY;
+                    self.next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
                     self.last_bookmark = self.seen;
-                    return Some(Notice::Bookmark { revision: self.seen, initial_end: false });
+                    return Some(WatchEvent::Bookmark { revision: self.seen, initial_end: false });
                 }
             }
         }
@@ -242,89 +246,92 @@ impl WatchStream {
     fn take(&mut self, batch: &WatchBatch) {
         self.seen = self.seen.max(batch.revision);
         for event in &batch.events {
-            match (self.notice(event), &event.prev) {
-                // Whether the object matched before and matches now shows only after conversion: see `select_converted`.
-                (Some(Notice::Change { change: Change::Modified, object }), Some(prev))
-                    if self.selection.is_of_converted() =>
+            match (self.watch_event(event), &event.prev) {
+                // Whether the object matched before and matches now shows only after conversion: see
+                // `select_converted`.
+                (Some(WatchEvent::Change { change: Change::Modified, object }), Some(prev))
+                    if self.selection.needs_conversion() =>
                 {
                     let before = Stored::at(prev, object.revision);
-                    self.ready.push_back(Notice::Change { change: Change::Deleted, object: before });
-                    self.ready.push_back(Notice::Change { change: Change::Added, object });
+                    self.ready.push_back(WatchEvent::Change { change: Change::Deleted, object: before });
+                    self.ready.push_back(WatchEvent::Change { change: Change::Added, object });
                 }
-                (notice, _) => self.ready.extend(notice),
+                (watch_event, _) => self.ready.extend(watch_event),
             }
         }
     }
 
-    /// Ends with what happened until the kind went, its last deletions: its client cannot ask for them again.
-    fn take_last(&mut self) {
+    /// Queues the final deletions of a removed kind, which the client could not watch again.
+    fn drain_final_events(&mut self) {
         let Some(mut watcher) = self.watcher.take() else { return };
         while let Ok(Some(batch)) = watcher.try_next() {
             self.take(&batch);
         }
     }
 
-    /// The last word of a watch that ends in order: where to go on, for who wants to hear that.
-    fn end(&mut self) -> Option<Notice> {
+    /// Ends the watch, with a final bookmark if the client wants one.
+    fn end(&mut self) -> Option<WatchEvent> {
         self.watcher = None;
-        let is_news = self.bookmarks && self.seen > self.last_bookmark;
+        let needs_bookmark = self.bookmarks && self.seen > self.last_bookmark;
         self.last_bookmark = self.seen;
-        is_news.then_some(Notice::Bookmark { revision: self.seen, initial_end: false })
+        needs_bookmark.then_some(WatchEvent::Bookmark { revision: self.seen, initial_end: false })
     }
 
-    /// Whether something can be told without waiting.
+    /// Whether an event is available without waiting.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty() && (self.converter.is_none() || self.converted > 0)
     }
 
-    /// Has the first of those that are ready converted; where that fails, the watch ends with the reason.
+    /// Converts the next batch of queued events. A failure ends the watch with an error.
     async fn convert(&mut self, state: &State) {
-        let splits_pair = matches!(self.ready.get(CONVERTED_MAX), Some(Notice::Change { change: Change::Added, .. }));
-        let first = self.ready.iter().take(CONVERTED_MAX + usize::from(splits_pair));
-        let objects = first.clone().filter_map(|notice| match notice {
-            Notice::Change { object, .. } => Some(object.clone()),
+        let splits_pair =
+            matches!(self.ready.get(CONVERSION_BATCH_MAX), Some(WatchEvent::Change { change: Change::Added, .. }));
+        let first = self.ready.iter().take(CONVERSION_BATCH_MAX + usize::from(splits_pair));
+        let objects = first.clone().filter_map(|watch_event| match watch_event {
+            WatchEvent::Change { object, .. } => Some(object.clone()),
             _ => None,
         });
         let (count, objects) = (first.count(), objects.collect());
-        // Until here is an answer nothing has changed, so that it can be begun again.
+        // Nothing is modified before the webhook responds, which keeps this cancel safe.
         match convert::to_kind(&state.converter, &self.kind, objects).await {
             Ok(objects) => {
-                let changes = self.ready.iter_mut().filter_map(|notice| match notice {
-                    Notice::Change { object, .. } => Some(object),
+                let changes = self.ready.iter_mut().filter_map(|watch_event| match watch_event {
+                    WatchEvent::Change { object, .. } => Some(object),
                     _ => None,
                 });
                 changes.zip(objects).for_each(|(old, new)| *old = new);
                 self.converted = count;
-                if self.selection.is_of_converted() {
+                if self.selection.needs_conversion() {
                     self.select_converted();
                 }
             }
             Err(status) => {
-                self.ready = [Notice::Error(status)].into();
+                self.ready = [WatchEvent::Error(status)].into();
                 self.converted = 1;
                 self.failed = true;
             }
         }
     }
 
-    /// Applies the field selector to the converted events. An update was queued as a deletion and an addition: if both match, they become one again.
+    /// Applies the field selector to the converted events. An update was queued as a deletion and an addition: if both
+    /// match, they become one again.
     fn select_converted(&mut self) {
-        let mut selected: Vec<Notice> = Vec::new();
-        for notice in self.ready.drain(..self.converted) {
-            match (notice, selected.last_mut()) {
-                (Notice::Change { object, .. }, _) if !self.selection.has_fields(&object) => {}
+        let mut selected: Vec<WatchEvent> = Vec::new();
+        for watch_event in self.ready.drain(..self.converted) {
+            match (watch_event, selected.last_mut()) {
+                (WatchEvent::Change { object, .. }, _) if !self.selection.has_fields(&object) => {}
                 (
-                    Notice::Change { change: Change::Added, object },
-                    Some(Notice::Change { change: change @ Change::Deleted, object: before }),
+                    WatchEvent::Change { change: Change::Added, object },
+                    Some(WatchEvent::Change { change: change @ Change::Deleted, object: before }),
                 ) if before.revision == object.revision => (*change, *before) = (Change::Modified, object),
-                (notice, _) => selected.push(notice),
+                (watch_event, _) => selected.push(watch_event),
             }
         }
         self.converted = selected.len();
-        selected.into_iter().rev().for_each(|notice| self.ready.push_front(notice));
+        selected.into_iter().rev().for_each(|watch_event| self.ready.push_front(watch_event));
     }
 
-    fn notice(&self, event: &Arc<Event>) -> Option<Notice> {
+    fn watch_event(&self, event: &Arc<Event>) -> Option<WatchEvent> {
         let revision = event.kv.mod_revision;
         let change = match self.selection.matches_event(event) {
             (false, false) => return None,
@@ -336,6 +343,6 @@ impl WatchStream {
             Change::Deleted => Stored::at(event.prev.as_ref()?, revision),
             _ => Stored::of(&event.kv),
         };
-        Some(Notice::Change { change, object })
+        Some(WatchEvent::Change { change, object })
     }
 }

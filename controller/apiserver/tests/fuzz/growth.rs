@@ -1,8 +1,9 @@
-//! Requests that build more than they send. Each is rejected within the limits on memory and time, and what is stored can be read back.
+//! Tests of small requests that expand into huge or deeply nested objects. Each is rejected within the limits on memory
+//! and time, and what is stored can be read back.
 
 use crate::memory::MEASURING;
 use crate::random::Random;
-use crate::server::{Asked, ask, setting, start};
+use crate::server::{FuzzRequest, send_checked, setting, start};
 use serde_json::{Value, json};
 use skiff_apiserver::ApiServer;
 
@@ -16,8 +17,8 @@ const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
 async fn send(server: &ApiServer, method: &'static str, path: &str, media: &'static str, body: impl ToString) -> u16 {
-    let asked = Asked { method, path: path.into(), media, accept: JSON, body: body.to_string().into_bytes() };
-    ask(server, &asked).await.unwrap_or_else(|why| panic!("{method} {path} ({media}): {why}")).0
+    let asked = FuzzRequest { method, path: path.into(), media, accept: JSON, body: body.to_string().into_bytes() };
+    send_checked(server, &asked).await.unwrap_or_else(|why| panic!("{method} {path} ({media}): {why}")).0
 }
 
 fn nested(depth: usize, key: &str) -> Value {
@@ -32,9 +33,14 @@ fn thing(name: &str, spec: Value) -> Value {
 async fn assert_listed(server: &ApiServer, collection: &str, name: &str) {
     let partial = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
     for accept in [JSON, "application/yaml", "application/json;as=Table;v=v1;g=meta.k8s.io", partial] {
-        let asked =
-            Asked { method: "GET", path: format!("{collection}?pretty=true"), media: JSON, accept, body: Vec::new() };
-        let (code, body) = ask(server, &asked).await.expect("a list");
+        let asked = FuzzRequest {
+            method: "GET",
+            path: format!("{collection}?pretty=true"),
+            media: JSON,
+            accept,
+            body: Vec::new(),
+        };
+        let (code, body) = send_checked(server, &asked).await.expect("a list");
         assert!(code == 200 && String::from_utf8_lossy(&body).contains(name), "{code} for {accept}");
     }
 }
@@ -143,8 +149,8 @@ async fn sequences_of_patches_leave_a_readable_object() {
             _ => (MERGE, json!({"spec": {"any": random.any(4)}})),
         };
         codes.insert(send(&server, "PATCH", &path, media, patch).await);
-        let get = Asked { method: "GET", path: THINGS.into(), media: JSON, accept: JSON, body: Vec::new() };
-        let (_, list) = ask(&server, &get).await.expect("a list");
+        let get = FuzzRequest { method: "GET", path: THINGS.into(), media: JSON, accept: JSON, body: Vec::new() };
+        let (_, list) = send_checked(&server, &get).await.expect("a list");
         assert!(list.len() < 5 << 20, "step {step}: {} bytes", list.len());
         serde_json::from_slice::<Value>(&list).unwrap_or_else(|error| panic!("step {step}: {error}"));
         let _ = server.store().compact(server.store().revision(), true).await;

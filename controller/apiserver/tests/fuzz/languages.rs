@@ -1,4 +1,4 @@
-//! Texts in the small languages of the API: selectors, expressions in CEL, schemas of custom resource definitions.
+//! Generators for the API's small languages: selectors, CEL expressions and CRD schemas.
 
 use crate::random::Random;
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ pub fn selector(random: &mut Random) -> String {
     all.join(",")
 }
 
-/// An expression over `self`, `object` and a few numbers; some have no meaning, some cost much.
+/// An expression over `self`, `object` and a few numbers. Some are invalid and some are expensive.
 pub fn expression(random: &mut Random, depth: usize) -> String {
     const LEAVES: [&str; 22] = [
         "self",
@@ -182,7 +182,7 @@ pub fn schema(random: &mut Random, depth: usize) -> Value {
 }
 
 pub fn definition(random: &mut Random) -> Value {
-    // Most are taken: their roots are what a root must be.
+    // Most schemas have a valid root, so that they are accepted.
     let root = |random: &mut Random| {
         let mut schema = schema(random, 4);
         if random.percent(90) {
@@ -199,7 +199,7 @@ pub fn definition(random: &mut Random) -> Value {
         "group": "fuzz.example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions}})
 }
 
-/// A policy over all writes, with expressions that may mean nothing.
+/// A policy that matches all writes, with possibly invalid expressions.
 pub fn policy(random: &mut Random) -> Value {
     let rule =
         json!({"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"]});

@@ -1,8 +1,9 @@
-//! Random requests, made from a seed, against a whole server in this process: objects by their schemas, patches of all types, server-side apply, selectors, expressions,
-//! definitions, bodies that were damaged on their way. None may make it panic, answer with 500, take long, or grow.
+//! Seeded fuzz test of an in-process API server: schema-based objects, all patch types, server-side apply, selectors,
+//! CEL expressions, CRDs and corrupted bodies. No request may cause a panic, a 500, a long delay or memory growth.
 //!
-//! It runs for `SKIFF_FUZZ_SECONDS` (3 by default) from `SKIFF_FUZZ_SEED` on. For an hour:
-//! `SKIFF_FUZZ_SECONDS=3600 cargo test --release -p skiff-apiserver --test fuzz -- --nocapture`. What it finds is mended, and becomes a row of a table beside the code.
+//! It runs for `SKIFF_FUZZ_SECONDS` (3 by default) from `SKIFF_FUZZ_SEED`. For an hour: `SKIFF_FUZZ_SECONDS=3600 cargo
+//! test --release -p skiff-apiserver --test fuzz -- --nocapture`. Each finding is fixed and added to a table test next
+//! to the code.
 
 mod growth;
 mod languages;
@@ -13,20 +14,20 @@ mod server;
 
 use random::Random;
 use serde_json::{Value, json};
-use server::{Asked, ask, setting, start};
-use skiff_api::expression::{Expression, Gives, Over};
+use server::{FuzzRequest, send_checked, setting, start};
+use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::kinds::Registry;
 use skiff_api::{Kind, kinds};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the process may grow by in the second half of a run.
+/// Maximum memory growth in the second half of a run.
 const GROWTH_MAX_BYTES: u64 = 256 << 20;
-/// Old versions are forgotten after so many requests, as in a cluster after some minutes.
+/// The store is compacted after this many requests.
 const COMPACT_EVERY: u64 = 2000;
 
-/// What a part of a URL can hold: the URL as a whole must stay below 64 KiB.
+/// Maximum size of a URL component. The full URL must stay below 64 KiB.
 const PART_MAX_BYTES: usize = 4000;
 
 fn escaped(text: &str) -> String {
@@ -36,14 +37,14 @@ fn escaped(text: &str) -> String {
         .collect()
 }
 
-/// Where objects of the kind are.
+/// The collection path of a kind.
 fn collection(kind: &Kind) -> String {
     let root = if kind.group.is_empty() { "/api" } else { "/apis" };
     let namespace = if kind.namespaced { "/namespaces/default" } else { "" };
     format!("{root}/{}{namespace}/{}", kind.api_version(), kind.plural)
 }
 
-/// What lists and objects can be asked for as.
+/// The Accept headers to try.
 const ACCEPTED: [&str; 4] = [
     "application/json",
     "application/json;as=Table;v=v1;g=meta.k8s.io",
@@ -51,8 +52,8 @@ const ACCEPTED: [&str; 4] = [
     "application/vnd.kubernetes.protobuf,application/json",
 ];
 
-/// `served`: the kinds of this moment, whose own objects are made by the schema that they have now.
-fn asked(random: &mut Random, served: &Registry) -> Asked {
+/// Generates a request. `served` is the current registry, whose schemas are used for objects.
+fn fuzz_request(random: &mut Random, served: &Registry) -> FuzzRequest {
     let all: Vec<Arc<Kind>> = served.served().iter().filter(|kind| kind.has_verb("create")).cloned().collect();
     let mut kind = random.of(&all).clone();
     if let Some(custom) = served.by_kind("fuzz.example.com", "v1", "Thing").filter(|_| random.percent(25)) {
@@ -107,7 +108,7 @@ fn asked(random: &mut Random, served: &Registry) -> Asked {
             "application/json",
             json(languages::definition(random)),
         ),
-        // What is expected of things changes under them.
+        // Change the CRD under its existing objects.
         14 if random.percent(50) => (
             "PATCH",
             "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.fuzz.example.com?fieldManager=x&force=true"
@@ -134,9 +135,9 @@ fn asked(random: &mut Random, served: &Registry) -> Asked {
         }
     };
     if random.percent(6) && !body.is_empty() {
-        random.spoil(&mut body);
+        random.corrupt(&mut body);
     }
-    Asked { method, path, media, accept: ACCEPTED[random.below(ACCEPTED.len())], body }
+    FuzzRequest { method, path, media, accept: ACCEPTED[random.below(ACCEPTED.len())], body }
 }
 
 fn memory_bytes() -> u64 {
@@ -145,7 +146,7 @@ fn memory_bytes() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_sent_breaks_the_server() {
+async fn random_requests_do_not_break_the_server() {
     let (seed, seconds) = (setting("SKIFF_FUZZ_SEED", 1), setting("SKIFF_FUZZ_SECONDS", 3));
     let (_alone, server) = (memory::MEASURING.lock().await, start().await);
     let (began, until) = (Instant::now(), Duration::from_secs(seconds));
@@ -153,9 +154,9 @@ async fn nothing_that_is_sent_breaks_the_server() {
     let (mut number, mut slowest) = (0, (Duration::ZERO, String::new()));
     while began.elapsed() < until && faults.len() < 20 {
         let mut random = Random(seed.wrapping_mul(1_000_003).wrapping_add(number));
-        let asked = asked(&mut random, &server.kinds().now());
+        let asked = fuzz_request(&mut random, &server.kinds().now());
         let sent = Instant::now();
-        let answered = ask(&server, &asked).await;
+        let answered = send_checked(&server, &asked).await;
         let shown = || format!("request {number}: {} {} ({})", asked.method, asked.path, asked.media);
         if sent.elapsed() > slowest.0 {
             slowest = (sent.elapsed(), shown());
@@ -165,12 +166,14 @@ async fn nothing_that_is_sent_breaks_the_server() {
             Err(why) => {
                 let body: String = String::from_utf8_lossy(&asked.body).chars().take(3000).collect();
                 let fault = format!("seed {seed}, {}: {why}\n  {body}", shown());
-                // One of each cause is enough to begin with.
+                // Report one failure per cause.
                 let cause: String = why.chars().filter(|c| !c.is_ascii_digit()).take(60).collect();
                 faults.entry(cause).or_insert(fault);
             }
         }
-        if let Ok(read) = Expression::read(&languages::expression(&mut random, 4), Over::Access, Gives::Bool) {
+        if let Ok(read) =
+            Expression::compile(&languages::expression(&mut random, 4), ExpressionInput::Access, ResultType::Bool)
+        {
             let _ = read.value(&json!({"user": "ann", "groups": ["a"], "resourceAttributes": {"namespace": "b"}}));
         }
         number += 1;
@@ -189,7 +192,7 @@ async fn nothing_that_is_sent_breaks_the_server() {
         .filter(|((method, code), _)| *method == "POST" && *code == 201)
         .map(|(_, count)| count)
         .sum::<u64>();
-    assert!(created > 0, "what is sent must come through, too: {codes:?}");
+    assert!(created > 0, "some requests must succeed: {codes:?}");
     let grown = memory_bytes().saturating_sub(half.unwrap_or_default());
     assert!(half.is_none() || grown < GROWTH_MAX_BYTES, "it grew by {grown} bytes in the second half");
 }

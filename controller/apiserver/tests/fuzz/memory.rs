@@ -1,4 +1,4 @@
-//! An allocator that records the peak of allocated memory, so that a test can bound what one request takes.
+//! A counting allocator that records peak memory, so that a test can bound the memory of one request.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! Objects by the schemas of their kinds: nearly right, so that they come far.
+//! Generates almost-valid objects from their schemas, so that they get deep into the request pipeline.
 
 use crate::random::Random;
 use serde_json::{Map, Value, json};
@@ -27,7 +27,7 @@ pub fn object(random: &mut Random, kind: &Kind) -> Value {
     object
 }
 
-/// One of a few, so that objects meet again.
+/// A name from a small set, so that requests hit the same objects.
 pub fn name(random: &mut Random) -> String {
     if random.percent(97) { format!("f{}", random.below(12)) } else { random.word().chars().take(300).collect() }
 }
@@ -66,7 +66,7 @@ fn value(random: &mut Random, shape: &Shape, depth: usize) -> Value {
     }
 }
 
-/// A patch of an object: parts of another one, with what a strategic merge patch can say beside.
+/// A patch made of parts of another object, with strategic merge directives.
 pub fn patch(random: &mut Random, kind: &Kind) -> Value {
     let mut patch = object(random, kind);
     if let Some(def) = kind.schema() {
@@ -126,7 +126,7 @@ pub fn steps(random: &mut Random) -> Value {
     (0..random.below(6)).map(|_| one(random)).collect()
 }
 
-/// A body in protobuf of a kind: fields with numbers that are likely, and messages in each other.
+/// A protobuf body with plausible field numbers and nested messages.
 pub fn protobuf(random: &mut Random, kind: &Kind) -> Vec<u8> {
     let version = kind.api_version();
     let types = [field(1, version.as_bytes()), field(2, kind.kind.as_bytes())].concat();

@@ -1,4 +1,4 @@
-//! Chance from a seed, and the words that are worth trying: what fits, what nearly fits, and what breaks readers.
+//! A seeded random number generator, and a dictionary of valid, almost valid and hostile values.
 
 use serde_json::{Value, json};
 
@@ -83,12 +83,12 @@ impl Random {
         z ^ z >> 31
     }
 
-    /// From 0 to below `end`; 0 where that is 0.
+    /// A number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         (self.next() % end.max(1) as u64) as usize
     }
 
-    /// In so many of a hundred cases.
+    /// True with the given probability in percent.
     pub fn percent(&mut self, often: usize) -> bool {
         self.below(100) < often
     }
@@ -109,7 +109,7 @@ impl Random {
         *self.of(&NUMBERS)
     }
 
-    /// Anything that JSON can say.
+    /// An arbitrary JSON value.
     pub fn any(&mut self, depth: usize) -> Value {
         match self.below(if depth == 0 { 6 } else { 9 }) {
             0 => Value::Null,
@@ -122,8 +122,8 @@ impl Random {
         }
     }
 
-    /// A few bytes of a text are others, are gone, or are there twice.
-    pub fn spoil(&mut self, bytes: &mut Vec<u8>) {
+    /// Changes, removes or duplicates a few bytes.
+    pub fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..1 + self.below(3) {
             let at = self.below(bytes.len());
             match self.below(4) {

@@ -1,4 +1,4 @@
-//! The API server under test, in this process, and the checks that hold for each request.
+//! The in-process API server under test, and the invariants checked for each request.
 
 use crate::random::Random;
 use crate::{languages, memory};
@@ -19,7 +19,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct FuzzRequest {
     pub method: &'static str,
     pub path: String,
     pub media: &'static str,
@@ -27,18 +27,21 @@ pub struct Asked {
     pub body: Vec<u8>,
 }
 
-/// A few refusals have the code 500 and no reason, as upstream's: they are meant, and clients know their words (`Status::generic`).
-fn is_meant(status: &Value) -> bool {
+/// A few errors are intentionally a 500 without a reason, as upstream (`Status::generic`).
+fn is_intentional(status: &Value) -> bool {
     status["reason"].is_null() && !status["message"].is_null()
 }
 
 /// The status code and body of the response. An error is a panic, an unintended 500, or too much time or memory.
-pub async fn ask(server: &ApiServer, asked: &Asked) -> Result<(u16, Bytes), String> {
-    let request = Request::builder().method(asked.method).uri(&asked.path).header("content-type", asked.media);
-    let request = request.header("accept", asked.accept);
-    let request = request.body(Body::from(asked.body.clone())).map_err(|error| error.to_string())?;
+pub async fn send_checked(server: &ApiServer, fuzz_request: &FuzzRequest) -> Result<(u16, Bytes), String> {
+    let request = Request::builder()
+        .method(fuzz_request.method)
+        .uri(&fuzz_request.path)
+        .header("content-type", fuzz_request.media);
+    let request = request.header("accept", fuzz_request.accept);
+    let request = request.body(Body::from(fuzz_request.body.clone())).map_err(|error| error.to_string())?;
     let server = server.clone();
-    // In a task of its own, so that a panic is told with what was asked.
+    // Run in a separate task, so that a panic is reported with its request.
     let answered = tokio::spawn(async move {
         let response = server.handle(request, Some(&UserInfo::apiserver()), "localhost").await;
         let code = response.status().as_u16();
@@ -48,13 +51,13 @@ pub async fn ask(server: &ApiServer, asked: &Asked) -> Result<(u16, Bytes), Stri
     let (answered, peak_bytes) = memory::peak_of(tokio::time::timeout(REQUEST_MAX, answered)).await;
     match answered {
         _ if peak_bytes > REQUEST_BYTES_MAX => Err(format!("it took {peak_bytes} bytes of memory")),
-        Err(_) => Err(format!("no answer within {REQUEST_MAX:?}")),
+        Err(_) => Err(format!("no response within {REQUEST_MAX:?}")),
         Ok(Err(panic)) => Err(panic.to_string()),
         Ok(Ok((code, bytes))) => {
             let status: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             let message = status["message"].as_str().unwrap_or_default().to_owned();
-            // A refusal in protobuf is not read here: the same ones come in JSON, too.
-            if code == 500 && !bytes.starts_with(b"k8s\0") && !is_meant(&status) {
+            // Protobuf errors are not decoded; the same errors also occur in JSON.
+            if code == 500 && !bytes.starts_with(b"k8s\0") && !is_intentional(&status) {
                 Err(format!("500: {message}"))
             } else {
                 Ok((code, bytes))
@@ -84,7 +87,7 @@ pub async fn start() -> ApiServer {
     while server.kinds().now().by_kind("fuzz.example.com", "v1", "Thing").is_none() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // A policy that hinders nobody: what it says is only told.
+    // The policy only audits and warns, so it blocks no request.
     let spec = json!({"policyName": "fuzz", "validationActions": ["Audit", "Warn"]});
     let binding = json!({"metadata": {"name": "fuzz"}, "spec": spec});
     let bindings = kinds::by_resource("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings");

@@ -1,6 +1,6 @@
-//! The recorded scenarios as data: which requests were sent, and what a real API server answered.
+//! Loads the golden test corpus: recorded requests and the responses of a real kube-apiserver.
 //!
-//! A field that the format grows later must not pass unseen, so unknown fields are refused.
+//! Unknown fields are rejected, so that additions to the format are noticed.
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -57,7 +57,7 @@ pub struct Step {
     #[serde(default)]
     pub go_text: bool,
     #[serde(default)]
-    #[allow(dead_code, reason = "for whoever reads the corpus")]
+    #[allow(dead_code, reason = "documents the corpus for readers")]
     pub note: Option<String>,
     pub response: Expected,
 }

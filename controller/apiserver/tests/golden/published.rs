@@ -1,14 +1,14 @@
-//! What the published OpenAPI documents say of merging and owning fields (`x-kubernetes-*`), beside upstream's documents: clients go by it.
+//! Compares the `x-kubernetes-*` merge and ownership extensions in the published OpenAPI documents with upstream's.
 
 use libtest_mimic::Failed;
 use serde_json::{Map, Value};
 use skiff_api::kinds;
 use std::path::Path;
 
-/// Said of types in more places than we serve.
+/// Upstream lists more kinds for these types than Skiff serves.
 const NOT_COMPARED: [&str; 1] = ["x-kubernetes-group-version-kind"];
 
-/// Every type and field that is in both: a mark of one must be a mark of the other. `folder` holds `api__v1_openapi.json` and the like.
+/// Compares the extensions of every type and field that both have. `folder` holds files such as `api__v1_openapi.json`.
 pub fn compare(folder: &Path) -> Result<(), Failed> {
     let (mut wrong, mut compared) = (Vec::new(), 0);
     for entry in std::fs::read_dir(folder)? {
@@ -27,7 +27,7 @@ pub fn compare(folder: &Path) -> Result<(), Failed> {
                 compared += 1;
                 match theirs["properties"].get(field) {
                     Some(theirs) => differ(&format!("{name}.{field}"), ours, theirs, &mut wrong),
-                    None => wrong.push(format!("{name}.{field} is none of upstream's")),
+                    None => wrong.push(format!("{name}.{field} does not exist upstream")),
                 }
             }
         }
@@ -48,11 +48,11 @@ fn differ(name: &str, ours: &Value, theirs: &Value, wrong: &mut Vec<String>) {
 }
 
 fn marks(schema: &Value) -> Map<String, Value> {
-    // Bytes are a list to Go, and a text to everybody else.
+    // Bytes are a list in Go, but a string in the schema.
     let is_text = schema["type"] == "string";
     let all = schema.as_object().into_iter().flatten().filter(|(key, _)| !is_text || *key != "x-kubernetes-list-type");
     let of = |(key, _): &(&String, &Value)| key.starts_with("x-kubernetes-") && !NOT_COMPARED.contains(&key.as_str());
-    // A map is granular where nothing is said.
+    // A map is granular by default.
     let mut marks: Vec<_> =
         all.filter(of).filter(|(_, v)| **v != "granular").map(|(k, v)| (k.clone(), v.clone())).collect();
     marks.sort_by(|a, b| a.0.cmp(&b.0));

@@ -1,4 +1,4 @@
-//! Sends the requests of a scenario to a server and compares the answers.
+//! Replays one golden test scenario and compares the responses with those recorded from kube-apiserver.
 
 use crate::corpus::{Expected, Scenario, Step};
 use crate::unify::{Bindings, Rules};
@@ -10,18 +10,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How one step went.
+/// The result of one step.
 #[derive(Debug)]
 pub struct Outcome {
     pub name: String,
-    /// None when the answer is as recorded.
+    /// `None` if the response matches the recording.
     pub problem: Option<String>,
-    /// How the answer differs, when it does so in `metadata.managedFields` only and this step is not about them.
+    /// The difference, if it is only in `metadata.managedFields` and the step does not test them.
     pub managed_fields_differ: Option<String>,
 }
 
 #[derive(Debug, Default)]
-struct Answer {
+struct ActualResponse {
     status: u16,
     headers: Vec<(String, String)>,
     body: Vec<u8>,
@@ -29,7 +29,7 @@ struct Answer {
     closed: bool,
 }
 
-impl Answer {
+impl ActualResponse {
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str())
     }
@@ -57,12 +57,12 @@ pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec
     let mut outcomes = Vec::new();
     for step in &scenario.steps {
         if let Some(seconds) = step.delay {
-            // The real server's informers lag; ours answers from what is committed, a short pause is plenty.
+            // Upstream's informers lag, but Skiff reads committed state, so a short pause is enough.
             tokio::time::sleep(Duration::from_secs_f64(seconds.min(0.3))).await;
         }
-        let answer = send(addr, step, &captured).await;
-        let answer = match answer {
-            Ok(answer) => answer,
+        let actual_response = send(addr, step, &captured).await;
+        let actual_response = match actual_response {
+            Ok(actual_response) => actual_response,
             Err(problem) => {
                 if !step.setup {
                     outcomes.push(Outcome {
@@ -74,7 +74,7 @@ pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec
                 continue;
             }
         };
-        if let Some(json) = answer.json() {
+        if let Some(json) = actual_response.json() {
             for (name, pointer) in &step.capture {
                 let found = pointer.as_str().and_then(|p| json.pointer(p));
                 let text = found.map(|v| v.as_str().map(str::to_string).unwrap_or_else(|| v.to_string()));
@@ -84,15 +84,15 @@ pub async fn scenario(addr: SocketAddr, topic: &str, scenario: &Scenario) -> Vec
         if step.setup {
             continue;
         }
-        outcomes.push(judge(topic, step, &answer, &mut bindings, &captured));
+        outcomes.push(evaluate_step(topic, step, &actual_response, &mut bindings, &captured));
     }
     outcomes
 }
 
-fn judge(
+fn evaluate_step(
     topic: &str,
     step: &Step,
-    answer: &Answer,
+    actual_response: &ActualResponse,
     bindings: &mut Bindings,
     captured: &HashMap<String, String>,
 ) -> Outcome {
@@ -105,13 +105,13 @@ fn judge(
         events_unordered: step.path.contains("resourceVersion=0"),
     };
     let mut strict = bindings.clone();
-    let mut problem = compare(step, answer, &mut strict, rules, captured).err();
+    let mut problem = compare(step, actual_response, &mut strict, rules, captured).err();
     let mut managed_fields_differ = None;
     if problem.is_none() {
         *bindings = strict;
     } else if topic != "apply" {
         let mut loose = bindings.clone();
-        let outcome = compare(step, answer, &mut loose, Rules { managed_fields: false, ..rules }, captured);
+        let outcome = compare(step, actual_response, &mut loose, Rules { managed_fields: false, ..rules }, captured);
         *bindings = loose;
         if outcome.is_ok() {
             managed_fields_differ = problem.clone();
@@ -122,22 +122,22 @@ fn judge(
             problem = outcome.err();
         }
     } else {
-        let _ = compare(step, answer, bindings, Rules { managed_fields: false, ..rules }, captured);
+        let _ = compare(step, actual_response, bindings, Rules { managed_fields: false, ..rules }, captured);
     }
     Outcome { name: step.name.clone(), problem, managed_fields_differ }
 }
 
 fn compare(
     step: &Step,
-    answer: &Answer,
+    actual_response: &ActualResponse,
     bindings: &mut Bindings,
     rules: Rules,
     captured: &HashMap<String, String>,
 ) -> Result<(), String> {
     let want = &step.response;
-    let body_text = || String::from_utf8_lossy(&answer.body).chars().take(500).collect::<String>();
-    if answer.status != want.status {
-        return Err(format!("status {} expected, {} found: {}", want.status, answer.status, body_text()));
+    let body_text = || String::from_utf8_lossy(&actual_response.body).chars().take(500).collect::<String>();
+    if actual_response.status != want.status {
+        return Err(format!("status {} expected, {} found: {}", want.status, actual_response.status, body_text()));
     }
     if step.compare.as_deref() == Some("status") {
         return Ok(());
@@ -152,7 +152,7 @@ fn compare(
     });
     // The body first: it binds the placeholders that later steps need, even where a header differs.
     if let Some(body) = &expected_body {
-        let mut actual = answer.json().ok_or_else(|| format!("JSON expected, found: {}", body_text()))?;
+        let mut actual = actual_response.json().ok_or_else(|| format!("JSON expected, found: {}", body_text()))?;
         strip_metrics(&mut actual);
         let keys_only = step.path == "/version";
         if keys_only {
@@ -164,35 +164,35 @@ fn compare(
             bindings.value("", body, &actual, rules)?;
         }
     } else if let Some(text) = &want.body_text {
-        if !bindings.text(text, &String::from_utf8_lossy(&answer.body)) {
+        if !bindings.text(text, &String::from_utf8_lossy(&actual_response.body)) {
             return Err(format!("text {text:?} expected, found {:?}", body_text()));
         }
     } else if let Some(events) = &want.events {
-        compare_events(events, answer, bindings, rules, want, step)?;
+        compare_events(events, actual_response, bindings, rules, want, step)?;
     } else if let Some(prefix) = &want.body_prefix {
-        if !answer.body.starts_with(prefix.as_bytes()) {
-            return Err(format!("a body that begins with {prefix:?} expected"));
+        if !actual_response.body.starts_with(prefix.as_bytes()) {
+            return Err(format!("expected a body that starts with {prefix:?}"));
         }
-    } else if !answer.body.is_empty() {
+    } else if !actual_response.body.is_empty() {
         return Err(format!("no body expected, found: {}", body_text()));
     }
-    if answer.header("content-type") != want.content_type.as_deref() {
+    if actual_response.header("content-type") != want.content_type.as_deref() {
         return Err(format!(
             "content type {:?} expected, {:?} found",
             want.content_type,
-            answer.header("content-type")
+            actual_response.header("content-type")
         ));
     }
-    // What the reference server acts on and we do not yet is told beside its own warnings.
-    let mut warnings = answer.warnings();
-    warnings.retain(|text| !text.contains(skiff_api::warnings::idle::PREFIX));
+    // Skiff adds warnings for fields that it does not implement.
+    let mut warnings = actual_response.warnings();
+    warnings.retain(|text| !text.contains(skiff_api::warnings::no_effect::PREFIX));
     let same =
         warnings.len() == want.warnings.len() && want.warnings.iter().zip(&warnings).all(|(w, h)| bindings.text(w, h));
     if !same {
         return Err(format!("warnings {:?} expected, {warnings:?} found", want.warnings));
     }
     for (name, value) in &want.headers {
-        let found = answer.header(&name.to_ascii_lowercase());
+        let found = actual_response.header(&name.to_ascii_lowercase());
         if !value.as_str().zip(found).is_some_and(|(w, h)| bindings.text(w, h)) {
             return Err(format!("header {name}: {value} expected, {found:?} found"));
         }
@@ -202,15 +202,15 @@ fn compare(
 
 fn compare_events(
     events: &[Value],
-    answer: &Answer,
+    actual_response: &ActualResponse,
     bindings: &mut Bindings,
     rules: Rules,
     want: &Expected,
     step: &Step,
 ) -> Result<(), String> {
-    let lines = answer.body.split(|b| *b == b'\n').filter(|l| !l.is_empty());
+    let lines = actual_response.body.split(|b| *b == b'\n').filter(|l| !l.is_empty());
     let mut actual: Vec<Value> = lines.filter_map(|l| serde_json::from_slice(l).ok()).collect();
-    // How many bookmarks come between is not promised.
+    // The number of bookmarks is unspecified.
     let marked = |e: &Value| e.pointer("/object/metadata/annotations").is_some();
     let is_bookmark = |e: &Value| e["type"] == "BOOKMARK" && !marked(e);
     if !events.iter().any(is_bookmark) {
@@ -227,27 +227,27 @@ fn compare_events(
     } else {
         bindings.value("/events", &want_list, &have_list, rules)?;
     }
-    if want.closed && !answer.closed {
+    if want.closed && !actual_response.closed {
         return Err("the server was expected to end the stream".into());
     }
     Ok(())
 }
 
-/// Takes the group of metrics out of an answer: the recording server had nobody who answers for it.
-fn strip_metrics(answer: &mut Value) {
+/// Removes the metrics group from a response, because the recorded server had none.
+fn strip_metrics(actual_response: &mut Value) {
     const GROUP: &str = "metrics.k8s.io";
     let is_its = |value: &Value| {
         let path = value.as_str().and_then(|path| path.strip_prefix("/apis/")).unwrap_or_default();
         path.starts_with(GROUP) || value["name"] == GROUP || value["metadata"]["name"] == GROUP
     };
     for key in ["groups", "paths", "items"] {
-        if let Some(list) = answer.get_mut(key).and_then(Value::as_array_mut) {
+        if let Some(list) = actual_response.get_mut(key).and_then(Value::as_array_mut) {
             list.retain(|value| !is_its(value));
         }
     }
 }
 
-/// Takes what the recording server's fork adds out of an expected body.
+/// Removes fields added by the recording server's fork from an expected body.
 fn strip_fork(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -289,25 +289,25 @@ fn substitute_value(value: &mut Value, captured: &HashMap<String, String>) {
     }
 }
 
-async fn send(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>) -> Result<Answer, String> {
+async fn send(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>) -> Result<ActualResponse, String> {
     let Some(until) = &step.until else { return once(addr, step, captured).await };
     let deadline = Instant::now() + Duration::from_secs_f64(step.within.unwrap_or(30.0).min(5.0));
     loop {
-        let answer = once(addr, step, captured).await?;
-        let json = answer.json().unwrap_or(Value::Null);
-        if until.iter().all(|(key, want)| holds(key, want, &answer, &json)) || Instant::now() >= deadline {
-            return Ok(answer);
+        let actual_response = once(addr, step, captured).await?;
+        let json = actual_response.json().unwrap_or(Value::Null);
+        if until.iter().all(|(key, want)| holds(key, want, &actual_response, &json)) || Instant::now() >= deadline {
+            return Ok(actual_response);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-fn holds(key: &str, want: &Value, answer: &Answer, json: &Value) -> bool {
+fn holds(key: &str, want: &Value, actual_response: &ActualResponse, json: &Value) -> bool {
     match key {
-        "status" => want.as_u64() == Some(answer.status.into()),
+        "status" => want.as_u64() == Some(actual_response.status.into()),
         "warnings" => {
-            let prefix = skiff_api::warnings::idle::PREFIX;
-            want.as_bool() == Some(answer.warnings().iter().any(|text| !text.contains(prefix)))
+            let prefix = skiff_api::warnings::no_effect::PREFIX;
+            want.as_bool() == Some(actual_response.warnings().iter().any(|text| !text.contains(prefix)))
         }
         _ => match key.strip_suffix("#len") {
             Some(pointer) => json.pointer(pointer).and_then(Value::as_array).map(|l| l.len() as u64) == want.as_u64(),
@@ -320,7 +320,7 @@ fn holds(key: &str, want: &Value, answer: &Answer, json: &Value) -> bool {
     }
 }
 
-async fn once(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>) -> Result<Answer, String> {
+async fn once(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>) -> Result<ActualResponse, String> {
     let user = step.user.as_deref().unwrap_or("admin");
     let path = substitute(&step.path, captured);
     let mut request =
@@ -362,39 +362,40 @@ async fn once(addr: SocketAddr, step: &Step, captured: &HashMap<String, String>)
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| format!("handshake: {e}"))?;
     let driver = tokio::spawn(connection);
-    let answer = timeout(Duration::from_secs(40), exchange(&mut sender, request, step)).await;
+    let actual_response = timeout(Duration::from_secs(40), exchange(&mut sender, request, step)).await;
     driver.abort();
-    answer.map_err(|_| "no answer within 40 s".to_string())?
+    actual_response.map_err(|_| "no response within 40 s".to_string())?
 }
 
 async fn exchange(
     sender: &mut hyper::client::conn::http1::SendRequest<Full<bytes::Bytes>>,
     request: hyper::Request<Full<bytes::Bytes>>,
     step: &Step,
-) -> Result<Answer, String> {
+) -> Result<ActualResponse, String> {
     let response = sender.send_request(request).await.map_err(|e| format!("sending: {e}"))?;
     let (parts, mut body) = response.into_parts();
     let headers =
         parts.headers.iter().map(|(k, v)| (k.to_string(), String::from_utf8_lossy(v.as_bytes()).into_owned()));
-    let mut answer = Answer { status: parts.status.as_u16(), headers: headers.collect(), ..Default::default() };
+    let mut actual_response =
+        ActualResponse { status: parts.status.as_u16(), headers: headers.collect(), ..Default::default() };
     let deadline = Instant::now() + Duration::from_secs_f64(step.watch.map_or(38.0, |w| w.seconds));
     loop {
-        let seen = answer.body.iter().filter(|b| **b == b'\n').count();
-        if step.watch.is_some_and(|w| answer.status == 200 && seen >= w.events) {
-            // The recorder stopped reading here; whether the stream ends now is asked only where it was recorded.
+        let seen = actual_response.body.iter().filter(|b| **b == b'\n').count();
+        if step.watch.is_some_and(|w| actual_response.status == 200 && seen >= w.events) {
+            // The recorder stopped reading here. Only check for the end of the stream if it was recorded.
             if !step.response.closed {
-                return Ok(answer);
+                return Ok(actual_response);
             }
         }
         match tokio::time::timeout_at(deadline, body.frame()).await {
-            Err(_) => return Ok(answer),
+            Err(_) => return Ok(actual_response),
             Ok(None) => {
-                answer.closed = true;
-                return Ok(answer);
+                actual_response.closed = true;
+                return Ok(actual_response);
             }
             Ok(Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {
-                    answer.body.extend_from_slice(data);
+                    actual_response.body.extend_from_slice(data);
                 }
             }
             Ok(Some(Err(e))) => return Err(format!("reading the body: {e}")),

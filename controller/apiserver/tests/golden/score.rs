@@ -1,16 +1,16 @@
-//! The score: every scenario of a profile replayed, and what came of it printed by topic.
+//! Replays the golden test scenarios recorded from kube-apiserver, and prints how many match by topic.
 
 use crate::{corpus, replay};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// Steps that were answered as recorded, and all that were judged.
+/// The number of matching steps, and of all scored steps.
 pub type Steps = (usize, usize);
 /// Scenarios that passed, and all that were replayed.
 pub type Passed = (BTreeSet<String>, BTreeSet<String>);
 
-/// Replays all scenarios of a profile and prints how they went, by topic.
+/// Replays all scenarios of a profile and prints the results by topic.
 pub async fn score(address: SocketAddr, folder: &Path, profile: &str) -> anyhow::Result<(Steps, Passed)> {
     let only = std::env::var("SKIFF_GOLDEN_ONLY").unwrap_or_default();
     let verbose = std::env::var_os("SKIFF_GOLDEN_VERBOSE").is_some();

@@ -1,23 +1,23 @@
-//! Comparing by unification: the expected side is a pattern, the actual side is text.
+//! Matches API responses against recorded ones, with placeholders for values that differ between runs.
 //!
-//! What differs from run to run is a placeholder such as `<uid-3>`. A numbered placeholder binds at first sight and must be
-//! the same value for the rest of the scenario; an unnumbered one matches any value of its kind.
+//! Values that differ between runs are placeholders such as `<uid-3>`. A numbered placeholder binds on first use and
+//! must keep its value for the rest of the scenario. An unnumbered one matches any value of its kind.
 
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// What the numbered placeholders of one scenario stand for.
+/// The values of one scenario's numbered placeholders.
 #[derive(Clone, Debug, Default)]
 pub struct Bindings {
     values: HashMap<String, String>,
 }
 
-/// What of a body is compared.
+/// Comparison options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
     /// `metadata.managedFields` is compared too.
     pub managed_fields: bool,
-    /// Column descriptions of tables are prose of the real server's own.
+    /// Ignore the descriptions of table columns.
     pub ignore_column_prose: bool,
     /// `details.causes` is a set and `message` is not compared.
     pub causes_unordered: bool,
@@ -25,7 +25,7 @@ pub struct Rules {
     pub rules_unordered: bool,
     /// Only the shape of an error is compared, not its text.
     pub go_text: bool,
-    /// The order of the events of a watch is not promised.
+    /// Ignore the order of watch events.
     pub events_unordered: bool,
 }
 
@@ -117,7 +117,7 @@ impl Bindings {
                     }
                     let mut trail = self.clone();
                     if let Some(key) = key {
-                        // Different numbers of a version or an identity stand for different values.
+                        // Version or identity placeholders with different numbers must bind to different values.
                         let family = format!("{kind}-");
                         let distinct = matches!(*kind, "uid" | "rv");
                         if distinct && trail.values.iter().any(|(k, v)| k.starts_with(&family) && v == value) {
@@ -255,7 +255,7 @@ fn short(value: &Value) -> String {
     if text.chars().count() > 260 { format!("{}...", text.chars().take(260).collect::<String>()) } else { text }
 }
 
-/// What the comparison itself promises.
+/// Self-test of the comparison.
 pub fn check_binding() {
     let mut bindings = Bindings::default();
     assert!(bindings.text("a <rv-1> b", "a 17 b"));

@@ -1,10 +1,10 @@
-//! The objects of a folder of files, numbered as they stand there.
+//! Loads the objects in a directory of manifests, numbered by position.
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
 pub struct Document {
-    /// Below the folder.
+    /// The path relative to the directory.
     file: String,
     /// From 0; the items of a list count one by one.
     number: usize,

@@ -1,19 +1,26 @@
-//! What real files and tools send: taken as upstream takes it, told where nothing acts on it, and harmless where it is odd.
+//! Tests that the API server accepts unusual input from real manifests and tools as kube-apiserver does, and warns
+//! about fields without effect.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
 
-/// Asks as an administrator.
-async fn admin(cluster: &Cluster, method: &str, path: &str, accept: &str, body: &Value) -> anyhow::Result<Reply> {
+/// Sends a request as an administrator.
+async fn admin(
+    cluster: &Cluster,
+    method: &str,
+    path: &str,
+    accept: &str,
+    body: &Value,
+) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    Question { pair: Some(&pair), method, path, accept, body, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method, path, accept, body, ..Default::default() }.execute(cluster).await
 }
 
 #[tokio::test]
-async fn what_files_say_is_taken() -> anyhow::Result<()> {
+async fn accepts_lenient_base64() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let secret = json!({"metadata": {"name": "wrapped"}, "data": {"a": "YWJj\nZGVm\r\n"}});
     let made = admin(&cluster, "POST", "/api/v1/namespaces/default/secrets", "", &secret).await?;
@@ -22,7 +29,7 @@ async fn what_files_say_is_taken() -> anyhow::Result<()> {
     let patched = admin(&cluster, "PATCH", "/api/v1/namespaces/default/secrets/wrapped", "", &patch).await?;
     assert_eq!((patched.code, &patched.json()["data"]["a"]), (200, &json!("YWJj")), "{}", patched.text);
 
-    // Go's programs write zeros into the last bits, others do not care.
+    // Go writes zeros in the trailing bits; other encoders may not.
     let patch = json!({"data": {"a": "YR=="}});
     let patched = admin(&cluster, "PATCH", "/api/v1/namespaces/default/secrets/wrapped", "", &patch).await?;
     assert_eq!((patched.code, &patched.json()["data"]["a"]), (200, &json!("YQ==")), "{}", patched.text);
@@ -48,7 +55,7 @@ async fn what_files_say_is_taken() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_watch_is_not_told_in_yaml() -> anyhow::Result<()> {
+async fn rejects_yaml_watch() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let path = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1";
     let refused = admin(&cluster, "GET", path, "application/yaml", &Value::Null).await?;
@@ -60,13 +67,17 @@ async fn a_watch_is_not_told_in_yaml() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn what_nothing_acts_on_is_told() -> anyhow::Result<()> {
+async fn warns_about_fields_without_effect() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let classes = "/apis/resource.k8s.io/v1/deviceclasses";
     let class = json!({"metadata": {"name": "i"}, "spec": {"extendedResourceName": "example.com/b"}});
     let made = admin(&cluster, "POST", classes, "", &class).await?;
     assert_eq!(made.code, 201);
-    assert!(made.warnings.iter().any(|w| w.contains("claims only")), "{:?}", made.warnings);
+    assert!(
+        made.warnings.iter().any(|w| w.contains("only be requested through ResourceClaims")),
+        "{:?}",
+        made.warnings
+    );
     let updated = admin(&cluster, "PUT", &format!("{classes}/i"), "", &class).await?;
     assert_eq!((updated.code, updated.warnings.len()), (200, 1), "{}", updated.text);
     let map = json!({"metadata": {"name": "m"}});
@@ -75,9 +86,9 @@ async fn what_nothing_acts_on_is_told() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Numbers at the ends of their range: an answer, and the server goes on.
+/// Extreme numbers get a response and do not crash the server.
 #[tokio::test]
-async fn no_number_is_too_odd() -> anyhow::Result<()> {
+async fn handles_extreme_numbers() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     cluster.running_pod("n1", "p").await?;
     let pods = "/api/v1/namespaces/default/pods";
@@ -124,9 +135,9 @@ async fn no_number_is_too_odd() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A list that is read for longer than five minutes goes on at what is there by then, if its reader wants to.
+/// A continue token expires after five minutes, and the client may continue at the latest revision.
 #[tokio::test]
-async fn a_long_list_grows_old() -> anyhow::Result<()> {
+async fn continue_token_expires() -> anyhow::Result<()> {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
     let cluster = Cluster::start().await?;
@@ -156,9 +167,9 @@ async fn a_long_list_grows_old() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What kubectl computes its patches by.
+/// kubectl computes its patches from this schema.
 #[tokio::test]
-async fn the_published_schema_says_how_to_patch() -> anyhow::Result<()> {
+async fn published_schema_has_patch_strategies() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let apps = admin(&cluster, "GET", "/openapi/v3/apis/apps/v1", "", &Value::Null).await?.json();
     let v2 = admin(&cluster, "GET", "/openapi/v2", "", &Value::Null).await?.json();
@@ -182,9 +193,9 @@ async fn the_published_schema_says_how_to_patch() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A rule that looked at every pair of items would take minutes here. (`skiff-api`'s example `wide` tries every list of every kind.)
+/// Quadratic validation would take minutes here. The `wide` example of `skiff-api` tries every list of every kind.
 #[tokio::test]
-async fn no_list_is_too_long() -> anyhow::Result<()> {
+async fn long_lists_validate_quickly() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let (client, kind) = (cluster.admin(), skiff_api::kinds::by_resource("", "v1", "podtemplates").expect("a kind"));
     let with = |names: Vec<String>| {
@@ -200,6 +211,6 @@ async fn no_list_is_too_long() -> anyhow::Result<()> {
     assert!(env(&patched) == env(&backwards), "in the order of the patch");
 
     let refused = client.update(&kind, "default", with(names("=").collect())).await.expect_err("no names");
-    assert!(refused.message.ends_with(", and 14000 more]"), "not every fault is told");
+    assert!(refused.message.ends_with(", and 14000 more]"), "the error list is truncated");
     Ok(())
 }

@@ -1,12 +1,13 @@
-//! What the cluster adds to an object that is made, and what it refuses because of objects that are there: built-in admission, as tables.
+//! Table tests of built-in admission: defaults added to new objects, and rejections based on existing ones.
 //!
-//! Source of the rules: Kubernetes documentation, "Admission Control"; "Configure Service Accounts for Pods"; "Pod Priority and Preemption"; "Storage Classes".
+//! Source of the rules: Kubernetes documentation, "Admission Control"; "Configure Service Accounts for Pods"; "Pod
+//! Priority and Preemption"; "Storage Classes".
 
 use crate::support::Cluster;
 use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
 
-/// A pod with these fields in its spec, made; its spec, or the words of the refusal.
+/// Creates a pod with these spec fields. Returns its spec or the error message.
 async fn pod(cluster: &Cluster, more: Value) -> Result<Value, String> {
     let mut spec = json!({"containers": [{"name": "c", "image": "made-up"}]});
     for (field, value) in more.as_object().expect("fields of a spec") {
@@ -17,7 +18,7 @@ async fn pod(cluster: &Cluster, more: Value) -> Result<Value, String> {
 }
 
 #[tokio::test]
-async fn what_a_pod_gets_by_its_account() -> anyhow::Result<()> {
+async fn pod_inherits_from_service_account() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     for (name, more) in [
         ("default", json!({})),
@@ -32,7 +33,7 @@ async fn what_a_pod_gets_by_its_account() -> anyhow::Result<()> {
         }
         cluster.create("", "serviceaccounts", "default", account).await?;
     }
-    // The mounts of its container, and the secrets for its images.
+    // Checks the container's mounts and the image pull secrets.
     let check = async |more: Value, mounts: &[&str], pulls: Value| {
         let spec = pod(&cluster, more.clone()).await.unwrap_or_else(|why| panic!("{more}: {why}"));
         let there = spec["containers"][0]["volumeMounts"].as_array().cloned().unwrap_or_default();
@@ -50,7 +51,7 @@ async fn what_a_pod_gets_by_its_account() -> anyhow::Result<()> {
     let secret = |name: &str| json!({"serviceAccountName": "strict", "volumes": [{"name": "v", "secret": {"secretName": name}}]});
     check(secret("listed"), &[token], json!(null)).await;
     let refused = async |more: Value, why: &str| {
-        let said = pod(&cluster, more.clone()).await.expect_err("it is refused");
+        let said = pod(&cluster, more.clone()).await.expect_err("the pod is rejected");
         assert!(said.contains(why), "{more}: {said}");
     };
     refused(secret("another"), "service account strict does not reference that secret").await;
@@ -59,7 +60,7 @@ async fn what_a_pod_gets_by_its_account() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn what_a_pod_gets_by_its_priority_class() -> anyhow::Result<()> {
+async fn pod_inherits_from_priority_class() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "default"}})).await?;
     let class = async |name: &str, more: Value| {
@@ -95,7 +96,7 @@ async fn what_a_pod_gets_by_its_priority_class() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn who_names_no_class_gets_the_default_one_and_claims_grow_where_theirs_allows_it() -> anyhow::Result<()> {
+async fn applies_default_class_and_checks_pvc_expansion() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let storage = async |name: &str, is_default: bool, grows: bool| {
         let mark = json!({"storageclass.kubernetes.io/is-default-class": is_default.to_string()});

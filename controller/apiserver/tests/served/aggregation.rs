@@ -1,10 +1,10 @@
-//! A group that another server answers: it is found, asked and watched like every other, and that server knows who asks.
+//! Tests of the aggregation layer: discovery, proxying, watches and user identity for an extension server.
 
-use crate::client::{Answer, Ask};
+use crate::client::{RawRequest, RawResponse};
 use crate::extension::{Extension, trust};
 use crate::support::Cluster;
-use crate::support::ask::Question;
-use crate::support::nodes::Neighbours;
+use crate::support::nodes::LoopbackNodes;
+use crate::support::request::TestRequest;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::future::join_all;
@@ -12,9 +12,9 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skiff_api::asked::{About, Answer as Told, Figure, Question as Asked, Series};
-use skiff_apiserver::{Bounds, FRONT_PROXY_KEY};
-use skiff_identity::{Ca, Pair, Subject};
+use skiff_api::hpa_queries::{HpaQuery as Asked, MetricSeries, MetricValue, QueryResponse as Told, QueryTarget};
+use skiff_apiserver::{ApiLimits, FRONT_PROXY_KEY};
+use skiff_identity::{Ca, CertPair, Subject};
 use skiff_store::{KeyRange, RangeRequest};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,18 +24,18 @@ const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const GROUP: &str = "/apis/sea.example.com/v1";
 const BOATS: &str = "/apis/sea.example.com/v1/namespaces/default/boats";
 
-/// Asks again until the answer is as wanted.
-async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&Answer) -> bool) -> anyhow::Result<Answer> {
+/// Polls until the response satisfies the predicate.
+async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&RawResponse) -> bool) -> anyhow::Result<RawResponse> {
     let mut last = None;
     for _ in 0..1000 {
-        let answer = Ask::get(path).send(cluster).await?;
+        let answer = RawRequest::get(path).send(cluster).await?;
         if wanted(&answer) {
             return Ok(answer);
         }
         last = Some(answer);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    anyhow::bail!("{path} did not become what is wanted; last: {last:?}")
+    anyhow::bail!("{path} did not reach the expected state; last: {last:?}")
 }
 
 /// The condition of an APIService: its status, its reason and its message.
@@ -45,7 +45,7 @@ fn condition(service: &Value) -> [String; 3] {
     ["status", "reason", "message"].map(|key| found[key].as_str().unwrap_or_default().to_owned())
 }
 
-async fn until_reason(cluster: &Cluster, reason: &str) -> anyhow::Result<Answer> {
+async fn until_reason(cluster: &Cluster, reason: &str) -> anyhow::Result<RawResponse> {
     until(cluster, &format!("{SERVICES}/v1.sea.example.com"), |answer| condition(&answer.json())[1] == reason).await
 }
 
@@ -59,7 +59,7 @@ async fn endpoints(cluster: &Cluster, service: &str, port: u16) -> anyhow::Resul
     cluster.create("discovery.k8s.io", "endpointslices", "default", slice).await.map(drop)
 }
 
-/// Says that a group is answered behind a Service.
+/// Registers an APIService for a group behind a Service.
 async fn claim(cluster: &Cluster, group: &str, service: &str, ca: &str) -> anyhow::Result<()> {
     let service = json!({
         "metadata": {"name": format!("v1.{group}")},
@@ -68,24 +68,25 @@ async fn claim(cluster: &Cluster, group: &str, service: &str, ca: &str) -> anyho
             "service": {"namespace": "default", "name": service}, "caBundle": BASE64_STANDARD.encode(ca),
         },
     });
-    let made = Ask { body: service.to_string(), ..Ask::new(Method::POST, SERVICES) }.send(cluster).await?;
+    let made =
+        RawRequest { body: service.to_string(), ..RawRequest::new(Method::POST, SERVICES) }.send(cluster).await?;
     assert_eq!((made.code, made.header("warning")), (201, String::new()), "{}", made.text());
     Ok(())
 }
 
-/// A cluster whose boats are answered by another server.
-async fn harbour() -> anyhow::Result<(Cluster, Extension)> {
-    bounded_harbour(Bounds::default()).await
+/// A cluster with an extension server for boats.
+async fn start_with_extension() -> anyhow::Result<(Cluster, Extension)> {
+    start_with_limits(ApiLimits::default()).await
 }
 
-async fn bounded_harbour(bounds: Bounds) -> anyhow::Result<(Cluster, Extension)> {
-    let cluster = Cluster::with(bounds, Arc::new(Neighbours)).await?;
+async fn start_with_limits(bounds: ApiLimits) -> anyhow::Result<(Cluster, Extension)> {
+    let cluster = Cluster::with(bounds, Arc::new(LoopbackNodes)).await?;
     let extension = Extension::start(&cluster).await?;
     cluster.running_pod("n1", "boats").await?;
     claim(&cluster, "sea.example.com", "boats", &extension.ca).await?;
     let told = until_reason(&cluster, "ServiceNotFound").await?;
     assert_eq!(condition(&told.json())[2], "service/boats in \"default\" is not present");
-    assert_eq!(Ask::get(BOATS).send(&cluster).await?.text(), "service unavailable\n");
+    assert_eq!(RawRequest::get(BOATS).send(&cluster).await?.text(), "service unavailable\n");
     let ports = json!({"metadata": {"name": "boats"}, "spec": {"ports": [{"port": 443}]}});
     cluster.create("", "services", "default", ports).await?;
     until_reason(&cluster, "EndpointsNotFound").await?;
@@ -95,38 +96,41 @@ async fn bounded_harbour(bounds: Bounds) -> anyhow::Result<(Cluster, Extension)>
     Ok((cluster, extension))
 }
 
-/// The other server has gone: a change of its APIService makes this one look again before its time.
-async fn until_missed(cluster: &Cluster) -> anyhow::Result<Answer> {
+/// Touches the APIService to trigger an early probe after its server has stopped.
+async fn until_unavailable(cluster: &Cluster) -> anyhow::Result<RawResponse> {
     let path = format!("{SERVICES}/v1.sea.example.com");
     let service = json!({"spec": {"versionPriority": 11}}).to_string();
-    assert_eq!(Ask { body: service, ..Ask::new(Method::PATCH, &path) }.send(cluster).await?.code, 200);
+    assert_eq!(RawRequest { body: service, ..RawRequest::new(Method::PATCH, &path) }.send(cluster).await?.code, 200);
     until_reason(cluster, "FailedDiscoveryCheck").await
 }
 
 #[tokio::test]
-async fn the_other_server_knows_who_asks() -> anyhow::Result<()> {
-    let (cluster, _extension) = harbour().await?;
-    let list = Ask { headers: vec![("x-remote-user", "somebody-else")], ..Ask::get(BOATS) }.send(&cluster).await?;
+async fn extension_server_receives_user_identity() -> anyhow::Result<()> {
+    let (cluster, _extension) = start_with_extension().await?;
+    let list = RawRequest { headers: vec![("x-remote-user", "somebody-else")], ..RawRequest::get(BOATS) }
+        .send(&cluster)
+        .await?;
     let expect = json!({"user": ["root"], "groups": ["system:masters", "system:authenticated"], "authorization": []});
     assert_eq!((list.code, &list.json()["items"][0]["caller"]), (200, &expect));
-    let made = Ask { body: json!({"metadata": {"name": "bark"}}).to_string(), ..Ask::new(Method::POST, BOATS) };
+    let made =
+        RawRequest { body: json!({"metadata": {"name": "bark"}}).to_string(), ..RawRequest::new(Method::POST, BOATS) };
     let made = made.send(&cluster).await?;
     assert_eq!((made.code, &made.json()["metadata"]["name"]), (201, &json!("bark")));
-    // Who may ask at all is this server's to say.
-    let stranger = Ask { user: ("ann", None), ..Ask::get(BOATS) }.send(&cluster).await?;
+    // This server authorizes the request first.
+    let stranger = RawRequest { user: ("ann", None), ..RawRequest::get(BOATS) }.send(&cluster).await?;
     assert_eq!(stranger.code, 403, "{}", stranger.text());
     Ok(())
 }
 
 #[tokio::test]
-async fn its_watches_and_sockets_are_passed_on() -> anyhow::Result<()> {
-    let (cluster, _extension) = harbour().await?;
-    let mut body = Ask::get(&format!("{BOATS}?watch=true")).open(&cluster).await?.into_body();
-    let first = body.frame().await.ok_or_else(|| anyhow::anyhow!("nothing came"))??;
+async fn proxies_watches_and_websockets() -> anyhow::Result<()> {
+    let (cluster, _extension) = start_with_extension().await?;
+    let mut body = RawRequest::get(&format!("{BOATS}?watch=true")).open(&cluster).await?.into_body();
+    let first = body.frame().await.ok_or_else(|| anyhow::anyhow!("no data received"))??;
     let event: Value = serde_json::from_slice(first.data_ref().map(AsRef::as_ref).unwrap_or_default())?;
     assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("brig")));
-    // Such a path is of no kind here.
-    let mut socket = Ask::get(&format!("{BOATS}/brig/deck/below")).websocket(&cluster).await?;
+    // No local kind has such a path.
+    let mut socket = RawRequest::get(&format!("{BOATS}/brig/deck/below")).websocket(&cluster).await?;
     socket.send(Message::text("ahoy")).await?;
     let answer = socket.next().await.ok_or_else(|| anyhow::anyhow!("the socket ended"))??;
     assert_eq!(answer, Message::text("ahoy"));
@@ -134,69 +138,72 @@ async fn its_watches_and_sockets_are_passed_on() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn clients_find_it_among_the_others() -> anyhow::Result<()> {
-    let (cluster, _extension) = harbour().await?;
-    let groups = Ask::get("/apis").send(&cluster).await?.json();
+async fn aggregated_group_appears_in_discovery() -> anyhow::Result<()> {
+    let (cluster, _extension) = start_with_extension().await?;
+    let groups = RawRequest::get("/apis").send(&cluster).await?.json();
     let names: Vec<&str> =
         groups["groups"].as_array().into_iter().flatten().filter_map(|g| g["name"].as_str()).collect();
     assert!(names.ends_with(&["sea.example.com", "metrics.k8s.io"]), "by its priority: {names:?}");
-    assert_eq!(Ask::get("/apis/sea.example.com").send(&cluster).await?.json()["preferredVersion"]["version"], "v1");
-    assert_eq!(Ask::get(GROUP).send(&cluster).await?.json()["resources"][0]["name"], "boats");
+    assert_eq!(
+        RawRequest::get("/apis/sea.example.com").send(&cluster).await?.json()["preferredVersion"]["version"],
+        "v1"
+    );
+    assert_eq!(RawRequest::get(GROUP).send(&cluster).await?.json()["resources"][0]["name"], "boats");
     let all = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    let all = Ask { headers: vec![("accept", all)], ..Ask::get("/apis") }.send(&cluster).await?.json();
+    let all = RawRequest { headers: vec![("accept", all)], ..RawRequest::get("/apis") }.send(&cluster).await?.json();
     let sea = all["items"].as_array().into_iter().flatten().find(|item| item["metadata"]["name"] == "sea.example.com");
     let version = &sea.ok_or_else(|| anyhow::anyhow!("no such group: {all}"))?["versions"][0];
     assert_eq!((&version["freshness"], &version["resources"][0]["resource"]), (&json!("Current"), &json!("boats")));
-    let place = &Ask::get("/openapi/v3").send(&cluster).await?.json()["paths"]["apis/sea.example.com/v1"];
+    let place = &RawRequest::get("/openapi/v3").send(&cluster).await?.json()["paths"]["apis/sea.example.com/v1"];
     let place = place["serverRelativeURL"].as_str().unwrap_or_default().to_owned();
-    assert_eq!(Ask::get(&place).send(&cluster).await?.json(), json!({"openapi": "3.0.0"}), "{place}");
-    let v2 = Ask::get("/openapi/v2").send(&cluster).await?.json();
+    assert_eq!(RawRequest::get(&place).send(&cluster).await?.json(), json!({"openapi": "3.0.0"}), "{place}");
+    let v2 = RawRequest::get("/openapi/v2").send(&cluster).await?.json();
     assert!(v2["definitions"]["com.example.sea.Boat"].is_object() && v2["paths"][BOATS].is_object());
-    assert!(v2["paths"].get("/version").is_none(), "only what is of the group");
+    assert!(v2["paths"].get("/version").is_none(), "only the group's paths are included");
     Ok(())
 }
 
-/// A namespace ends when nothing is left in it, wherever that is kept. While a server does not tell, nobody knows.
+/// Namespace deletion waits for aggregated objects, and for servers that do not respond.
 #[tokio::test]
-async fn what_it_keeps_in_a_namespace_goes_with_that() -> anyhow::Result<()> {
-    let (cluster, extension) = harbour().await?;
-    let buoys = async || Ask::get("/apis/sea.example.com/v1/namespaces/bay/buoys").send(&cluster).await;
+async fn namespace_deletion_removes_aggregated_objects() -> anyhow::Result<()> {
+    let (cluster, extension) = start_with_extension().await?;
+    let buoys = async || RawRequest::get("/apis/sea.example.com/v1/namespaces/bay/buoys").send(&cluster).await;
     assert_eq!(buoys().await?.json()["items"][0]["metadata"]["name"], "buoy");
-    cluster.admin().delete_elsewhere("bay").await.map_err(|status| anyhow::anyhow!(status.message))?;
+    cluster.admin().delete_aggregated("bay").await.map_err(|status| anyhow::anyhow!(status.message))?;
     assert_eq!(buoys().await?.json()["items"], json!([]));
     drop(extension);
-    until_missed(&cluster).await?;
-    let refused = cluster.admin().delete_elsewhere("bay").await.map_err(|status| status.message);
+    until_unavailable(&cluster).await?;
+    let refused = cluster.admin().delete_aggregated("bay").await.map_err(|status| status.message);
     let told = refused.err().unwrap_or_default();
     assert!(told.starts_with("the namespace bay cannot end yet: "), "{told}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_group_whose_server_is_gone_says_so() -> anyhow::Result<()> {
-    let (cluster, extension) = harbour().await?;
+async fn group_is_unavailable_when_server_stops() -> anyhow::Result<()> {
+    let (cluster, extension) = start_with_extension().await?;
     drop(extension);
-    let told = until_missed(&cluster).await?;
+    let told = until_unavailable(&cluster).await?;
     let [status, _, message] = condition(&told.json());
     let expect = "failing or missing response from https://boats.default.svc/apis/sea.example.com/v1: ";
     assert!(status == "False" && message.starts_with(expect), "{message}");
-    let refused = Ask::get(BOATS).send(&cluster).await?;
+    let refused = RawRequest::get(BOATS).send(&cluster).await?;
     assert_eq!((refused.code, refused.text()), (503, "service unavailable\n".into()));
-    // The group is still told of, so that clients say what is missing.
-    assert_eq!(Ask::get("/apis/sea.example.com").send(&cluster).await?.code, 200);
+    // The group stays in discovery, so that clients can report it as unavailable.
+    assert_eq!(RawRequest::get("/apis/sea.example.com").send(&cluster).await?.code, 200);
     let path = format!("{SERVICES}/v1.sea.example.com");
-    assert_eq!(Ask::new(Method::DELETE, &path).send(&cluster).await?.code, 200);
+    assert_eq!(RawRequest::new(Method::DELETE, &path).send(&cluster).await?.code, 200);
     until(&cluster, "/apis/sea.example.com", |answer| answer.code == 404).await.map(drop)
 }
 
-/// It is asked more than this server answers at the same time, and never answers: whoever asked goes on with everything else.
+/// More requests than there are seats hang on the extension server, and other requests still succeed.
 #[tokio::test]
-async fn who_waits_for_a_silent_server_has_no_seat() -> anyhow::Result<()> {
-    let (cluster, _extension) = bounded_harbour(Bounds { requests: 10, ..Bounds::default() }).await?;
+async fn proxied_requests_hold_no_seat() -> anyhow::Result<()> {
+    let (cluster, _extension) = start_with_limits(ApiLimits { requests: 10, ..ApiLimits::default() }).await?;
     let binding = json!({"metadata": {"name": "ann"}, "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "ann"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
     cluster.create("rbac.authorization.k8s.io", "clusterrolebindings", "", binding).await?;
-    let ask = |path: &str| Ask { user: ("ann", None), ..Ask::get(path) };
+    let ask = |path: &str| RawRequest { user: ("ann", None), ..RawRequest::get(path) };
     let (ghost, pods) = (ask(&format!("{BOATS}/ghost")), ask("/api/v1/pods"));
     let silent = join_all((0..25).map(|_| ghost.open(&cluster)));
     let others = async {
@@ -207,15 +214,15 @@ async fn who_waits_for_a_silent_server_has_no_seat() -> anyhow::Result<()> {
         Ok(())
     };
     tokio::select! {
-        answered = silent => anyhow::bail!("nobody answers these: {answered:?}"),
+        answered = silent => anyhow::bail!("these requests should hang: {answered:?}"),
         done = others => done,
     }
 }
 
-/// It takes connections and never says a word, though its condition is still good: it is waited for once, not by each client.
+/// A server that accepts connections but never responds delays only the first client.
 #[tokio::test]
-async fn a_silent_server_delays_nobody() -> anyhow::Result<()> {
-    let (cluster, extension) = harbour().await?;
+async fn unresponsive_server_does_not_delay_discovery() -> anyhow::Result<()> {
+    let (cluster, extension) = start_with_extension().await?;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let ports = json!({"metadata": {"name": "silent"}, "spec": {"ports": [{"port": 443}]}});
     cluster.create("", "services", "default", ports).await?;
@@ -223,55 +230,56 @@ async fn a_silent_server_delays_nobody() -> anyhow::Result<()> {
     claim(&cluster, "deep.example.com", "silent", &extension.ca).await?;
     let good = json!({"status": {"conditions": [{"type": "Available", "status": "True"}]}}).to_string();
     let path = format!("{SERVICES}/v1.deep.example.com/status");
-    assert_eq!(Ask { body: good, ..Ask::new(Method::PATCH, &path) }.send(&cluster).await?.code, 200);
+    assert_eq!(RawRequest { body: good, ..RawRequest::new(Method::PATCH, &path) }.send(&cluster).await?.code, 200);
     let begun = Instant::now();
     for _ in 0..8 {
         for path in ["/apis", "/openapi/v3", BOATS] {
-            assert_eq!(Ask::get(path).send(&cluster).await?.code, 200, "{path}");
+            assert_eq!(RawRequest::get(path).send(&cluster).await?.code, 200, "{path}");
         }
     }
-    // Two of three would wait for two seconds each.
+    // Otherwise two out of three would wait two seconds each.
     assert!(begun.elapsed() < Duration::from_secs(20), "each waited for the silent one: {:?}", begun.elapsed());
     until(&cluster, &format!("{SERVICES}/v1.deep.example.com"), |answer| condition(&answer.json())[0] == "False")
         .await
         .map(drop)
 }
 
-/// The first version of the APIServices' own group stays this server's: whoever gave it away could never take it back.
+/// The APIService group itself cannot be delegated, because that could never be undone.
 #[tokio::test]
-async fn the_groups_own_group_is_not_given_away() -> anyhow::Result<()> {
+async fn apiregistration_group_cannot_be_delegated() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     claim(&cluster, "apiregistration.k8s.io", "nobody", "").await?;
-    let own = Ask::new(Method::DELETE, &format!("{SERVICES}/v1.apiregistration.k8s.io"));
+    let own = RawRequest::new(Method::DELETE, &format!("{SERVICES}/v1.apiregistration.k8s.io"));
     assert_eq!(own.send(&cluster).await?.code, 200);
     Ok(())
 }
 
 #[tokio::test]
-async fn what_the_cluster_answers_itself_is_local() -> anyhow::Result<()> {
+async fn built_in_groups_have_local_apiservices() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let all = Ask::get(SERVICES).send(&cluster).await?.json();
+    let all = RawRequest::get(SERVICES).send(&cluster).await?.json();
     let all = all["items"].as_array().cloned().unwrap_or_default();
     let apps = all.iter().find(|service| service["metadata"]["name"] == "v1.apps").cloned().unwrap_or_default();
     assert_eq!(apps["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"], "onstart");
     assert_eq!(condition(&apps), ["True", "Local", "Local APIServices are always available"]);
-    // Those of defined kinds come and go with them.
+    // APIServices of CRD groups follow their CRDs.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let ships = json!({"metadata": {"name": "ships.port.example.com"}, "spec": {"group": "port.example.com", "scope": "Namespaced",
         "names": {"plural": "ships", "kind": "Ship"}, "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
-    let made = Ask { body: ships.to_string(), ..Ask::new(Method::POST, definitions) }.send(&cluster).await?;
+    let made =
+        RawRequest { body: ships.to_string(), ..RawRequest::new(Method::POST, definitions) }.send(&cluster).await?;
     assert_eq!(made.code, 201, "{}", made.text());
     let path = format!("{SERVICES}/v1.port.example.com");
     let service = until(&cluster, &path, |answer| answer.code == 200).await?.json();
     assert_eq!(condition(&service)[1], "Local");
-    Ask::new(Method::DELETE, &format!("{definitions}/ships.port.example.com")).send(&cluster).await?;
+    RawRequest::new(Method::DELETE, &format!("{definitions}/ships.port.example.com")).send(&cluster).await?;
     until(&cluster, &path, |answer| answer.code == 404).await.map(drop)
 }
 
-/// Who holds a front proxy's certificate speaks for others; who holds a user's does not, whatever it says.
+/// Identity headers are trusted with a front proxy certificate, but not with a user certificate.
 #[tokio::test]
-async fn front_proxies_are_believed() -> anyhow::Result<()> {
+async fn trusts_headers_only_from_front_proxy() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let told = trust(&cluster).await?;
     assert_eq!(told["client-ca-file"], json!(cluster.ca.certificate()));
@@ -283,11 +291,11 @@ async fn front_proxies_are_believed() -> anyhow::Result<()> {
     let found = cluster.server.objects().range(request).await?;
     let record: Value = serde_json::from_slice(&found.kvs[0].value)?;
     let text = |key: &str| record[key].as_str().unwrap_or_default().to_owned();
-    let proxies = Ca::load(Pair { certificate: text("certificate"), key: text("key") })?;
+    let proxies = Ca::load(CertPair { certificate: text("certificate"), key: text("key") })?;
     let check = async |ca: &Ca, name: &str, expect: (u16, &str)| -> anyhow::Result<()> {
         let pair = ca.issue(&Subject::User { name: name.into(), group: None })?;
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-        let asked = Question {
+        let asked = TestRequest {
             pair: Some(&pair),
             method: "POST",
             path,
@@ -295,7 +303,7 @@ async fn front_proxies_are_believed() -> anyhow::Result<()> {
             remote_user: "ann",
             ..Default::default()
         };
-        let reply = asked.ask(&cluster).await?;
+        let reply = asked.execute(&cluster).await?;
         let user = reply.json()["status"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned();
         assert_eq!((reply.code, user.as_str()), expect, "{name}: {}", reply.text);
         Ok(())
@@ -306,18 +314,21 @@ async fn front_proxies_are_believed() -> anyhow::Result<()> {
     check(&cluster.ca, "bob", (201, "bob")).await
 }
 
-/// Autoscalers go by what other servers measure.
+/// HPAs use metrics from extension servers.
 #[tokio::test]
-async fn figures_of_another_server_are_asked_for() -> anyhow::Result<()> {
-    let (cluster, extension) = harbour().await?;
+async fn fetches_custom_metrics_from_extension_server() -> anyhow::Result<()> {
+    let (cluster, extension) = start_with_extension().await?;
     let about = |name: &str| {
-        let series = Series { name: name.into(), selector: "a=b".into() };
-        Asked { namespace: "default".into(), about: About::Pods { selector: "app=web,tier in (x)".into(), series } }
+        let series = MetricSeries { name: name.into(), selector: "a=b".into() };
+        Asked {
+            namespace: "default".into(),
+            target: QueryTarget::Pods { selector: "app=web,tier in (x)".into(), series },
+        }
     };
     let question = about("hits");
     let answer = async || {
-        cluster.server.ask([question.clone()].into()).await;
-        cluster.server.usage().answer(&question).map(|answer| answer.cloned().map_err(str::to_owned))
+        cluster.server.fetch_custom_metrics([question.clone()].into()).await;
+        cluster.server.usage().query_result(&question).map(|answer| answer.cloned().map_err(str::to_owned))
     };
     let nobody = "unable to get metric hits: no metrics API (custom.metrics.k8s.io) registered";
     assert_eq!(answer().await, Some(Err(nobody.into())));
@@ -325,8 +336,8 @@ async fn figures_of_another_server_are_asked_for() -> anyhow::Result<()> {
     until(&cluster, &format!("{SERVICES}/v1.custom.metrics.k8s.io"), |answer| condition(&answer.json())[1] == "Passed")
         .await?;
     let name = "/apis/custom.metrics.k8s.io/v1/namespaces/default/pods/*/hits?labelSelector=app%3Dweb%2Ctier%20in%20%28x%29&metricLabelSelector=a%3Db";
-    let expect = Told::Figures(vec![Figure { name: name.into(), milli: 1500 }]);
+    let expect = Told::Metrics(vec![MetricValue { name: name.into(), milli: 1500 }]);
     assert_eq!(answer().await, Some(Ok(expect)));
-    assert_eq!(cluster.server.usage().answer(&about("other")), None);
+    assert_eq!(cluster.server.usage().query_result(&about("other")), None);
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Requests that mean one thing to whoever authorizes them and another to whoever answers: none may see or do more than was granted.
+//! Authorization bypass tests: a request must mean the same to the authorizer and to the handler.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use serde_json::{Value, json};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -30,7 +30,7 @@ async fn cluster_of_two_secrets() -> anyhow::Result<Cluster> {
 }
 
 #[tokio::test]
-async fn one_name_means_one_name() -> anyhow::Result<()> {
+async fn resource_name_grant_covers_only_that_name() -> anyhow::Result<()> {
     let cluster = cluster_of_two_secrets().await?;
     let all = json!(["get", "list", "watch", "delete", "deletecollection", "patch", "update"]);
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "resourceNames": ["mine"], "verbs": all}]);
@@ -74,13 +74,13 @@ async fn one_name_means_one_name() -> anyhow::Result<()> {
         ("POST", format!("{ns}?watch=1"), 403, false),
         ("POST", format!("{ns}/mine?watch=1"), 403, false),
         ("PATCH", format!("{ns}?{named}"), 403, false),
-        // What is deleted together has no name to be authorized by.
+        // A collection delete cannot be authorized by name.
         ("DELETE", format!("{ns}?{named}"), 403, false),
         ("DELETE", ns.to_string(), 403, false),
     ];
     for (method, path, code, sees) in table {
-        let question = Question { pair: Some(&mallory), method, path: &path, ..Default::default() };
-        let reply = question.ask(&cluster).await?;
+        let question = TestRequest { pair: Some(&mallory), method, path: &path, ..Default::default() };
+        let reply = question.execute(&cluster).await?;
         assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
         let word = |of: &str| {
             use base64::Engine as _;
@@ -92,12 +92,12 @@ async fn one_name_means_one_name() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A watch that goes on tells nothing of other names either.
+/// A running watch does not leak other names either.
 #[tokio::test]
-async fn a_watch_of_one_name_stays_with_it() -> anyhow::Result<()> {
+async fn named_watch_does_not_leak_other_objects() -> anyhow::Result<()> {
     let cluster = cluster_of_two_secrets().await?;
     let admin = cluster.user("root", Some("system:masters"))?;
-    let question = Question {
+    let question = TestRequest {
         pair: Some(&admin),
         method: "GET",
         path: "/api/v1/watch/namespaces/a/secrets/mine?timeoutSeconds=2",
@@ -107,13 +107,13 @@ async fn a_watch_of_one_name_stays_with_it() -> anyhow::Result<()> {
         for name in ["other", "mine"] {
             let path = format!("/api/v1/namespaces/a/secrets/{name}");
             let body = r#"{"metadata":{"labels":{"later":"yes"}}}"#.to_string();
-            Question { pair: Some(&admin), method: "PATCH", path: &path, body, ..Default::default() }
-                .ask(&cluster)
+            TestRequest { pair: Some(&admin), method: "PATCH", path: &path, body, ..Default::default() }
+                .execute(&cluster)
                 .await?;
         }
         anyhow::Ok(())
     };
-    let (reply, done) = tokio::join!(question.ask(&cluster), later);
+    let (reply, done) = tokio::join!(question.execute(&cluster), later);
     done?;
     let reply = reply?;
     assert!(!reply.text.contains("\"name\":\"other\""), "{}", reply.text);
@@ -121,9 +121,9 @@ async fn a_watch_of_one_name_stays_with_it() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nobody hands on what they do not hold: not by rules, not by a label that another role gathers by, not by gathering.
+/// Privilege escalation is blocked through rules, aggregation labels and aggregation rules.
 #[tokio::test]
-async fn nobody_gives_what_they_do_not_hold() -> anyhow::Result<()> {
+async fn prevents_privilege_escalation() -> anyhow::Result<()> {
     let cluster = cluster_of_two_secrets().await?;
     let own = json!({"metadata": {"name": "writer"}, "rules": [
         {"apiGroups": [RBAC], "resources": ["clusterroles"], "verbs": ["create", "get", "update", "patch"]},
@@ -166,7 +166,7 @@ async fn nobody_gives_what_they_do_not_hold() -> anyhow::Result<()> {
             403,
             "cluster-admin privileges",
         ),
-        // The label alone would make all readers secret readers.
+        // The label alone would give all readers access to Secrets.
         ("PATCH", one("system:node"), json!({"metadata": {"labels": label}}), 403, "not currently held"),
         ("PATCH", one("view"), json!({"metadata": {"labels": {"a": "b"}}}), 403, "cluster-admin privileges"),
         (
@@ -180,17 +180,17 @@ async fn nobody_gives_what_they_do_not_hold() -> anyhow::Result<()> {
     ];
     for (method, path, body, code, words) in table {
         let question =
-            Question { pair: Some(&mallory), method, path: &path, body: body.to_string(), ..Default::default() };
-        let reply = question.ask(&cluster).await?;
+            TestRequest { pair: Some(&mallory), method, path: &path, body: body.to_string(), ..Default::default() };
+        let reply = question.execute(&cluster).await?;
         assert_eq!(reply.code, code, "{method} {path} {body}: {}", reply.text);
         assert!(reply.message().contains(words), "{method} {path}: {}", reply.text);
     }
     Ok(())
 }
 
-/// A change that makes its object is a creation, whatever its method.
+/// An update that creates an object requires the `create` permission.
 #[tokio::test]
-async fn creating_needs_the_right_to_create() -> anyhow::Result<()> {
+async fn create_by_update_requires_create_permission() -> anyhow::Result<()> {
     let cluster = cluster_of_two_secrets().await?;
     let rule = |resource: &str, verbs: Value| json!([{"apiGroups": [""], "resources": [resource], "verbs": verbs}]);
     grant(&cluster, "maps", rule("configmaps", json!(["get", "patch", "update"]))).await?;
@@ -204,8 +204,9 @@ async fn creating_needs_the_right_to_create() -> anyhow::Result<()> {
     let apply = "application/apply-patch+yaml";
     let check = async |method: &str, path: &str, media: &str, body: &Value, code: u16| {
         let body = body.to_string();
-        let reply =
-            Question { pair: Some(&mallory), method, path, media, body, ..Default::default() }.ask(&cluster).await?;
+        let reply = TestRequest { pair: Some(&mallory), method, path, media, body, ..Default::default() }
+            .execute(&cluster)
+            .await?;
         assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
         assert!(code != 403 || reply.message().contains("cannot create resource"), "{}", reply.text);
         anyhow::Ok(())

@@ -1,10 +1,10 @@
-//! The audit on a server: its events are those of a kube-apiserver, field by field, in a file and at a server that is told of them.
+//! Audit tests: events match kube-apiserver's field by field, in the log file and at the webhook.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
-use crate::support::hook::{Hook, patched};
-use crate::support::nodes::Scripted;
-use crate::support::site::Site;
+use crate::support::hook::{WebhookServer, patched};
+use crate::support::nodes::ScriptedNodes;
+use crate::support::request::TestRequest;
+use crate::support::site::HttpsServer;
 use serde_json::{Value, json};
 use skiff_apiserver::AuditOptions;
 use std::path::Path;
@@ -22,9 +22,9 @@ rules:
 - {level: Metadata, resources: [{group: '', resources: [nodes]}], omitStages: [RequestReceived]}
 ";
 
-async fn start(policy: &str, hook: Option<&Site>) -> anyhow::Result<Cluster> {
+async fn start(policy: &str, hook: Option<&HttpsServer>) -> anyhow::Result<Cluster> {
     let kubeconfig = hook.map(|site| site.kubeconfig("/events"));
-    Cluster::configured(Arc::new(Scripted), |config, folder| {
+    Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
         std::fs::write(folder.join("policy.yaml"), policy)?;
         let webhook = kubeconfig.map(|text| {
             let path = folder.join("audit.kubeconfig");
@@ -39,12 +39,12 @@ async fn start(policy: &str, hook: Option<&Site>) -> anyhow::Result<Cluster> {
 
 fn read(folder: &Path) -> anyhow::Result<Vec<Value>> {
     let text = std::fs::read_to_string(folder.join("logs/audit.log"))?;
-    // The last line may be on its way.
+    // The last line may be incomplete.
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
-/// The events whose user or path is this one, once there are so many.
+/// Waits for `count` events with this user or path.
 async fn events(cluster: &Cluster, uri: &str, count: usize) -> anyhow::Result<Vec<Value>> {
     let found = async {
         loop {
@@ -59,8 +59,8 @@ async fn events(cluster: &Cluster, uri: &str, count: usize) -> anyhow::Result<Ve
     tokio::time::timeout(Duration::from_secs(10), found).await?
 }
 
-/// What differs from one run to the next is checked, and taken out.
-fn settled(event: &Value, id: &str) -> Value {
+/// Checks and removes the fields that vary between runs.
+fn normalized(event: &Value, id: &str) -> Value {
     let mut event = event.clone();
     assert_eq!(event["auditID"], id, "{event}");
     let time = |event: &Value, key: &str| event[key].as_str().unwrap_or_default().to_owned();
@@ -73,13 +73,13 @@ fn settled(event: &Value, id: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
+async fn events_match_kube_apiserver() -> anyhow::Result<()> {
     let cluster = start(POLICY, None).await?;
     let (root, carol) = (cluster.user("root", Some("system:masters"))?, cluster.user("carol", Some("devs"))?);
     let ask = async |pair, token, method, path: &str, body: Value| {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let question = Question { pair, token, method, path, body, ..Default::default() };
-        question.ask(&cluster).await
+        let question = TestRequest { pair, token, method, path, body, ..Default::default() };
+        question.execute(&cluster).await
     };
 
     let maps = "/api/v1/namespaces/default/configmaps";
@@ -92,7 +92,7 @@ async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
         "verb": "create", "user": {"username": "root", "groups": ["system:masters", "system:authenticated"]},
         "sourceIPs": ["127.0.0.1"], "objectRef": {"resource": "configmaps", "namespace": "default", "apiVersion": "v1"},
     });
-    assert_eq!(settled(&told[0], id), expect);
+    assert_eq!(normalized(&told[0], id), expect);
     let mut object = made.json();
     object["metadata"].as_object_mut().map(|metadata| metadata.shift_remove("managedFields"));
     expect["stage"] = json!("ResponseComplete");
@@ -102,7 +102,7 @@ async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
         json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"x": "1"}});
     expect["responseObject"] = object;
     expect["annotations"] = json!({"authorization.k8s.io/decision": "allow", "authorization.k8s.io/reason": ""});
-    assert_eq!(settled(&told[1], id), expect);
+    assert_eq!(normalized(&told[1], id), expect);
 
     let secrets = "/api/v1/namespaces/default/secrets?limit=5";
     assert_eq!(ask(Some(&carol), "", "GET", secrets, Value::Null).await?.code, 403);
@@ -116,7 +116,7 @@ async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
         (&decided, &json!("list"), &Value::Null)
     );
 
-    // Somebody whom nobody knows is told once.
+    // An unauthenticated request produces one event.
     assert_eq!(ask(None, "wrong", "GET", "/version", Value::Null).await?.code, 401);
     let told = events(&cluster, "/version", 1).await?;
     let refusal =
@@ -126,7 +126,7 @@ async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
         (&json!({}), &json!("ResponseStarted"), &refusal)
     );
 
-    // A Secret's value is in no event of a policy that wants metadata.
+    // A Secret's value never appears at the Metadata level.
     let body = json!({"metadata": {"name": "s"}, "stringData": {"k": "very-secret"}});
     assert_eq!(ask(Some(&root), "", "POST", "/api/v1/namespaces/default/secrets", body).await?.code, 201);
     let told = events(&cluster, "/api/v1/namespaces/default/secrets", 1).await?;
@@ -141,13 +141,13 @@ async fn a_request_is_told_as_a_kube_apiserver_does() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn what_lasts_and_what_is_done_inside_is_told_too() -> anyhow::Result<()> {
-    let site = Site::start(|_, _| json!({})).await?;
+async fn audits_long_running_and_in_process_requests() -> anyhow::Result<()> {
+    let site = HttpsServer::start(|_, _| json!({})).await?;
     let cluster = start(POLICY, Some(&site)).await?;
     let root = cluster.user("root", Some("system:masters"))?;
 
     let watch = "/api/v1/nodes?watch=true&timeoutSeconds=1";
-    Question { pair: Some(&root), method: "GET", path: watch, ..Default::default() }.ask(&cluster).await?;
+    TestRequest { pair: Some(&root), method: "GET", path: watch, ..Default::default() }.execute(&cluster).await?;
     let told = events(&cluster, watch, 2).await?;
     let stages: Vec<_> = told.iter().map(|event| (&event["stage"], &event["responseStatus"]["code"])).collect();
     assert_eq!(stages, [(&json!("ResponseStarted"), &json!(200)), (&json!("ResponseComplete"), &json!(200))]);
@@ -162,7 +162,7 @@ async fn what_lasts_and_what_is_done_inside_is_told_too() -> anyhow::Result<()> 
     let told = events(&cluster, "/api/v1/namespaces/default/serviceaccounts/robot", 1).await?;
     assert_eq!((&told[0]["user"]["username"], &told[0]["requestObject"]), (&json!("system:apiserver"), &patch));
 
-    // The same events come to the server, many in one question.
+    // The webhook receives the same events in batches.
     let heard = async {
         loop {
             let lists = site.requests();
@@ -180,12 +180,12 @@ async fn what_lasts_and_what_is_done_inside_is_told_too() -> anyhow::Result<()> 
 }
 
 #[tokio::test]
-async fn as_whom_it_was_done_and_what_policies_said() -> anyhow::Result<()> {
+async fn records_impersonation_and_policy_annotations() -> anyhow::Result<()> {
     let cluster = start(POLICY, None).await?;
     let root = cluster.user("root", Some("system:masters"))?;
     let path = "/api/v1/namespaces/default/secrets/s";
-    let question = Question { pair: Some(&root), method: "GET", path, acts_as: "dora", ..Default::default() };
-    assert_eq!(question.ask(&cluster).await?.code, 403);
+    let question = TestRequest { pair: Some(&root), method: "GET", path, impersonate: "dora", ..Default::default() };
+    assert_eq!(question.execute(&cluster).await?.code, 403);
     let told = events(&cluster, path, 1).await?;
     let dora = json!({"username": "dora", "groups": ["system:authenticated"]});
     assert_eq!((&told[0]["user"]["username"], &told[0]["impersonatedUser"]), (&json!("root"), &dora));
@@ -202,8 +202,8 @@ async fn as_whom_it_was_done_and_what_policies_said() -> anyhow::Result<()> {
     cluster.create("admissionregistration.k8s.io", "validatingadmissionpolicybindings", "", binding).await?;
     let path = "/api/v1/namespaces/default/configmaps";
     let body = json!({"metadata": {"name": "a"}, "data": {"x": "1"}}).to_string();
-    let question = Question { pair: Some(&root), method: "POST", path, body, ..Default::default() };
-    assert_eq!(question.ask(&cluster).await?.code, 201);
+    let question = TestRequest { pair: Some(&root), method: "POST", path, body, ..Default::default() };
+    assert_eq!(question.execute(&cluster).await?.code, 201);
     let told = events(&cluster, path, 2).await?;
     let said = &told[1]["annotations"];
     assert_eq!(said["small/name"], "it is a");
@@ -213,14 +213,14 @@ async fn as_whom_it_was_done_and_what_policies_said() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a webhook makes of an object is told where the objects are.
+/// Webhook patches are logged at levels that include objects.
 #[tokio::test]
-async fn webhooks_are_told_with_their_patches() -> anyhow::Result<()> {
+async fn records_webhook_patches() -> anyhow::Result<()> {
     let cluster = start(POLICY, None).await?;
     let root = cluster.user("root", Some("system:masters"))?;
     let patch = json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]);
     let answer = patch.clone();
-    let hook = Hook::start(move |request| match request["name"].as_str() {
+    let hook = WebhookServer::start(move |request| match request["name"].as_str() {
         Some("refused") => json!({"allowed": false}),
         Some("kept") => json!({"allowed": true}),
         _ => patched(answer.clone()),
@@ -239,7 +239,9 @@ async fn webhooks_are_told_with_their_patches() -> anyhow::Result<()> {
     ] {
         let path = format!("/api/v1/namespaces/default/{resource}?fieldManager={name}");
         let body = json!({"metadata": {"name": name}}).to_string();
-        Question { pair: Some(&root), method: "POST", path: &path, body, ..Default::default() }.ask(&cluster).await?;
+        TestRequest { pair: Some(&root), method: "POST", path: &path, body, ..Default::default() }
+            .execute(&cluster)
+            .await?;
         let told = events(&cluster, &path, if resource == "secrets" { 1 } else { 2 }).await?;
         let said = |key: &str| {
             let text =
@@ -256,7 +258,7 @@ async fn webhooks_are_told_with_their_patches() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_policy_that_is_wrong_stops_the_start() -> anyhow::Result<()> {
+async fn invalid_policy_fails_startup() -> anyhow::Result<()> {
     let refused = start("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Everything}]}", None).await;
     let why = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
     assert!(why.contains("policy.yaml: rules[0].level: unknown variant `Everything`"), "{why}");

@@ -1,16 +1,16 @@
-//! Who decides what users may do: a webhook before the roles and after them, asked over real HTTPS, kept, passed over, and silent.
+//! Authorization webhook tests over real HTTPS: chain order, caching, match conditions and failure policy.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
-use crate::support::nodes::Scripted;
-use crate::support::site::Site;
+use crate::support::nodes::ScriptedNodes;
+use crate::support::request::{TestRequest, TestResponse};
+use crate::support::site::HttpsServer;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Allows ann pods, denies eve everything, and knows nothing of others; says nothing of secrets.
-async fn judge() -> anyhow::Result<Site> {
-    Site::start(|_, review| {
+/// Allows pods for ann, denies everything for eve, has no opinion on others, and fails for secrets.
+async fn start_webhook() -> anyhow::Result<HttpsServer> {
+    HttpsServer::start(|_, review| {
         let spec = &review["spec"];
         let status = match (spec["user"].as_str(), spec["resourceAttributes"]["resource"].as_str()) {
             (_, Some("secrets")) => return json!(503),
@@ -37,8 +37,8 @@ fn configuration(order: &[&str], policy: &str, kubeconfig: &std::path::Path) -> 
     json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers}).to_string()
 }
 
-async fn start(site: &Site, order: &[&str], policy: &str) -> anyhow::Result<Cluster> {
-    Cluster::configured(Arc::new(Scripted), |config, folder| {
+async fn start(site: &HttpsServer, order: &[&str], policy: &str) -> anyhow::Result<Cluster> {
+    Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
         let (kubeconfig, path) = (folder.join("judge.kubeconfig"), folder.join("authorization.yaml"));
         std::fs::write(&kubeconfig, site.kubeconfig("/authorize"))?;
         std::fs::write(&path, configuration(order, policy, &kubeconfig))?;
@@ -48,18 +48,18 @@ async fn start(site: &Site, order: &[&str], policy: &str) -> anyhow::Result<Clus
     .await
 }
 
-async fn get(cluster: &Cluster, user: &str, path: &str) -> anyhow::Result<Reply> {
+async fn get(cluster: &Cluster, user: &str, path: &str) -> anyhow::Result<TestResponse> {
     let pair = cluster.user(user, None)?;
-    Question { pair: Some(&pair), method: "GET", path, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method: "GET", path, ..Default::default() }.execute(cluster).await
 }
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 #[tokio::test]
 async fn a_webhook_decides_before_roles_or_after_them() -> anyhow::Result<()> {
-    let site = judge().await?;
+    let site = start_webhook().await?;
     let cluster = start(&site, &["Webhook", "Node", "RBAC"], "Deny").await?;
-    // Everybody may see what there is: by a role, and by none where the webhook says no first.
+    // A role allows discovery for everyone, unless the webhook denies it first.
     for _ in 0..3 {
         assert_eq!(get(&cluster, "ann", PODS).await?.code, 200);
     }
@@ -72,27 +72,32 @@ async fn a_webhook_decides_before_roles_or_after_them() -> anyhow::Result<()> {
     let refused = get(&cluster, "eve", PODS).await?;
     assert!(refused.code == 403 && refused.message().ends_with(": eve has nothing"), "{}", refused.text);
     assert_eq!(get(&cluster, "bob", PODS).await?.code, 403);
-    // It does not answer for secrets, and the policy says no then; it is not asked about paths.
+    // The call fails for secrets, so the failure policy denies. The webhook is not called for non-resource paths.
     let refused = get(&cluster, "ann", "/api/v1/namespaces/default/secrets").await?;
-    assert!(refused.code == 403 && refused.message().contains("judge gave no answer"), "{}", refused.text);
+    assert!(
+        refused.code == 403 && refused.message().contains("the call to authorizer judge failed"),
+        "{}",
+        refused.text
+    );
     assert_eq!(get(&cluster, "eve", "/version").await?.code, 200);
 
-    // The review of somebody's rights has the same answers.
+    // A SubjectAccessReview gives the same decisions.
     let root = cluster.user("root", Some("system:masters"))?;
     let review = json!({
         "kind": "SubjectAccessReview", "apiVersion": "authorization.k8s.io/v1",
         "spec": {"user": "eve", "groups": ["system:authenticated"], "resourceAttributes": {"verb": "get", "resource": "pods"}},
     });
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-    let question = Question { pair: Some(&root), method: "POST", path, body: review.to_string(), ..Default::default() };
-    let status = question.ask(&cluster).await?.json()["status"].clone();
+    let question =
+        TestRequest { pair: Some(&root), method: "POST", path, body: review.to_string(), ..Default::default() };
+    let status = question.execute(&cluster).await?.json()["status"].clone();
     assert_eq!(status, json!({"allowed": false, "denied": true, "reason": "eve has nothing"}));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_configuration_that_changes_is_in_force() -> anyhow::Result<()> {
-    let site = judge().await?;
+async fn reloads_changed_configuration() -> anyhow::Result<()> {
+    let site = start_webhook().await?;
     let cluster = start(&site, &["RBAC", "Webhook"], "NoOpinion").await?;
     assert_eq!(get(&cluster, "ann", PODS).await?.code, 200);
     assert_eq!(get(&cluster, "ann", "/api/v1/namespaces/default/secrets").await?.code, 403);

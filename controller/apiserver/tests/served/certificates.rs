@@ -1,7 +1,8 @@
-//! CertificateSigningRequests and HorizontalPodAutoscalers as kubectl sends them: verdicts are stored, in JSON and in protobuf, and two versions show one object.
+//! Tests of CertificateSigningRequest approval in JSON and protobuf, and of the two HorizontalPodAutoscaler API
+//! versions.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use base64::Engine as _;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ fn request(organization: &str) -> anyhow::Result<String> {
     Ok(base64::engine::general_purpose::STANDARD.encode(pem))
 }
 
-/// What a signer issues, as far as this server looks at it.
+/// A certificate that passes this server's validation.
 fn certificate() -> anyhow::Result<String> {
     let made = rcgen::generate_simple_self_signed(["ann".to_owned()])?;
     Ok(base64::engine::general_purpose::STANDARD.encode(made.cert.pem()))
@@ -31,13 +32,14 @@ fn verdict(kind: &str) -> Value {
 }
 
 #[tokio::test]
-async fn verdicts_are_given_once_and_by_whom_they_may() -> anyhow::Result<()> {
+async fn approval_is_final_and_requires_permission() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.user("root", Some("system:masters"))?;
     let approver = cluster.user("approver", None)?;
     let ask = async |pair, method: &str, path: String, body: &Value| {
-        let question = Question { pair: Some(pair), method, path: &path, body: body.to_string(), ..Default::default() };
-        let reply = question.ask(&cluster).await?;
+        let question =
+            TestRequest { pair: Some(pair), method, path: &path, body: body.to_string(), ..Default::default() };
+        let reply = question.execute(&cluster).await?;
         anyhow::Ok((reply.code, reply.json()))
     };
     let group = "rbac.authorization.k8s.io";
@@ -52,7 +54,7 @@ async fn verdicts_are_given_once_and_by_whom_they_may() -> anyhow::Result<()> {
     let plain = request("devs")?;
     let (code, made) = ask(&admin, "POST", CSRS.into(), &csr("a", &plain, "example.com/s")).await?;
     assert_eq!(code, 201, "{made}");
-    // An ordinary write and one of the status give no verdict.
+    // Neither a main nor a status update can approve a request.
     let mut sent = made.clone();
     sent["metadata"]["resourceVersion"] = json!("");
     sent["status"]["conditions"] = json!([verdict("Approved")]);
@@ -66,10 +68,10 @@ async fn verdicts_are_given_once_and_by_whom_they_may() -> anyhow::Result<()> {
     let condition = &approved["status"]["conditions"][0];
     assert_eq!(condition["type"], "Approved");
     assert!(condition["lastUpdateTime"].is_string() && condition["lastTransitionTime"].is_string(), "{condition}");
-    assert_eq!(approved["spec"]["signerName"], "example.com/s", "what is asked for stays");
+    assert_eq!(approved["spec"]["signerName"], "example.com/s", "the request's spec is unchanged");
     let (_, read) = ask(&admin, "GET", format!("{CSRS}/a"), &json!({})).await?;
     assert_eq!(read["status"], approved["status"]);
-    // It is not taken back, nor joined by its contrary.
+    // An approval cannot be removed or combined with a denial.
     for conditions in [json!([]), json!([condition, verdict("Denied")]), json!([verdict("Denied")])] {
         let mut sent = read.clone();
         sent["metadata"]["resourceVersion"] = json!("");
@@ -115,8 +117,8 @@ async fn an_autoscaler_has_two_versions() -> anyhow::Result<()> {
     let path = |version: &str| format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers");
     let ask = async |method: &str, path: String, body: &Value| {
         let question =
-            Question { pair: Some(&admin), method, path: &path, body: body.to_string(), ..Default::default() };
-        let reply = question.ask(&cluster).await?;
+            TestRequest { pair: Some(&admin), method, path: &path, body: body.to_string(), ..Default::default() };
+        let reply = question.execute(&cluster).await?;
         anyhow::ensure!(reply.code < 300, "{method} {path}: {}", reply.text);
         Ok((reply.json(), reply.text))
     };

@@ -1,7 +1,8 @@
-//! What somebody can hold of a server who only reaches its port, or who reads slowly: each thing has an end, and others are served meanwhile.
+//! Connection limit and timeout tests: unauthenticated or slow clients hold bounded resources, and others are still
+//! served.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use crate::support::wire::{h2, tls};
 use axum::body::Body;
 use http::{Request, Response};
@@ -9,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
-use skiff_apiserver::{Bounds, GrpcService, PeerSource};
+use skiff_apiserver::{ApiLimits, GrpcService, PeerSource};
 use skiff_identity::Subject;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,13 +18,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Long enough for a slow machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn get(path: &str) -> anyhow::Result<Request<Body>> {
     Ok(Request::get(format!("https://localhost{path}")).body(Body::empty())?)
 }
 
-/// What a service account shows.
+/// A service account token.
 async fn token(cluster: &Cluster) -> anyhow::Result<String> {
     cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "robot"}})).await?;
     let role = json!({"metadata": {"name": "reader"}, "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"]}]});
@@ -37,46 +38,46 @@ async fn token(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(made["status"]["token"].as_str().unwrap_or_default().to_owned())
 }
 
-/// What comes until the server ends the connection.
-async fn until_its_end(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> anyhow::Result<String> {
+/// Reads until the server closes the connection.
+async fn read_until_closed(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> anyhow::Result<String> {
     let mut all = Vec::new();
     let read = async {
         let mut piece = [0; 4096];
-        // An end without a word (a reset, no close_notify) is one, too.
+        // An abrupt close (a reset, no close_notify) counts too.
         while let Ok(count @ 1..) = stream.read(&mut piece).await {
             all.extend_from_slice(&piece[..count]);
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.map_err(|_| anyhow::anyhow!("the server never ends the connection"))?;
+    tokio::time::timeout(TIMEOUT, read).await.map_err(|_| anyhow::anyhow!("the server never ends the connection"))?;
     Ok(String::from_utf8_lossy(&all).into_owned())
 }
 
 async fn is_healthy(cluster: &Cluster) -> anyhow::Result<bool> {
-    let asked = Question { method: "GET", path: "/healthz", ..Default::default() };
-    Ok(asked.ask(cluster).await.is_ok_and(|reply| reply.code == 200))
+    let asked = TestRequest { method: "GET", path: "/healthz", ..Default::default() };
+    Ok(asked.execute(cluster).await.is_ok_and(|reply| reply.code == 200))
 }
 
 async fn until_healthy(cluster: &Cluster) -> anyhow::Result<()> {
     let begun = Instant::now();
     while !is_healthy(cluster).await? {
-        anyhow::ensure!(begun.elapsed() < PATIENCE, "the server does not serve again");
+        anyhow::ensure!(begun.elapsed() < TIMEOUT, "the server does not serve again");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-/// Connections that say nothing, or little by little: before the handshake, in the first line, in the head, in the body.
+/// Clients that stall before the handshake, or in the request line, headers or body.
 #[tokio::test]
-async fn who_is_slow_is_sent_away() -> anyhow::Result<()> {
+async fn disconnects_slow_clients() -> anyhow::Result<()> {
     let soon = Duration::from_millis(400);
-    let bounds = Bounds { handshake: soon, first_request: soon, body: soon, ..Bounds::default() };
+    let bounds = ApiLimits { handshake: soon, first_request: soon, body: soon, ..ApiLimits::default() };
     let cluster = Cluster::bounded(bounds).await?;
     let admin = cluster.user("root", Some("system:masters"))?;
-    until_its_end(&mut TcpStream::connect(cluster.address).await?).await?;
+    read_until_closed(&mut TcpStream::connect(cluster.address).await?).await?;
     for alpn in [&b"http/1.1"[..], b"h2"] {
-        until_its_end(&mut tls(&cluster, alpn, None).await?).await?;
+        read_until_closed(&mut tls(&cluster, alpn, None).await?).await?;
     }
-    // A byte now and then does not keep the door open.
+    // Trickling bytes does not extend the timeout.
     for begun in ["GET /healthz HTTP/1.1\r\nhost: localhost\r\n", "G"] {
         let (mut reader, mut writer) = tokio::io::split(tls(&cluster, b"http/1.1", None).await?);
         let dripping = tokio::spawn(async move {
@@ -86,26 +87,26 @@ async fn who_is_slow_is_sent_away() -> anyhow::Result<()> {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
-        until_its_end(&mut reader).await?;
+        read_until_closed(&mut reader).await?;
         dripping.abort();
     }
     // HTTP/2: its preface, an empty SETTINGS, and half of a head.
     let mut stream = tls(&cluster, b"h2", None).await?;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\0\0\0\0\x01\x82").await?;
-    until_its_end(&mut stream).await?;
+    read_until_closed(&mut stream).await?;
     // A body that does not come.
     let mut stream = tls(&cluster, b"http/1.1", Some(&admin)).await?;
     let head =
         "POST /api/v1/namespaces HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000\r\nconnection: close\r\n\r\n{";
     stream.write_all(head.as_bytes()).await?;
-    let said = until_its_end(&mut stream).await?;
+    let said = read_until_closed(&mut stream).await?;
     assert!(said.starts_with("HTTP/1.1 504"), "{said}");
     assert!(is_healthy(&cluster).await?);
     Ok(())
 }
 
 #[tokio::test]
-async fn heads_have_an_end() -> anyhow::Result<()> {
+async fn limits_header_size() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let check = async |what: &str, head: String| {
         let (mut reader, mut writer) = tokio::io::split(tls(&cluster, b"http/1.1", None).await?);
@@ -115,7 +116,7 @@ async fn heads_have_an_end() -> anyhow::Result<()> {
             let _ = writer.flush().await;
             writer
         });
-        let said = until_its_end(&mut reader).await?;
+        let said = read_until_closed(&mut reader).await?;
         writing.abort();
         anyhow::ensure!(
             said.is_empty() || said.starts_with("HTTP/1.1 431") || said.starts_with("HTTP/1.1 4"),
@@ -128,25 +129,25 @@ async fn heads_have_an_end() -> anyhow::Result<()> {
     check("a header of 8 MiB", format!("{line}a: {long}\r\n\r\n")).await?;
     check("a path of 8 MiB", format!("GET /{long} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await?;
     check("100,000 headers", format!("{line}{}\r\n", "a: b\r\n".repeat(100_000))).await?;
-    // HTTP/2 takes 16 KiB: more is refused or resets the stream, and the server goes on.
-    let huge = Question { method: "GET", path: "/healthz", token: &long[..(64 << 10)], ..Default::default() };
-    let answer = huge.ask(&cluster).await;
+    // The HTTP/2 limit is 16 KiB. Larger headers are rejected or reset the stream, and the server continues.
+    let huge = TestRequest { method: "GET", path: "/healthz", token: &long[..(64 << 10)], ..Default::default() };
+    let answer = huge.execute(&cluster).await;
     assert!(answer.as_ref().map_or(true, |reply| reply.code == 431), "{answer:?}");
     assert!(is_healthy(&cluster).await?);
     Ok(())
 }
 
 #[tokio::test]
-async fn nobody_takes_every_connection() -> anyhow::Result<()> {
-    let bounds = Bounds { connections_per_source: 8, handshakes_per_source: 4, ..Bounds::default() };
+async fn limits_connections_per_source() -> anyhow::Result<()> {
+    let bounds = ApiLimits { connections_per_source: 8, handshakes_per_source: 4, ..ApiLimits::default() };
     let cluster = Cluster::bounded(bounds).await?;
     until_healthy(&cluster).await?;
-    // Handshakes that never begin.
+    // Connections that never start a handshake.
     let mut idle = Vec::new();
     for _ in 0..4 {
         idle.push(TcpStream::connect(cluster.address).await?);
     }
-    until_its_end(&mut TcpStream::connect(cluster.address).await?).await?;
+    read_until_closed(&mut TcpStream::connect(cluster.address).await?).await?;
     drop(idle);
     until_healthy(&cluster).await?;
     // Connections that stay.
@@ -162,15 +163,15 @@ async fn nobody_takes_every_connection() -> anyhow::Result<()> {
     until_healthy(&cluster).await
 }
 
-/// Answers that were made as a whole and nobody reads hold no more than their part; those who come then are told to come again, and are served when the slow ones were sent away.
+/// Unread responses stay within the memory budget. New requests get 429 until the slow clients are disconnected.
 #[tokio::test]
-async fn long_answers_share_what_there_is() -> anyhow::Result<()> {
-    let bounds = Bounds {
+async fn large_responses_share_memory_budget() -> anyhow::Result<()> {
+    let bounds = ApiLimits {
         memory_bytes: 24 << 20,
         memory_wait: Duration::from_millis(100),
         read: Duration::from_secs(2),
         read_rate: u32::MAX,
-        ..Bounds::default()
+        ..ApiLimits::default()
     };
     let cluster = Cluster::bounded(bounds).await?;
     let admin = cluster.user("root", Some("system:masters"))?;
@@ -180,36 +181,36 @@ async fn long_answers_share_what_there_is() -> anyhow::Result<()> {
     }
     let list = "/api/v1/namespaces/default/configmaps";
     let accept = "application/vnd.kubernetes.protobuf";
-    let asked = Question { pair: Some(&admin), method: "GET", path: list, accept, ..Default::default() };
-    assert_eq!(asked.ask(&cluster).await?.code, 200);
+    let asked = TestRequest { pair: Some(&admin), method: "GET", path: list, accept, ..Default::default() };
+    assert_eq!(asked.execute(&cluster).await?.code, 200);
     let mut slow = tls(&cluster, b"http/1.1", Some(&admin)).await?;
     slow.write_all(format!("GET {list} HTTP/1.1\r\nhost: localhost\r\naccept: {accept}\r\n\r\n").as_bytes()).await?;
     let mut first = [0; 12];
     slow.read_exact(&mut first).await?;
     assert_eq!(&first, b"HTTP/1.1 200");
-    let refused = asked.ask(&cluster).await?;
+    let refused = asked.execute(&cluster).await?;
     assert_eq!(refused.code, 429, "{}", refused.text.len());
-    let one = Question { path: "/api/v1/namespaces/default", ..asked.clone() };
-    assert_eq!(one.ask(&cluster).await?.code, 200, "what is small is served meanwhile");
+    let one = TestRequest { path: "/api/v1/namespaces/default", ..asked.clone() };
+    assert_eq!(one.execute(&cluster).await?.code, 200, "small requests are served meanwhile");
     let begun = Instant::now();
-    while asked.ask(&cluster).await?.code != 200 {
-        assert!(begun.elapsed() < PATIENCE, "the slow reader keeps its part for ever");
+    while asked.execute(&cluster).await?.code != 200 {
+        assert!(begun.elapsed() < TIMEOUT, "the slow reader keeps its part for ever");
     }
-    let rest = until_its_end(&mut slow).await?;
-    assert!(rest.len() < 20 * (900 << 10), "the slow reader's connection ended before the answer did");
+    let rest = read_until_closed(&mut slow).await?;
+    assert!(rest.len() < 20 * (900 << 10), "the slow reader's connection closed before the response was complete");
     Ok(())
 }
 
-/// What this process holds of the machine's memory.
+/// The resident memory of this process.
 fn resident_mb() -> anyhow::Result<usize> {
     let told = std::fs::read_to_string("/proc/self/statm")?;
     let pages: usize = told.split(' ').nth(1).unwrap_or_default().parse()?;
     Ok((pages * 4096) >> 20)
 }
 
-/// Watchers that never read are sent nothing that the network does not take: 60 of them would hold 2 GB of these changes. Others write and read meanwhile.
+/// Stalled watchers do not buffer events; 60 of them would otherwise hold 2 GB. Other clients continue.
 #[tokio::test]
-async fn watchers_that_never_read_hold_up_nobody() -> anyhow::Result<()> {
+async fn stalled_watchers_do_not_block_others() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.user("root", Some("system:masters"))?;
     let path = "/api/v1/namespaces/default/configmaps";
@@ -227,21 +228,21 @@ async fn watchers_that_never_read_hold_up_nobody() -> anyhow::Result<()> {
     for n in 0..80 {
         let body = json!({"data": {"a": format!("{n}{}", "x".repeat(500 << 10))}}).to_string();
         let path = format!("{path}/m");
-        let change = Question { pair: Some(&admin), method: "PATCH", path: &path, body, ..Default::default() };
+        let change = TestRequest { pair: Some(&admin), method: "PATCH", path: &path, body, ..Default::default() };
         let begun = Instant::now();
-        assert_eq!(change.ask(&cluster).await?.code, 200);
+        assert_eq!(change.execute(&cluster).await?.code, 200);
         assert!(begun.elapsed() < Duration::from_secs(5), "a write takes {:?}", begun.elapsed());
     }
-    // The store keeps the versions themselves: 40 MB. Other tests of this program run beside.
+    // The store holds 40 MB of versions, and other tests run concurrently.
     let grown = resident_mb()?.saturating_sub(before);
     assert!(grown < 700, "{grown} MB more");
     Ok(())
 }
 
-/// An answer that is made of parsed objects holds what it is long, not what making it took, while it is read.
+/// A response being read reserves its encoded size, not its encoding cost.
 #[tokio::test]
-async fn a_slow_reader_holds_what_it_has_yet_to_read() -> anyhow::Result<()> {
-    let bounds = Bounds { memory_bytes: 24 << 20, memory_wait: Duration::from_millis(100), ..Bounds::default() };
+async fn slow_reader_reserves_only_encoded_size() -> anyhow::Result<()> {
+    let bounds = ApiLimits { memory_bytes: 24 << 20, memory_wait: Duration::from_millis(100), ..ApiLimits::default() };
     let cluster = Cluster::bounded(bounds).await?;
     let admin = cluster.user("root", Some("system:masters"))?;
     for n in 0..5 {
@@ -254,13 +255,13 @@ async fn a_slow_reader_holds_what_it_has_yet_to_read() -> anyhow::Result<()> {
     assert_eq!(slow.status(), 200);
     let first = slow.body_mut().frame().await;
     assert!(first.is_some_and(|frame| frame.is_ok()));
-    let asked = Question { pair: Some(&admin), method: "GET", path: list, ..Default::default() };
-    let other = asked.ask(&cluster).await?;
+    let asked = TestRequest { pair: Some(&admin), method: "GET", path: list, ..Default::default() };
+    let other = asked.execute(&cluster).await?;
     assert_eq!(other.code, 200, "{}", other.text);
     Ok(())
 }
 
-/// Over HTTP/2 a client may send what nobody reads yet: how much, depends on who it is.
+/// HTTP/2 window sizes depend on the client's certificate.
 #[tokio::test]
 async fn large_windows_are_for_machines() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -278,10 +279,10 @@ async fn large_windows_are_for_machines() -> anyhow::Result<()> {
         let mut stream = tls(&cluster, b"h2", pair).await?;
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
         let (mut streams, mut stream_bytes, mut connection_bytes) = (0, 0, 0);
-        // SETTINGS, and a WINDOW_UPDATE of the connection, which begins with 65535.
+        // SETTINGS, and a WINDOW_UPDATE for the connection, whose window starts at 65535.
         while streams == 0 || connection_bytes == 0 {
             let mut head = [0; 9];
-            tokio::time::timeout(PATIENCE, stream.read_exact(&mut head)).await??;
+            tokio::time::timeout(TIMEOUT, stream.read_exact(&mut head)).await??;
             let mut body = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
             stream.read_exact(&mut body).await?;
             let number = |bytes: &[u8]| bytes.iter().fold(0u32, |sum, byte| sum << 8 | u32::from(*byte));
@@ -315,32 +316,32 @@ fn healthz(settings: &[u8]) -> Vec<u8> {
     all
 }
 
-/// Without a certificate a connection stays as long as something is under way on it; with one it stays.
+/// Idle connections are closed unless they have a client certificate.
 #[tokio::test]
-async fn who_asks_no_more_is_sent_away() -> anyhow::Result<()> {
+async fn closes_idle_anonymous_connections() -> anyhow::Result<()> {
     let idle = Duration::from_millis(300);
-    let cluster = Cluster::bounded(Bounds { idle, ..Bounds::default() }).await?;
+    let cluster = Cluster::bounded(ApiLimits { idle, ..ApiLimits::default() }).await?;
     let (admin, token) = (cluster.user("root", Some("system:masters"))?, token(&cluster).await?);
     until_healthy(&cluster).await?;
-    // One that says nothing more, not even to pings; and one that never makes room for its answer.
+    // One client ignores pings, and one never opens its receive window.
     for settings in [&[][..], &[0, 4, 0, 0, 0, 0]] {
         let mut stream = tls(&cluster, b"h2", None).await?;
         stream.write_all(&healthz(settings)).await?;
-        until_its_end(&mut stream).await?;
+        read_until_closed(&mut stream).await?;
     }
-    // A good client hears it, and asks over another connection.
+    // A well-behaved client sees the GOAWAY and reconnects.
     let mut nobody = h2(&cluster, None, Some(65535)).await?;
     assert_eq!(nobody.send_request(get("/healthz")?).await?.status(), 200);
     let mut known = h2(&cluster, Some(&admin), Some(65535)).await?;
     assert_eq!(known.send_request(get("/healthz")?).await?.status(), 200);
     let begun = Instant::now();
     while !nobody.is_closed() {
-        assert!(begun.elapsed() < PATIENCE, "the connection stays");
+        assert!(begun.elapsed() < TIMEOUT, "the connection stays");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Watches by token, in the answer and in messages of an upgraded connection.
+    // Token-authenticated watches, as a streaming response and over a WebSocket.
     let path = "/api/v1/namespaces/default/configmaps?watch=true";
-    let watch = Question { token: &token, method: "GET", path, ..Default::default() };
+    let watch = TestRequest { token: &token, method: "GET", path, ..Default::default() };
     let mut upgraded = tls(&cluster, b"http/1.1", None).await?;
     let head = format!(
         "GET {path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
@@ -351,31 +352,31 @@ async fn who_asks_no_more_is_sent_away() -> anyhow::Result<()> {
         tokio::time::sleep(4 * idle).await;
         cluster.create("", "configmaps", "default", json!({"metadata": {"name": "late-one"}})).await
     };
-    let (watched, made) = tokio::join!(watch.ask(&cluster), late);
+    let (watched, made) = tokio::join!(watch.execute(&cluster), late);
     made?;
     let watched = watched?;
     assert!(watched.code == 200 && watched.text.contains("late-one"), "{watched:?}");
     let mut said = String::new();
     while !said.contains("late-one") {
         let mut piece = [0; 4096];
-        let count = tokio::time::timeout(PATIENCE, upgraded.read(&mut piece)).await??;
-        anyhow::ensure!(count > 0, "the upgraded connection ended: {said}");
+        let count = tokio::time::timeout(TIMEOUT, upgraded.read(&mut piece)).await??;
+        anyhow::ensure!(count > 0, "the upgraded connection closed: {said}");
         said += &String::from_utf8_lossy(&piece[..count]);
     }
     assert_eq!(known.send_request(get("/healthz")?).await?.status(), 200, "a certificate's connection stays");
     Ok(())
 }
 
-/// Whoever shows no certificate leaves room for those who do.
+/// Anonymous clients cannot take the slots reserved for certificates.
 #[tokio::test]
-async fn the_last_places_are_for_those_we_know() -> anyhow::Result<()> {
-    let cluster = Cluster::bounded(Bounds { connections: 8, ..Bounds::default() }).await?;
+async fn reserves_slots_for_client_certificates() -> anyhow::Result<()> {
+    let cluster = Cluster::bounded(ApiLimits { connections: 8, ..ApiLimits::default() }).await?;
     let admin = cluster.user("root", Some("system:masters"))?;
-    let ask = async |pair: Option<&skiff_identity::Pair>| {
+    let ask = async |pair: Option<&skiff_identity::CertPair>| {
         let mut stream = tls(&cluster, b"http/1.1", pair).await?;
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await?;
         let mut first = [0; 12];
-        tokio::time::timeout(PATIENCE, stream.read_exact(&mut first)).await??;
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut first)).await??;
         anyhow::Ok(stream)
     };
     let mut open = Vec::new();
@@ -389,7 +390,7 @@ async fn the_last_places_are_for_those_we_know() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// gRPC is told where a request comes from: what it lets strangers hold, it counts by source.
+/// The gRPC service receives the peer address, for its per-source limits.
 #[tokio::test]
 async fn grpc_knows_the_source() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

@@ -1,7 +1,7 @@
-//! The life of a kind that a user defines: served at once, held to its names and its schema, told in several versions, and gone with all that is of it.
+//! CRD lifecycle tests: serving, name conflicts, schemas, multiple versions and deletion.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
 use skiff_apiserver::{Event, Select, WatchStream, next_event};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use std::time::Duration;
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const SHIPS: &str = "/apis/sea.example.com/v1/namespaces/default/ships";
 
-async fn ask(cluster: &Cluster, method: &str, path: &str, body: Value) -> anyhow::Result<Reply> {
+async fn admin_request(cluster: &Cluster, method: &str, path: &str, body: Value) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    Question { pair: Some(&pair), method, path, body, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method, path, body, ..Default::default() }.execute(cluster).await
 }
 
 fn version(name: &str, storage: bool) -> Value {
@@ -32,40 +32,40 @@ fn ship(version: &str, name: &str, masts: i64) -> Value {
     json!({"apiVersion": format!("sea.example.com/{version}"), "kind": "Ship", "metadata": metadata, "spec": {"masts": masts}})
 }
 
-/// Asks again until the answer is as wanted.
-async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&Reply) -> bool) -> anyhow::Result<Reply> {
-    let mut last = Reply::default();
+/// Polls until the response satisfies the predicate.
+async fn until(cluster: &Cluster, path: &str, wanted: impl Fn(&TestResponse) -> bool) -> anyhow::Result<TestResponse> {
+    let mut last = TestResponse::default();
     for _ in 0..500 {
-        last = ask(cluster, "GET", path, Value::Null).await?;
+        last = admin_request(cluster, "GET", path, Value::Null).await?;
         if wanted(&last) {
             return Ok(last);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    anyhow::bail!("{path} did not become what is wanted within 10 s: {}", last.text)
+    anyhow::bail!("{path} did not reach the expected state within 10 s: {}", last.text)
 }
 
-fn condition(reply: &Reply, name: &str) -> String {
+fn condition(reply: &TestResponse, name: &str) -> String {
     let all = reply.json()["status"]["conditions"].clone();
     let found = all.as_array().into_iter().flatten().find(|c| c["type"] == name).cloned().unwrap_or_default();
     format!("{} {}", found["status"].as_str().unwrap_or_default(), found["reason"].as_str().unwrap_or_default())
 }
 
 async fn defined(cluster: &Cluster) -> anyhow::Result<()> {
-    let made = ask(cluster, "POST", DEFINITIONS, definition("ships", "Ship")).await?;
+    let made = admin_request(cluster, "POST", DEFINITIONS, definition("ships", "Ship")).await?;
     assert_eq!(made.code, 201, "{}", made.text);
-    let is_there = |reply: &Reply| condition(reply, "Established").starts_with("True");
+    let is_there = |reply: &TestResponse| condition(reply, "Established").starts_with("True");
     until(cluster, &format!("{DEFINITIONS}/ships.sea.example.com"), is_there).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_kind_is_served_as_soon_as_its_definition_says_so() -> anyhow::Result<()> {
+async fn established_crd_is_served_immediately() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    assert_eq!(ask(&cluster, "GET", SHIPS, Value::Null).await?.code, 404);
+    assert_eq!(admin_request(&cluster, "GET", SHIPS, Value::Null).await?.code, 404);
     defined(&cluster).await?;
-    // No waiting: whoever saw that it is established can use it.
-    assert_eq!(ask(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
-    let refused = ask(&cluster, "POST", SHIPS, ship("v1", "bark", 4)).await?;
+    // No waiting: an established CRD is usable immediately.
+    assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
+    let refused = admin_request(&cluster, "POST", SHIPS, ship("v1", "bark", 4)).await?;
     assert!(
         refused
             .message()
@@ -74,19 +74,20 @@ async fn a_kind_is_served_as_soon_as_its_definition_says_so() -> anyhow::Result<
         refused.text
     );
     // The other version shows the same object, and discovery prefers the stable one.
-    let other = ask(&cluster, "GET", &format!("{}/brig", SHIPS.replace("v1", "v1beta1")), Value::Null).await?.json();
+    let other =
+        admin_request(&cluster, "GET", &format!("{}/brig", SHIPS.replace("v1", "v1beta1")), Value::Null).await?.json();
     assert_eq!((&other["apiVersion"], &other["spec"]["masts"]), (&json!("sea.example.com/v1beta1"), &json!(2)));
-    let group = ask(&cluster, "GET", "/apis/sea.example.com", Value::Null).await?.json();
+    let group = admin_request(&cluster, "GET", "/apis/sea.example.com", Value::Null).await?.json();
     assert_eq!(group["preferredVersion"]["version"], "v1");
     Ok(())
 }
 
-/// The second that wants a name is told whose it is, and is not served.
+/// A second CRD with a conflicting name reports the conflict and is not served.
 #[tokio::test]
 async fn a_name_belongs_to_one_definition() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
-    assert_eq!(ask(&cluster, "POST", DEFINITIONS, definition("vessels", "Ship")).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", DEFINITIONS, definition("vessels", "Ship")).await?.code, 201);
     let path = format!("{DEFINITIONS}/vessels.sea.example.com");
     let told = until(&cluster, &path, |reply| !condition(reply, "NamesAccepted").trim().is_empty()).await?;
     assert_eq!(
@@ -94,76 +95,78 @@ async fn a_name_belongs_to_one_definition() -> anyhow::Result<()> {
         ("False SingularConflict".into(), "False NotAccepted".into())
     );
     assert_eq!(
-        ask(&cluster, "GET", "/apis/sea.example.com/v1/namespaces/default/vessels", Value::Null).await?.code,
+        admin_request(&cluster, "GET", "/apis/sea.example.com/v1/namespaces/default/vessels", Value::Null).await?.code,
         404
     );
     // When the first is gone, the name is free.
-    assert_eq!(ask(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code, 200);
+    assert_eq!(
+        admin_request(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code,
+        200
+    );
     until(&cluster, &path, |reply| condition(reply, "Established").starts_with("True")).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_definition_ends_when_its_objects_are_gone() -> anyhow::Result<()> {
+async fn crd_deletion_waits_for_its_objects() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
     let mut held = ship("v1", "held", 1);
     held["metadata"]["finalizers"] = json!(["example.com/anchor"]);
     for object in [held, ship("v1", "free", 1)] {
-        assert_eq!(ask(&cluster, "POST", SHIPS, object).await?.code, 201);
+        assert_eq!(admin_request(&cluster, "POST", SHIPS, object).await?.code, 201);
     }
     let path = format!("{DEFINITIONS}/ships.sea.example.com");
     assert_eq!(
-        condition(&ask(&cluster, "DELETE", &path, Value::Null).await?, "Terminating"),
+        condition(&admin_request(&cluster, "DELETE", &path, Value::Null).await?, "Terminating"),
         "True InstanceDeletionPending"
     );
     until(&cluster, &format!("{SHIPS}/free"), |reply| reply.code == 404).await?;
-    // An operator that still runs would make them anew for ever.
+    // A running operator would otherwise recreate them forever.
     for (method, path) in [("POST", SHIPS.to_owned()), ("PATCH", format!("{SHIPS}/new?fieldManager=me"))] {
         let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "" };
         let (pair, body) = (cluster.user("root", Some("system:masters"))?, ship("v1", "new", 1).to_string());
-        let refused = Question { pair: Some(&pair), method, path: &path, media, body, ..Default::default() };
-        let refused = refused.ask(&cluster).await?;
+        let refused = TestRequest { pair: Some(&pair), method, path: &path, media, body, ..Default::default() };
+        let refused = refused.execute(&cluster).await?;
         let why = "create not allowed while custom resource definition is terminating";
         assert_eq!((refused.code, refused.message().as_str()), (405, why), "{method}");
     }
-    // What is held can still be let go: it is served until then, and the definition says what it waits for.
+    // The kind stays served so that finalizers can be removed, and the CRD's status shows what it waits for.
     until(&cluster, &path, |reply| condition(reply, "Terminating") == "True InstanceDeletionCheck").await?;
     let free = json!({"metadata": {"finalizers": null}});
-    assert_eq!(ask(&cluster, "PATCH", &format!("{SHIPS}/held"), free).await?.code, 200);
+    assert_eq!(admin_request(&cluster, "PATCH", &format!("{SHIPS}/held"), free).await?.code, 200);
     until(&cluster, &path, |reply| reply.code == 404).await?;
     until(&cluster, SHIPS, |reply| reply.code == 404).await.map(drop)
 }
 
-/// What is wrong with a definition: the field, and some words.
-/// A definition that wants the name of one of Kubernetes' own kinds does not get it, and takes nothing with it when it goes.
+/// A CRD cannot take a built-in kind's name, and deleting it does not delete built-in objects.
 #[tokio::test]
-async fn built_in_kinds_are_nobodys() -> anyhow::Result<()> {
+async fn crd_cannot_take_over_built_in_kind() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases/mine";
     let mine = json!({"metadata": {"name": "mine"}, "spec": {"holderIdentity": "me"}});
-    assert_eq!(ask(&cluster, "POST", lease.trim_end_matches("/mine"), mine).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", lease.trim_end_matches("/mine"), mine).await?.code, 201);
     let mut strange = definition("leases", "Lease");
     let annotations = json!({"api-approved.kubernetes.io": "unapproved, to see what happens"});
     strange["metadata"] = json!({"name": "leases.coordination.k8s.io", "annotations": annotations});
     strange["spec"]["group"] = "coordination.k8s.io".into();
-    let made = ask(&cluster, "POST", DEFINITIONS, strange).await?;
+    let made = admin_request(&cluster, "POST", DEFINITIONS, strange).await?;
     assert_eq!(made.code, 201, "{}", made.text);
     let path = format!("{DEFINITIONS}/leases.coordination.k8s.io");
     until(&cluster, &path, |reply| condition(reply, "Established") == "False NotAccepted").await?;
-    assert_eq!(ask(&cluster, "DELETE", &path, Value::Null).await?.code, 200);
+    assert_eq!(admin_request(&cluster, "DELETE", &path, Value::Null).await?.code, 200);
     until(&cluster, &path, |reply| reply.code == 404).await?;
-    let left = ask(&cluster, "GET", lease, Value::Null).await?;
+    let left = admin_request(&cluster, "GET", lease, Value::Null).await?;
     assert_eq!((left.code, &left.json()["spec"]["holderIdentity"]), (200, &json!("me")), "{}", left.text);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_definition_that_cannot_be_served_is_refused() -> anyhow::Result<()> {
+async fn rejects_invalid_crd() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let check = async |what: &str, pointer: &str, value: Value, expect: &str| -> anyhow::Result<()> {
         let mut object = definition("ships", "Ship");
         *object.pointer_mut(pointer).ok_or_else(|| anyhow::anyhow!("no {pointer}"))? = value;
-        let reply = ask(&cluster, "POST", &format!("{DEFINITIONS}?dryRun=All"), object).await?;
+        let reply = admin_request(&cluster, "POST", &format!("{DEFINITIONS}?dryRun=All"), object).await?;
         assert!(reply.code == 422 && reply.message().contains(expect), "{what}: {}", reply.text);
         Ok(())
     };
@@ -206,20 +209,20 @@ async fn a_definition_that_cannot_be_served_is_refused() -> anyhow::Result<()> {
     .await
 }
 
-/// Changes a definition: a merge patch, which must be taken.
+/// Merge-patches a CRD and expects success.
 async fn redefine(cluster: &Cluster, below: &str, patch: Value) -> anyhow::Result<()> {
     let path = format!("{DEFINITIONS}/ships.sea.example.com{below}");
-    let changed = ask(cluster, "PATCH", &path, patch).await?;
+    let changed = admin_request(cluster, "PATCH", &path, patch).await?;
     anyhow::ensure!(changed.code == 200, "{}", changed.text);
     Ok(())
 }
 
-/// An upgrade brings a field with a default: older objects have it, too, for whoever reads them.
+/// A default that is added later also applies to older objects on read.
 #[tokio::test]
-async fn a_default_holds_for_what_is_older() -> anyhow::Result<()> {
+async fn new_default_applies_to_old_objects() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
-    assert_eq!(ask(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
     let mut newer = version("v1", true);
     let sail = json!({"type": "string", "default": "white"});
     newer["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["sail"] = sail;
@@ -229,32 +232,39 @@ async fn a_default_holds_for_what_is_older() -> anyhow::Result<()> {
     let whole = json!({"masts": 2, "sail": "white"});
     until(&cluster, &path, |reply| reply.json()["spec"] == whole).await?;
     for path in [SHIPS.to_owned(), format!("{SHIPS}?fieldSelector=spec.sail%3Dwhite")] {
-        assert_eq!(ask(&cluster, "GET", &path, Value::Null).await?.json()["items"][0]["spec"], whole, "{path}");
+        assert_eq!(
+            admin_request(&cluster, "GET", &path, Value::Null).await?.json()["items"][0]["spec"],
+            whole,
+            "{path}"
+        );
     }
-    let watched = ask(&cluster, "GET", &format!("{SHIPS}?watch=true&timeoutSeconds=1"), Value::Null).await?;
+    let watched = admin_request(&cluster, "GET", &format!("{SHIPS}?watch=true&timeoutSeconds=1"), Value::Null).await?;
     assert!(watched.text.contains(r#""spec":{"masts":2,"sail":"white"}"#), "{}", watched.text);
-    // It is nobody's change.
-    assert_eq!(ask(&cluster, "GET", &path, Value::Null).await?.json()["metadata"]["generation"], 1);
+    // Defaulting does not bump the generation.
+    assert_eq!(admin_request(&cluster, "GET", &path, Value::Null).await?.json()["metadata"]["generation"], 1);
     Ok(())
 }
 
-/// What was written by a version that is gone since is read in one that is there.
+/// Objects stored in a removed version are readable in a served one.
 #[tokio::test]
 async fn objects_outlive_their_version() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
     let old = SHIPS.replace("v1", "v1beta1");
-    let made = ask(&cluster, "POST", &old, ship("v1beta1", "brig", 2)).await?;
+    let made = admin_request(&cluster, "POST", &old, ship("v1beta1", "brig", 2)).await?;
     assert_eq!((made.code, &made.json()["apiVersion"]), (201, &json!("sea.example.com/v1beta1")));
     redefine(&cluster, "", json!({"spec": {"versions": [version("v1", true)]}})).await?;
     until(&cluster, &old, |reply| reply.code == 404).await?;
-    let found = ask(&cluster, "GET", &format!("{SHIPS}/brig"), Value::Null).await?.json();
+    let found = admin_request(&cluster, "GET", &format!("{SHIPS}/brig"), Value::Null).await?.json();
     assert_eq!((&found["apiVersion"], &found["spec"]["masts"]), (&json!("sea.example.com/v1"), &json!(2)));
-    assert_eq!(ask(&cluster, "GET", SHIPS, Value::Null).await?.json()["items"][0]["apiVersion"], "sea.example.com/v1");
+    assert_eq!(
+        admin_request(&cluster, "GET", SHIPS, Value::Null).await?.json()["items"][0]["apiVersion"],
+        "sea.example.com/v1"
+    );
     Ok(())
 }
 
-/// Each version says by which fields its objects are found.
+/// Selectable fields are defined per version.
 #[tokio::test]
 async fn a_version_has_its_own_selectable_fields() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -263,17 +273,17 @@ async fn a_version_has_its_own_selectable_fields() -> anyhow::Result<()> {
     old["selectableFields"] = json!([{"jsonPath": ".spec.masts"}]);
     redefine(&cluster, "", json!({"spec": {"versions": [old, version("v1", true)]}})).await?;
     for (name, masts) in [("brig", 2), ("bark", 3)] {
-        assert_eq!(ask(&cluster, "POST", SHIPS, ship("v1", name, masts)).await?.code, 201);
+        assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", name, masts)).await?.code, 201);
     }
     let by_masts = |version: &str| format!("{}?fieldSelector=spec.masts%3D3", SHIPS.replace("v1", version));
     let found = until(&cluster, &by_masts("v1beta1"), |reply| reply.code == 200).await?.json();
     let names: Vec<_> = found["items"].as_array().into_iter().flatten().map(|item| &item["metadata"]["name"]).collect();
     assert_eq!(names, ["bark"]);
-    assert_eq!(ask(&cluster, "GET", &by_masts("v1"), Value::Null).await?.code, 400);
+    assert_eq!(admin_request(&cluster, "GET", &by_masts("v1"), Value::Null).await?.code, 400);
     Ok(())
 }
 
-/// A watch ends when its kind is another, so that its client asks anew; not for what is only said of the definition.
+/// A watch ends when its kind changes, but not on other CRD updates.
 #[tokio::test]
 async fn a_watch_ends_with_its_definition() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
@@ -289,33 +299,40 @@ async fn a_watch_ends_with_its_definition() -> anyhow::Result<()> {
     };
     let mut first = watch().await?;
     let said = json!([{"type": "Odd", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
-    let told = ask(&cluster, "GET", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.json();
+    let told =
+        admin_request(&cluster, "GET", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.json();
     let conditions: Vec<Value> =
         told["status"]["conditions"].as_array().into_iter().chain(said.as_array()).flatten().cloned().collect();
     redefine(&cluster, "/status", json!({"status": {"conditions": conditions}})).await?;
-    assert_eq!(ask(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", "brig", 2)).await?.code, 201);
     let event = tokio::time::timeout(Duration::from_secs(10), next_event(&mut first)).await?;
     assert!(matches!(&event, Some(Event::Added(ship)) if ship["metadata"]["name"] == "brig"), "{event:?}");
     redefine(&cluster, "", json!({"spec": {"versions": [version("v1", true)]}})).await?;
     ends(first).await?;
     let second = watch().await?;
-    assert_eq!(ask(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code, 200);
+    assert_eq!(
+        admin_request(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code,
+        200
+    );
     ends(second).await?;
     Ok(())
 }
 
-/// Nobody can ask for the last deletions again once the kind is gone.
+/// The final deletions cannot be watched again once the kind is gone.
 #[tokio::test]
-async fn a_slow_watch_is_told_all_of_a_kind_that_ends() -> anyhow::Result<()> {
+async fn slow_watch_receives_final_deletions() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
     for name in ["bark", "brig"] {
-        assert_eq!(ask(&cluster, "POST", SHIPS, ship("v1", name, 1)).await?.code, 201);
+        assert_eq!(admin_request(&cluster, "POST", SHIPS, ship("v1", name, 1)).await?.code, 201);
     }
     let ships = skiff_api::Kind::new("sea.example.com", "v1", "Ship");
     let watch = cluster.admin().watch(&ships, &Select::all(), 0).await;
     let mut watch = watch.map_err(|status| anyhow::anyhow!(status.message))?;
-    assert_eq!(ask(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code, 200);
+    assert_eq!(
+        admin_request(&cluster, "DELETE", &format!("{DEFINITIONS}/ships.sea.example.com"), Value::Null).await?.code,
+        200
+    );
     until(&cluster, SHIPS, |reply| reply.code == 404).await?;
     // Only now does it read.
     let mut told = Vec::new();
@@ -335,13 +352,13 @@ async fn a_slow_watch_is_told_all_of_a_kind_that_ends() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What decides how others are served is replaced only by who has seen it.
+/// A CRD update requires a resourceVersion.
 #[tokio::test]
-async fn a_definition_is_replaced_by_its_version() -> anyhow::Result<()> {
+async fn crd_update_requires_resource_version() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     defined(&cluster).await?;
     let path = format!("{DEFINITIONS}/ships.sea.example.com");
-    let refused = ask(&cluster, "PUT", &path, definition("ships", "Ship")).await?;
+    let refused = admin_request(&cluster, "PUT", &path, definition("ships", "Ship")).await?;
     assert!(refused.code == 422 && refused.message().ends_with("must be specified for an update"), "{}", refused.text);
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Deletions that name what they delete: a pod of another uid or version stays, one of the right version goes whole; and who else
-//! ends it meanwhile is no failure.
+//! Tests of delete preconditions (UID and resourceVersion), and of races with an agent that finishes the deletion.
 
 use serde_json::{Value, json};
 use skiff_api::Kind;
@@ -22,9 +21,9 @@ fn pod() -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}})
 }
 
-/// A pod that no node runs is marked and goes in two writes; the version that was asked for is the one that was marked, not the one that the mark made.
+/// An unscheduled pod is marked and removed in two writes. The precondition applies to the first only.
 #[tokio::test]
-async fn a_pod_of_the_right_version_goes_whole() {
+async fn version_precondition_deletes_pod_completely() {
     let (client, pods) = begin().await;
     for (what, right, deleted) in [("another version", false, false), ("its version", true, true)] {
         let there = match client.find(&pods, "default", "p").await.unwrap() {
@@ -40,9 +39,9 @@ async fn a_pod_of_the_right_version_goes_whole() {
     }
 }
 
-/// A node that ends a pod as soon as it is marked may be faster than the deletion that marked it.
+/// An agent may remove a marked pod before the delete request does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_ends_a_marked_pod_first_the_deletion_succeeded() {
+async fn delete_succeeds_when_agent_removes_pod_first() {
     let (client, pods) = begin().await;
     let node = {
         let (client, pods) = (client.clone(), pods.clone());

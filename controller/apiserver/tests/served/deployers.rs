@@ -1,18 +1,19 @@
-//! What programs that keep a cluster as their files say ask of the API, in the order in which they ask it. Learned from their sources: Helm's `pkg/kube/client.go` and
-//! `pkg/storage/driver/secrets.go`, Flux' `ssa/manager_apply.go` and `ssa/patch.go` (fluxcd/pkg), Argo CD's `pkg/cache/cluster.go`, `pkg/diff/diff.go` and
-//! `pkg/sync/sync_context.go` (argoproj/gitops-engine), controller-runtime's `pkg/client` and `pkg/controller/controllerutil`.
+//! Replays the request sequences of Helm, Flux, Argo CD and controller-runtime. They were derived from Helm's
+//! `pkg/kube/client.go` and `pkg/storage/driver/secrets.go`, Flux's `ssa/manager_apply.go` and `ssa/patch.go`
+//! (fluxcd/pkg), Argo CD's `pkg/cache/cluster.go`, `pkg/diff/diff.go` and `pkg/sync/sync_context.go`
+//! (argoproj/gitops-engine), and controller-runtime's `pkg/client` and `pkg/controller/controllerutil`.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use serde_json::{Value, json};
-use skiff_identity::Pair;
+use skiff_identity::CertPair;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 struct Deployer {
     cluster: Cluster,
-    pair: Pair,
+    pair: CertPair,
 }
 
 impl Deployer {
@@ -22,23 +23,23 @@ impl Deployer {
         Ok(Deployer { cluster, pair })
     }
 
-    async fn ask(&self, method: &str, path: &str, media: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
+    async fn send_request(&self, method: &str, path: &str, media: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let question = Question { pair: Some(&self.pair), method, path, media, body, ..Default::default() };
-        let reply = question.ask(&self.cluster).await?;
+        let question = TestRequest { pair: Some(&self.pair), method, path, media, body, ..Default::default() };
+        let reply = question.execute(&self.cluster).await?;
         Ok((reply.code, reply.json()))
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<(u16, Value)> {
-        self.ask("GET", path, "", &Value::Null).await
+        self.send_request("GET", path, "", &Value::Null).await
     }
 
-    /// As Flux applies: by force, as its own manager; `dry` first, to see what would change.
+    /// Applies as Flux does: forced, with its own field manager. `dry` previews the change.
     async fn apply(&self, object: &Value, dry: bool) -> anyhow::Result<(u16, Value)> {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let dry = if dry { "&dryRun=All" } else { "" };
         let path = format!("{DEPLOYMENTS}/{name}?fieldManager=kustomize-controller&force=true{dry}");
-        self.ask("PATCH", &path, "application/apply-patch+yaml", object).await
+        self.send_request("PATCH", &path, "application/apply-patch+yaml", object).await
     }
 }
 
@@ -74,22 +75,25 @@ async fn helm_installs_upgrades_and_uninstalls() -> anyhow::Result<()> {
     let helm = Deployer::start().await?;
     let (web, labels) = (format!("{DEPLOYMENTS}/web"), "labelSelector=name%3Dweb%2Cowner%3Dhelm");
     let deployed = format!("{SECRETS}?labelSelector=name%3Dweb%2Cowner%3Dhelm%2Cstatus%3Ddeployed");
-    // Install: nothing may be there that isn't the release's, then the release is noted before anything is made.
+    // Install: check for conflicting objects, then record the release before creating anything.
     assert_eq!(helm.get(&format!("{SECRETS}?{labels}")).await?.1["items"], json!([]));
     assert_eq!(helm.get(&web).await?.0, 404);
-    assert_eq!(helm.ask("POST", SECRETS, "", &release(1, "pending-install")).await?.0, 201);
+    assert_eq!(helm.send_request("POST", SECRETS, "", &release(1, "pending-install")).await?.0, 201);
     let (path, object) = (format!("{DEPLOYMENTS}?fieldManager=helm"), deployment("a:1", &["OLD", "KEPT"]));
-    assert_eq!(helm.ask("POST", &path, "", &object).await?.0, 201);
+    assert_eq!(helm.send_request("POST", &path, "", &object).await?.0, 201);
     let first = format!("{SECRETS}/sh.helm.release.v1.web.v1");
-    assert_eq!(helm.ask("PUT", &first, "", &release(1, "deployed")).await?.0, 200);
-    // Somebody else scales it, and adds a container.
+    assert_eq!(helm.send_request("PUT", &first, "", &release(1, "deployed")).await?.0, 200);
+    // Another client scales it and adds a container.
     let others =
         json!({"spec": {"replicas": 3, "template": {"spec": {"containers": [{"name": "side", "image": "s"}]}}}});
-    assert_eq!(helm.ask("PATCH", &web, "application/strategic-merge-patch+json", &others).await?.0, 200);
-    // Upgrade: the patch is what differs between the old file, the new one and what is there.
+    assert_eq!(helm.send_request("PATCH", &web, "application/strategic-merge-patch+json", &others).await?.0, 200);
+    // Upgrade: a three-way patch from the old manifest, the new one and the live object.
     assert_eq!(helm.get(&deployed).await?.1["items"].as_array().map(Vec::len), Some(1));
-    assert_eq!(helm.ask("POST", SECRETS, "", &release(2, "pending-upgrade")).await?.0, 201);
-    assert_eq!(helm.ask("POST", SECRETS, "", &release(2, "pending-upgrade")).await?.1["reason"], "AlreadyExists");
+    assert_eq!(helm.send_request("POST", SECRETS, "", &release(2, "pending-upgrade")).await?.0, 201);
+    assert_eq!(
+        helm.send_request("POST", SECRETS, "", &release(2, "pending-upgrade")).await?.1["reason"],
+        "AlreadyExists"
+    );
     let container = json!({
         "$setElementOrder/env": [{"name": "KEPT"}],
         "env": [{"$patch": "delete", "name": "OLD"}],
@@ -101,21 +105,21 @@ async fn helm_installs_upgrades_and_uninstalls() -> anyhow::Result<()> {
         "containers": [container],
     }}}});
     let path = format!("{web}?fieldManager=helm");
-    let (code, after) = helm.ask("PATCH", &path, "application/strategic-merge-patch+json", &patch).await?;
+    let (code, after) = helm.send_request("PATCH", &path, "application/strategic-merge-patch+json", &patch).await?;
     assert_eq!((code, &after["spec"]["replicas"]), (200, &json!(3)), "{after}");
     let containers = after["spec"]["template"]["spec"]["containers"].as_array().cloned().unwrap_or_default();
     let found: Vec<_> = containers.iter().map(|c| (c["name"].as_str(), c["image"].as_str())).collect();
     assert!(found.contains(&(Some("web"), Some("a:2"))) && found.contains(&(Some("side"), Some("s"))), "{found:?}");
     let env = containers.iter().find(|c| c["name"] == "web").map(|c| c["env"].clone());
     assert_eq!(env, Some(json!([{"name": "KEPT", "value": "1"}])));
-    assert_eq!(helm.ask("PUT", &first, "", &release(1, "superseded")).await?.0, 200);
+    assert_eq!(helm.send_request("PUT", &first, "", &release(1, "superseded")).await?.0, 200);
     let second = format!("{SECRETS}/sh.helm.release.v1.web.v2");
-    assert_eq!(helm.ask("PUT", &second, "", &release(2, "deployed")).await?.0, 200);
+    assert_eq!(helm.send_request("PUT", &second, "", &release(2, "deployed")).await?.0, 200);
     assert_eq!(helm.get(&deployed).await?.1["items"][0]["metadata"]["labels"]["version"], "2");
-    // Uninstall, twice: what is gone is passed over.
+    // Uninstall twice: missing objects are skipped.
     let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
-    assert_eq!(helm.ask("DELETE", &web, "", &options).await?.0, 200);
-    let (code, gone) = helm.ask("DELETE", &web, "", &options).await?;
+    assert_eq!(helm.send_request("DELETE", &web, "", &options).await?.0, 200);
+    let (code, gone) = helm.send_request("DELETE", &web, "", &options).await?;
     assert_eq!((code, &gone["reason"]), (404, &json!("NotFound")));
     Ok(())
 }
@@ -125,12 +129,12 @@ async fn flux_takes_over_corrects_and_prunes() -> anyhow::Result<()> {
     const LAST: &str = "kubectl.kubernetes.io/last-applied-configuration";
     let flux = Deployer::start().await?;
     let web = format!("{DEPLOYMENTS}/web");
-    // Somebody has made it with kubectl apply.
+    // The object was created with kubectl apply.
     let mut by_hand = deployment("a:1", &["OLD", "KEPT"]);
     by_hand["metadata"]["annotations"] = json!({LAST: "{}"});
     let path = format!("{DEPLOYMENTS}?fieldManager=kubectl-client-side-apply");
-    assert_eq!(flux.ask("POST", &path, "", &by_hand).await?.0, 201);
-    // Flux makes kubectl's fields its own, so that what its files lack goes away.
+    assert_eq!(flux.send_request("POST", &path, "", &by_hand).await?.0, 201);
+    // Flux takes over kubectl's fields, so that fields missing from its manifests are removed.
     let (_, there) = flux.get(&web).await?;
     let mut managers = there["metadata"]["managedFields"].clone();
     assert_eq!(managers[0]["manager"], "kubectl-client-side-apply");
@@ -141,9 +145,9 @@ async fn flux_takes_over_corrects_and_prunes() -> anyhow::Result<()> {
         {"op": "replace", "path": "/metadata/managedFields", "value": managers},
     ]);
     let path = format!("{web}?fieldManager=kustomize-controller");
-    let (code, taken) = flux.ask("PATCH", &path, "application/json-patch+json", &steps).await?;
+    let (code, taken) = flux.send_request("PATCH", &path, "application/json-patch+json", &steps).await?;
     assert_eq!((code, &taken["metadata"]["annotations"]), (200, &Value::Null), "{taken}");
-    // What would change is asked before anything does.
+    // A dry run previews the change.
     let wanted = deployment("a:1", &["KEPT"]);
     let (code, dry) = flux.apply(&wanted, true).await?;
     let env = |object: &Value| object["spec"]["template"]["spec"]["containers"][0]["env"].clone();
@@ -151,31 +155,31 @@ async fn flux_takes_over_corrects_and_prunes() -> anyhow::Result<()> {
     assert_eq!(env(&flux.get(&web).await?.1).as_array().map(Vec::len), Some(2), "a dry run changes nothing");
     let (code, applied) = flux.apply(&wanted, false).await?;
     assert_eq!((code, env(&applied)), (200, env(&dry)));
-    // The same again is no change, by which Flux knows that nothing has drifted.
+    // A repeated apply is a no-op, which shows Flux that there is no drift.
     let (_, again) = flux.apply(&wanted, true).await?;
     assert_eq!((&again["spec"], &again["metadata"]["labels"]), (&applied["spec"], &applied["metadata"]["labels"]));
     assert_eq!(again["metadata"]["resourceVersion"], applied["metadata"]["resourceVersion"]);
-    // What can't be changed says so in the words by which Flux makes it anew.
+    // Flux matches the immutable field error to decide when to recreate an object.
     let mut other = wanted.clone();
     other["spec"]["selector"]["matchLabels"] = json!({"app": "other"});
     other["spec"]["template"]["metadata"]["labels"] = json!({"app": "other"});
     let (code, refused) = flux.apply(&other, true).await?;
     assert_eq!((code, &refused["reason"]), (422, &json!("Invalid")));
     assert!(refused["message"].as_str().is_some_and(|text| text.contains("field is immutable")), "{refused}");
-    // What isn't there yet has no resourceVersion in a dry run.
+    // A dry run of a new object has no resourceVersion.
     let mut new = wanted;
     new["metadata"]["name"] = json!("new");
     let (code, dry) = flux.apply(&new, true).await?;
     assert_eq!((code, &dry["metadata"]["resourceVersion"]), (201, &Value::Null), "{dry}");
     assert_eq!(flux.get(&format!("{DEPLOYMENTS}/new")).await?.0, 404);
-    // Pruned by the inventory, in the background.
+    // Prune by inventory, with background deletion.
     let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
-    assert_eq!(flux.ask("DELETE", &web, "", &options).await?.0, 200);
+    assert_eq!(flux.send_request("DELETE", &web, "", &options).await?.0, 200);
     assert_eq!(flux.get(&web).await?.0, 404);
     Ok(())
 }
 
-/// What an object's fields are, as typed merging reads it: every reference of the document leads somewhere.
+/// Checks that every reference in the OpenAPI document resolves, as typed merging requires.
 fn check_definitions(document: &Value) {
     let definitions = document["definitions"].as_object().expect("definitions");
     let text = document.to_string();
@@ -195,19 +199,19 @@ async fn argo_cd_compares_takes_over_and_prunes() -> anyhow::Result<()> {
     const MANAGER: &str = "argocd-controller";
     let argo = Deployer::start().await?;
     let web = format!("{DEPLOYMENTS}/web");
-    // What there is in the cluster, and what its fields are.
+    // Discovery and OpenAPI.
     assert_eq!(argo.get("/apis").await?.0, 200);
     check_definitions(&argo.get("/openapi/v2").await?.1);
-    // Somebody has made it with kubectl apply; others write to it, too.
+    // The object was created with kubectl apply, and has other writers.
     let path = format!("{DEPLOYMENTS}?fieldManager=kubectl-client-side-apply");
-    assert_eq!(argo.ask("POST", &path, "", &deployment("a:1", &["OLD", "KEPT"])).await?.0, 201);
+    assert_eq!(argo.send_request("POST", &path, "", &deployment("a:1", &["OLD", "KEPT"])).await?.0, 201);
     let scaled = format!("{web}?fieldManager=hpa");
     let replicas = json!({"spec": {"replicas": 3}});
-    assert_eq!(argo.ask("PATCH", &scaled, "application/merge-patch+json", &replicas).await?.0, 200);
+    assert_eq!(argo.send_request("PATCH", &scaled, "application/merge-patch+json", &replicas).await?.0, 200);
     // The cluster's state is listed in pages.
     let (code, page) = argo.get(&format!("{DEPLOYMENTS}?limit=500")).await?;
     assert_eq!((code, page["items"].as_array().map(Vec::len)), (200, Some(1)));
-    // Fields of the older way of applying become its own, if nobody has written meanwhile.
+    // Take over the client-side apply fields, guarded by resourceVersion.
     let live = page["items"][0].clone();
     let mut managers = live["metadata"]["managedFields"].clone();
     for entry in managers.as_array_mut().into_iter().flatten().filter(|one| one["manager"] != "hpa") {
@@ -219,17 +223,17 @@ async fn argo_cd_compares_takes_over_and_prunes() -> anyhow::Result<()> {
             {"op": "replace", "path": "/metadata/resourceVersion", "value": revision},
         ])
     };
-    let (code, _) = argo.ask("PATCH", &web, "application/json-patch+json", &steps(&json!("1"))).await?;
+    let (code, _) = argo.send_request("PATCH", &web, "application/json-patch+json", &steps(&json!("1"))).await?;
     assert_eq!(code, 409);
     let revision = &live["metadata"]["resourceVersion"];
-    let (code, _) = argo.ask("PATCH", &web, "application/json-patch+json", &steps(revision)).await?;
+    let (code, _) = argo.send_request("PATCH", &web, "application/json-patch+json", &steps(revision)).await?;
     assert_eq!(code, 200);
-    // The difference is what a dry run would make of it: its own fields go and come, the others' stay.
+    // The diff is a dry-run apply: its own fields change, and other managers' fields stay.
     let mut wanted = deployment("a:1", &["KEPT"]);
     wanted["metadata"]["annotations"] = json!({"argocd.argoproj.io/tracking-id": "web:apps/Deployment:default/web"});
     let apply = async |dry: &str| {
         let path = format!("{web}?fieldManager={MANAGER}&force=true{dry}");
-        argo.ask("PATCH", &path, "application/apply-patch+yaml", &wanted).await
+        argo.send_request("PATCH", &path, "application/apply-patch+yaml", &wanted).await
     };
     let (code, predicted) = apply("&dryRun=All").await?;
     let env = |object: &Value| object["spec"]["template"]["spec"]["containers"][0]["env"].clone();
@@ -238,61 +242,66 @@ async fn argo_cd_compares_takes_over_and_prunes() -> anyhow::Result<()> {
     let entries = predicted["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let of = |manager: &str| entries.iter().filter(|entry| entry["manager"] == manager).count();
     assert_eq!((of(MANAGER), of("hpa"), of("kubectl-client-side-apply")), (1, 1, 0), "{entries:?}");
-    // Synced, it is as predicted; and another dry run finds no difference.
+    // The sync matches the prediction, and another dry run finds no difference.
     let (_, applied) = apply("").await?;
     assert_eq!(applied["spec"], predicted["spec"]);
     assert_eq!(apply("&dryRun=All").await?.1["metadata"]["resourceVersion"], applied["metadata"]["resourceVersion"]);
-    // Pruned in the foreground: it stays until what belongs to it is gone.
+    // Foreground pruning: the object stays until its dependents are gone.
     let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Foreground"});
-    assert_eq!(argo.ask("DELETE", &web, "", &options).await?.0, 200);
+    assert_eq!(argo.send_request("DELETE", &web, "", &options).await?.0, 200);
     let (_, ending) = argo.get(&web).await?;
     assert_eq!(ending["metadata"]["finalizers"], json!(["foregroundDeletion"]), "{ending}");
     Ok(())
 }
 
 #[tokio::test]
-async fn operators_keep_objects_by_their_patterns() -> anyhow::Result<()> {
+async fn supports_controller_runtime_patterns() -> anyhow::Result<()> {
     const MERGE: &str = "application/merge-patch+json";
     let operator = Deployer::start().await?;
     let web = format!("{DEPLOYMENTS}/web");
-    // CreateOrUpdate: what is not there is made; who was slower hears it.
+    // CreateOrUpdate: create if missing; the loser of a race gets a conflict.
     assert_eq!(operator.get(&web).await?.0, 404);
-    let (code, made) = operator.ask("POST", DEPLOYMENTS, "", &deployment("a:1", &[])).await?;
+    let (code, made) = operator.send_request("POST", DEPLOYMENTS, "", &deployment("a:1", &[])).await?;
     assert_eq!(code, 201);
-    assert_eq!(operator.ask("POST", DEPLOYMENTS, "", &deployment("a:1", &[])).await?.1["reason"], "AlreadyExists");
-    // A status by patch, with a lock: it neither touches the spec nor counts as a change of it.
+    assert_eq!(
+        operator.send_request("POST", DEPLOYMENTS, "", &deployment("a:1", &[])).await?.1["reason"],
+        "AlreadyExists"
+    );
+    // A status patch with optimistic locking changes neither the spec nor the generation.
     let told = |revision: &Value| {
         let condition = json!({"type": "Synced", "status": "True", "reason": "Done", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         json!({"metadata": {"resourceVersion": revision}, "spec": {"replicas": 9}, "status": {"conditions": [condition]}})
     };
     let status = format!("{web}/status");
-    let (code, after) = operator.ask("PATCH", &status, MERGE, &told(&made["metadata"]["resourceVersion"])).await?;
+    let (code, after) =
+        operator.send_request("PATCH", &status, MERGE, &told(&made["metadata"]["resourceVersion"])).await?;
     assert_eq!((code, &after["spec"]["replicas"], &after["metadata"]["generation"]), (200, &json!(1), &json!(1)));
     assert_eq!(after["status"]["conditions"][0]["type"], "Synced");
-    let (code, stale) = operator.ask("PATCH", &status, MERGE, &told(&made["metadata"]["resourceVersion"])).await?;
+    let (code, stale) =
+        operator.send_request("PATCH", &status, MERGE, &told(&made["metadata"]["resourceVersion"])).await?;
     assert_eq!((code, &stale["reason"]), (409, &json!("Conflict")));
     // A finalizer holds the object until its operator has cleaned up.
     let held = |finalizers: Value| json!({"metadata": {"finalizers": finalizers}});
-    assert_eq!(operator.ask("PATCH", &web, MERGE, &held(json!(["example.com/clean"]))).await?.0, 200);
+    assert_eq!(operator.send_request("PATCH", &web, MERGE, &held(json!(["example.com/clean"]))).await?.0, 200);
     let precondition =
         json!({"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": {"uid": made["metadata"]["uid"]}});
-    assert_eq!(operator.ask("DELETE", &web, "", &precondition).await?.0, 200);
+    assert_eq!(operator.send_request("DELETE", &web, "", &precondition).await?.0, 200);
     let (code, ending) = operator.get(&web).await?;
     assert!(code == 200 && ending["metadata"]["deletionTimestamp"].is_string(), "{ending}");
     let (code, refused) =
-        operator.ask("PATCH", &web, MERGE, &held(json!(["example.com/clean", "example.com/more"]))).await?;
-    assert_eq!((code, &refused["reason"]), (422, &json!("Invalid")), "who ends gets no new finalizers");
-    assert_eq!(operator.ask("PATCH", &web, MERGE, &held(json!([]))).await?.0, 200);
+        operator.send_request("PATCH", &web, MERGE, &held(json!(["example.com/clean", "example.com/more"]))).await?;
+    assert_eq!((code, &refused["reason"]), (422, &json!("Invalid")), "a terminating object accepts no new finalizers");
+    assert_eq!(operator.send_request("PATCH", &web, MERGE, &held(json!([]))).await?.0, 200);
     assert_eq!(operator.get(&web).await?.0, 404);
-    // One of several leads: the lock is a Lease that is replaced by whoever saw it last.
+    // Leader election: a Lease updated with optimistic locking.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let spec = |holder: &str| json!({"holderIdentity": holder, "leaseDurationSeconds": 15, "renewTime": "2026-01-01T00:00:00.000001Z"});
     let lease = json!({"metadata": {"name": "lock"}, "spec": spec("one")});
-    let (code, mut lease) = operator.ask("POST", leases, "", &lease).await?;
+    let (code, mut lease) = operator.send_request("POST", leases, "", &lease).await?;
     assert_eq!(code, 201);
     let mut other = lease.clone();
     (lease["spec"], other["spec"]) = (spec("one"), spec("two"));
-    assert_eq!(operator.ask("PUT", &format!("{leases}/lock"), "", &other).await?.0, 200);
-    assert_eq!(operator.ask("PUT", &format!("{leases}/lock"), "", &lease).await?.0, 409);
+    assert_eq!(operator.send_request("PUT", &format!("{leases}/lock"), "", &other).await?.0, 200);
+    assert_eq!(operator.send_request("PUT", &format!("{leases}/lock"), "", &lease).await?.0, 409);
     Ok(())
 }

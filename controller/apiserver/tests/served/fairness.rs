@@ -1,8 +1,8 @@
-//! Requests that are classified, limited and queued by a real server: one client that asks for more than there is does not slow down another.
+//! API Priority and Fairness on a real server: classification, limits, queueing and isolation between clients.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
-use crate::support::nodes::Scripted;
+use crate::support::nodes::ScriptedNodes;
+use crate::support::request::TestRequest;
 use crate::support::wire::h2;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use serde_json::{Value, json};
-use skiff_apiserver::{ApiServer, Bounds, Client, Config, PatchType, TokenSigner};
+use skiff_apiserver::{ApiLimits, ApiServer, Client, Config, PatchType, TokenSigner};
 use skiff_store::{KeyRange, Op, Txn};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ async fn uid(client: &Client, resource: &str, name: &str) -> anyhow::Result<Stri
     Ok(found["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Lets the users in, whatever they ask for.
+/// Grants the users all permissions.
 async fn allow(cluster: &Cluster, users: &[&str]) -> anyhow::Result<()> {
     let subjects: Vec<Value> = users
         .iter()
@@ -45,7 +45,7 @@ async fn allow(cluster: &Cluster, users: &[&str]) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn requests_say_by_what_they_were_let_in() -> anyhow::Result<()> {
+async fn responses_name_flow_schema_and_level() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin();
     allow(&cluster, &["ann"]).await?;
@@ -54,7 +54,7 @@ async fn requests_say_by_what_they_were_let_in() -> anyhow::Result<()> {
         ("ann", None, "/api/v1/pods", "global-default", "global-default"),
         ("ann", None, "/readyz", "probes", "exempt"),
         ("ann", None, "/api/v1/made-up", "global-default", "global-default"),
-        // Who may not ask hears of it all the same.
+        // Forbidden requests get the headers too.
         ("eve", None, "/api/v1/pods", "global-default", "global-default"),
     ] {
         let sender = h2(&cluster, Some(&cluster.user(user, group)?), None).await?;
@@ -71,11 +71,11 @@ async fn requests_say_by_what_they_were_let_in() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn what_every_cluster_has_stays() -> anyhow::Result<()> {
+async fn recreates_mandatory_objects() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, schemas) = (cluster.admin(), kind("flowschemas"));
     let dangling = async |name: &str| {
-        // The condition comes a moment after the object.
+        // The condition is set shortly after the object is created.
         for _ in 0..500 {
             let found = admin.find(&schemas, "", name).await.map_err(anyhow::Error::msg)?.unwrap_or_default();
             if let Some(condition) = found["status"]["conditions"].get(0) {
@@ -97,7 +97,7 @@ async fn what_every_cluster_has_stays() -> anyhow::Result<()> {
     let change = json!({"spec": {"matchingPrecedence": 9999}});
     let refused = admin.patch(&schemas, "", "catch-all", "", PatchType::Merge, &change).await.expect_err("it is fixed");
     assert!(refused.message.contains("spec of 'catch-all' must equal the fixed value"), "{refused}");
-    // Who takes a mandatory one away finds it again; a suggested one stays away.
+    // A deleted mandatory object is recreated; a suggested one is not.
     for name in ["catch-all", "service-accounts"] {
         admin.delete(&schemas, "", name, &Default::default()).await.map_err(anyhow::Error::msg)?;
     }
@@ -111,9 +111,9 @@ async fn what_every_cluster_has_stays() -> anyhow::Result<()> {
     anyhow::bail!("the mandatory FlowSchema did not come back within 10 s")
 }
 
-/// After an upgrade, a webhook for everything refuses what is new until its pods run; and those need a server that is ready.
+/// After an upgrade, a catch-all webhook rejects new objects until its pods run, which requires a ready server.
 #[tokio::test]
-async fn a_server_is_ready_though_a_webhook_refuses_what_is_new() -> anyhow::Result<()> {
+async fn becomes_ready_despite_rejecting_webhook() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let rule =
         json!({"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"]});
@@ -127,11 +127,11 @@ async fn a_server_is_ready_though_a_webhook_refuses_what_is_new() -> anyhow::Res
     let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
     config.controllers = false;
     config.endpoints = vec![SocketAddr::from(([192, 0, 2, 1], cluster.address.port()))];
-    let upgraded = ApiServer::new(config, objects.clone(), Arc::new(Scripted))?;
+    let upgraded = ApiServer::new(config, objects.clone(), Arc::new(ScriptedNodes))?;
     tokio::time::timeout(Duration::from_secs(60), upgraded.ready()).await?;
     let (admin, schemas) = (cluster.admin(), kind("flowschemas"));
     let find = async || admin.find(&schemas, "", "service-accounts").await.map_err(anyhow::Error::msg);
-    assert_eq!(find().await?, None, "the webhook refuses it");
+    assert_eq!(find().await?, None, "the webhook rejects it");
     let configurations =
         skiff_api::kinds::by_resource("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations");
     let configurations = configurations.expect("a kind");
@@ -142,13 +142,13 @@ async fn a_server_is_ready_though_a_webhook_refuses_what_is_new() -> anyhow::Res
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    anyhow::bail!("what was refused is not made within 10 s of the webhook's end")
+    anyhow::bail!("the rejected object was not created within 10 s of the webhook's removal")
 }
 
-/// Requests that announce a body and never send it keep nobody from a seat.
+/// Requests that never send their body hold no seat.
 #[tokio::test]
-async fn who_sends_nothing_has_no_seat() -> anyhow::Result<()> {
-    let cluster = Cluster::bounded(Bounds { requests: 10, ..Bounds::default() }).await?;
+async fn stalled_body_holds_no_seat() -> anyhow::Result<()> {
+    let cluster = Cluster::bounded(ApiLimits { requests: 10, ..ApiLimits::default() }).await?;
     allow(&cluster, &["ann"]).await?;
     let ann = h2(&cluster, Some(&cluster.user("ann", None)?), None).await?;
     let path = "/api/v1/namespaces/default/configmaps";
@@ -163,14 +163,15 @@ async fn who_sends_nothing_has_no_seat() -> anyhow::Result<()> {
         let answer = tokio::time::timeout(Duration::from_secs(10), get(&ann, path)).await;
         assert_eq!(answer.map_err(|_| anyhow::anyhow!("they have all seats"))??.status(), 200);
     }
-    assert!(unsent.try_join_next().is_none(), "they are still under way");
+    assert!(unsent.try_join_next().is_none(), "the requests are still in flight");
     Ok(())
 }
 
-/// Bodies that never end take the room of whoever sends them, and nobody else's.
+/// Stalled bodies only use their sender's share of the memory budget.
 #[tokio::test]
-async fn who_sends_slowly_holds_up_nobody_else() -> anyhow::Result<()> {
-    let cluster = Cluster::bounded(Bounds { memory_wait: Duration::from_millis(200), ..Bounds::default() }).await?;
+async fn slow_sender_does_not_block_other_users() -> anyhow::Result<()> {
+    let cluster =
+        Cluster::bounded(ApiLimits { memory_wait: Duration::from_millis(200), ..ApiLimits::default() }).await?;
     allow(&cluster, &["ann", "bob"]).await?;
     let path = "/api/v1/namespaces/default/configmaps";
     let post = |body: Body| {
@@ -178,7 +179,7 @@ async fn who_sends_slowly_holds_up_nobody_else() -> anyhow::Result<()> {
     };
     let ann = h2(&cluster, Some(&cluster.user("ann", None)?), None).await?;
     let bob = h2(&cluster, Some(&cluster.user("bob", None)?), None).await?;
-    // As many as would fill all the room there is.
+    // Enough to fill the entire budget.
     let mut unended = tokio::task::JoinSet::new();
     for _ in 0..17 {
         let begun = stream::once(async { Ok::<_, Infallible>("x".repeat(1_000_000)) }).chain(stream::pending());
@@ -186,7 +187,7 @@ async fn who_sends_slowly_holds_up_nobody_else() -> anyhow::Result<()> {
     }
     let begun = std::time::Instant::now();
     while ann.clone().send_request(post(Body::from("x".repeat(1_000_000)))?).await?.status() != 429 {
-        anyhow::ensure!(begun.elapsed() < Duration::from_secs(60), "her own room does not end");
+        anyhow::ensure!(begun.elapsed() < Duration::from_secs(60), "the user's own quota was never exhausted");
     }
     for n in 0..5 {
         let map = json!({"metadata": {"name": format!("m-{n}")}, "data": {"large": "x".repeat(900_000)}});
@@ -195,9 +196,9 @@ async fn who_sends_slowly_holds_up_nobody_else() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A level without a seat holds requests until there is one, and refuses those that find no place to wait.
+/// A full level queues requests, and rejects them once its queue is full.
 #[tokio::test]
-async fn a_full_level_has_requests_wait_and_then_refuses() -> anyhow::Result<()> {
+async fn full_level_queues_then_rejects() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin();
     allow(&cluster, &["ann", "bob"]).await?;
@@ -212,7 +213,7 @@ async fn a_full_level_has_requests_wait_and_then_refuses() -> anyhow::Result<()>
     cluster.create("flowcontrol.apiserver.k8s.io", "flowschemas", "", schema).await?;
     let class = uid(&admin, "flowschemas", "jail").await?;
     let ann = h2(&cluster, Some(&cluster.user("ann", None)?), None).await?;
-    // Until the server goes by the new objects, requests are answered. Those that are not any more fill the queue.
+    // Requests succeed until the new configuration applies. After that they fill the queue.
     let mut waiting = Vec::new();
     let refused = loop {
         let mut asked = Box::pin(async { get(&ann.clone(), "/api/v1/pods").await });
@@ -228,10 +229,14 @@ async fn a_full_level_has_requests_wait_and_then_refuses() -> anyhow::Result<()>
     assert_eq!((header("retry-after"), header("x-kubernetes-pf-flowschema-uid")), ("1".into(), class));
     let body: Value = serde_json::from_slice(&refused.into_body().collect().await?.to_bytes())?;
     assert_eq!(body["message"], "Too many requests, please try again later.");
-    let other =
-        Question { pair: Some(&cluster.user("bob", None)?), method: "GET", path: "/api/v1/pods", ..Default::default() };
-    assert_eq!(other.ask(&cluster).await?.code, 200, "nobody else waits");
-    // With seats, they are answered, though nobody else comes.
+    let other = TestRequest {
+        pair: Some(&cluster.user("bob", None)?),
+        method: "GET",
+        path: "/api/v1/pods",
+        ..Default::default()
+    };
+    assert_eq!(other.execute(&cluster).await?.code, 200, "other users are not blocked");
+    // Adding seats dispatches the queued requests, without any new request.
     let more = json!({"spec": {"limited": {"nominalConcurrencyShares": 50}}});
     admin
         .patch(&kind("prioritylevelconfigurations"), "", "jail", "", PatchType::Merge, &more)
@@ -243,15 +248,15 @@ async fn a_full_level_has_requests_wait_and_then_refuses() -> anyhow::Result<()>
     Ok(())
 }
 
-/// Hundreds of requests of one client are under way all the time; another one's are answered as if it were alone, or nearly so.
+/// One client keeps hundreds of requests in flight, and another is barely delayed.
 #[test]
 fn a_noisy_client_does_not_slow_another() -> anyhow::Result<()> {
     const AT_ONCE: usize = 400;
-    // Each has threads of its own, so that they wait for each other nowhere but in the server.
+    // Separate runtimes, so that they only contend in the server.
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let (server, noisy, quiet) = (runtime()?, runtime()?, runtime()?);
-    // Few seats, so that few of its requests are worked on at the same time.
-    let cluster = server.block_on(Cluster::bounded(Bounds { requests: 40, ..Bounds::default() }))?;
+    // Few seats, to limit the noisy client's concurrency.
+    let cluster = server.block_on(Cluster::bounded(ApiLimits { requests: 40, ..ApiLimits::default() }))?;
     server.block_on(async {
         allow(&cluster, &["noisy", "quiet"]).await?;
         for number in 0..300 {
@@ -262,7 +267,7 @@ fn a_noisy_client_does_not_slow_another() -> anyhow::Result<()> {
     })?;
     let answered = Arc::new(AtomicUsize::new(0));
     noisy.block_on(make_noise(&cluster, AT_ONCE, &answered))?;
-    // How long it takes is the machine's business; how many lists are answered before it is not.
+    // Count the lists served in the meantime, which does not depend on machine speed.
     let mut before = quiet.block_on(async {
         let (quiet, mut before) = (h2(&cluster, Some(&cluster.user("quiet", None)?), None).await?, Vec::new());
         for _ in 0..50 {
@@ -276,13 +281,13 @@ fn a_noisy_client_does_not_slow_another() -> anyhow::Result<()> {
     })?;
     noisy.shutdown_background();
     before.sort_unstable();
-    println!("lists that were answered before a get, of {AT_ONCE} that wait: {before:?}");
-    // In one row with them it would be all of them.
+    println!("lists completed before a get, out of {AT_ONCE} queued: {before:?}");
+    // With a single FIFO queue, it would be all of them.
     assert!(before[25] < AT_ONCE / 4, "{before:?}");
     Ok(())
 }
 
-/// Lists everything, over and over, so many times at once; returns when as many lists were answered.
+/// Runs `at_once` concurrent list loops. Returns after that many lists have completed.
 async fn make_noise(cluster: &Cluster, at_once: usize, answered: &Arc<AtomicUsize>) -> anyhow::Result<()> {
     let pair = cluster.user("noisy", None)?;
     for _ in 0..at_once / 100 {

@@ -1,15 +1,15 @@
-//! Who is asking, over real TLS: client certificates, bootstrap tokens, service account tokens, strangers.
+//! Authentication over real TLS: client certificates, bootstrap tokens, service account tokens and anonymous access.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, ask};
+use crate::support::request::{TestRequest, execute};
 use http::Method;
 use serde_json::{Value, json};
-use skiff_identity::{Ca, Pair, Subject};
+use skiff_identity::{Ca, CertPair, Subject};
 
-async fn whoami(cluster: &Cluster, pair: Option<&Pair>, token: &str) -> anyhow::Result<(u16, Value)> {
+async fn whoami(cluster: &Cluster, pair: Option<&CertPair>, token: &str) -> anyhow::Result<(u16, Value)> {
     let review = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let (code, answer) = ask(cluster, pair, token, Method::POST, path, review).await?;
+    let (code, answer) = execute(cluster, pair, token, Method::POST, path, review).await?;
     Ok((code, answer["status"]["userInfo"].clone()))
 }
 
@@ -20,7 +20,7 @@ async fn certificates_and_tokens_become_users() -> anyhow::Result<()> {
     let carol = json!({"username": "carol", "groups": ["devs", "system:authenticated"]});
     assert_eq!(whoami(&cluster, Some(&pair), "").await?, (201, carol));
 
-    // Another authority's certificate does not even finish the handshake.
+    // A certificate from another CA fails the handshake.
     let stranger =
         Ca::generate()?.issue(&Subject::User { name: "carol".into(), group: Some("system:masters".into()) })?;
     assert!(whoami(&cluster, Some(&stranger), "").await.is_err());
@@ -62,7 +62,7 @@ async fn certificates_and_tokens_become_users() -> anyhow::Result<()> {
     let (code, user) = whoami(&cluster, None, token).await?;
     assert_eq!((code, &user["username"]), (201, &json!("system:serviceaccount:default:robot")));
 
-    // A token that was made for somebody else opens nothing here, and is known as theirs when they ask.
+    // A token for another audience is rejected here, but passes a TokenReview for that audience.
     let spec = json!({"spec": {"expirationSeconds": 600, "audiences": ["vault"]}});
     let made = cluster.admin().token("default", "robot", spec).await.map_err(|s| anyhow::anyhow!(s.message))?;
     let foreign = made["status"]["token"].as_str().unwrap_or_default();
@@ -75,21 +75,21 @@ async fn certificates_and_tokens_become_users() -> anyhow::Result<()> {
             "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "spec": {"token": foreign, "audiences": audiences},
         });
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-        let (code, answer) = ask(&cluster, Some(&admin), "", Method::POST, path, review).await?;
+        let (code, answer) = execute(&cluster, Some(&admin), "", Method::POST, path, review).await?;
         assert_eq!((code, &answer["status"]["audiences"]), (201, &expect), "{audiences}: {answer}");
         assert_eq!(answer["status"]["authenticated"] == true, !expect.is_null(), "{audiences}");
     }
 
-    // Strangers see health and the version, and nothing else.
+    // Anonymous clients can only read health and version.
     for (path, code) in [("/healthz", 200), ("/version", 200), ("/api/v1/pods", 403), ("/metrics", 403)] {
-        assert_eq!(ask(&cluster, None, "", Method::GET, path, Value::Null).await?.0, code, "{path}");
+        assert_eq!(execute(&cluster, None, "", Method::GET, path, Value::Null).await?.0, code, "{path}");
     }
     Ok(())
 }
 
-/// Two rights at once: to be bob, and to do this very thing as a user like him.
+/// Constrained impersonation needs two permissions: one for the identity and one for the action.
 #[tokio::test]
-async fn who_acts_as_another_may_be_held_to_some_things() -> anyhow::Result<()> {
+async fn constrained_impersonation_limits_actions() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let group = "rbac.authorization.k8s.io";
     let acting = json!([
@@ -112,8 +112,9 @@ async fn who_acts_as_another_may_be_held_to_some_things() -> anyhow::Result<()> 
         ("carol", "pods", 403, "User \"ann\" cannot impersonate:user-info resource \"users\""),
     ] {
         let path = format!("/api/v1/{resource}");
-        let question = Question { pair: Some(&ann), method: "GET", path: &path, acts_as, ..Default::default() };
-        let reply = question.ask(&cluster).await?;
+        let question =
+            TestRequest { pair: Some(&ann), method: "GET", path: &path, impersonate: acts_as, ..Default::default() };
+        let reply = question.execute(&cluster).await?;
         assert!(
             reply.code == code && reply.text.contains(&why.replace('"', "\\\"")),
             "{acts_as} {resource}: {}",
@@ -148,9 +149,9 @@ async fn the_kubernetes_service_leads_to_the_server() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As a cloud does that trusts the cluster's service accounts: from the issuer's document to its keys, and with them to the token.
+/// Verifies a token as a cloud provider would, through OIDC discovery and the published keys.
 #[tokio::test]
-async fn others_check_a_token_by_what_its_issuer_publishes() -> anyhow::Result<()> {
+async fn tokens_verify_through_oidc_discovery() -> anyhow::Result<()> {
     use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
     use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
     let cluster = Cluster::start().await?;
@@ -158,7 +159,7 @@ async fn others_check_a_token_by_what_its_issuer_publishes() -> anyhow::Result<(
     let made = cluster.admin().token("default", "robot", json!({"spec": {}})).await.map_err(anyhow::Error::msg)?;
     let token = made["status"]["token"].as_str().unwrap_or_default();
     let get = async |path: &str, token: &str| {
-        Question { method: "GET", path, token, accept: "*/*", ..Default::default() }.ask(&cluster).await
+        TestRequest { method: "GET", path, token, accept: "*/*", ..Default::default() }.execute(&cluster).await
     };
     let well_known = "/.well-known/openid-configuration";
     assert!(matches!(get(well_known, "").await?.code, 401 | 403), "strangers read it only where a role lets them");

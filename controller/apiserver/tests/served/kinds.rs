@@ -1,26 +1,32 @@
-//! Kinds that come at run time: everything generic serves them, and none gets the rules of a built-in kind that is called the same.
+//! Kinds registered at run time get all generic behavior, and never the rules of a built-in kind with the same name.
 
 use crate::boat;
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
 use skiff_api::kinds::{Kind, Rules, Scale};
-use skiff_api::object::News;
+use skiff_api::object::FeedEvent;
 use skiff_apiserver::feed::Feed;
 use std::time::Duration;
 
 const BOATS: &str = "/apis/boats.example.com/v1/namespaces/default/boats";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
-async fn ask(cluster: &Cluster, method: &str, path: &str, media: &str, body: Value) -> anyhow::Result<Reply> {
+async fn admin_request(
+    cluster: &Cluster,
+    method: &str,
+    path: &str,
+    media: &str,
+    body: Value,
+) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    Question { pair: Some(&pair), method, path, media, body, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method, path, media, body, ..Default::default() }.execute(cluster).await
 }
 
-async fn read(cluster: &Cluster, path: &str, accept: &str) -> anyhow::Result<Reply> {
+async fn read(cluster: &Cluster, path: &str, accept: &str) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
-    Question { pair: Some(&pair), method: "GET", path, accept, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method: "GET", path, accept, ..Default::default() }.execute(cluster).await
 }
 
 fn boat(name: &str, spec: Value) -> Value {
@@ -28,14 +34,14 @@ fn boat(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_kind_is_served_once_it_is_there() -> anyhow::Result<()> {
+async fn registered_kind_is_served() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let before = read(&cluster, "/openapi/v3", "").await?.json();
     assert_eq!(read(&cluster, BOATS, "").await?.code, 404);
     let kind = boat::kind()?;
     cluster.server.kinds().change(|kinds| kinds.with(kind));
 
-    // Discovery, both ways, and OpenAPI.
+    // Legacy and aggregated discovery, and OpenAPI.
     let group = read(&cluster, "/apis/boats.example.com", "").await?.json();
     assert_eq!(group["preferredVersion"]["groupVersion"], "boats.example.com/v1");
     let resources = read(&cluster, "/apis/boats.example.com/v1", "").await?.json();
@@ -57,29 +63,31 @@ async fn a_kind_is_served_once_it_is_there() -> anyhow::Result<()> {
     assert_eq!(published["properties"]["spec"]["properties"]["crew"]["x-kubernetes-list-map-keys"], json!(["name"]));
     assert!(read(&cluster, "/openapi/v2", "application/json").await?.text.contains("com.example.boats.v1.Boat"));
 
-    // A create is pruned, defaulted by the schema and by the rules, and judged.
-    let made = ask(&cluster, "POST", BOATS, "", boat("skiff", json!({"sail": "red", "mast": 1}))).await?;
+    // A create is pruned, defaulted by the schema and the rules, and validated.
+    let made = admin_request(&cluster, "POST", BOATS, "", boat("skiff", json!({"sail": "red", "mast": 1}))).await?;
     assert_eq!(made.code, 201, "{}", made.text);
     assert_eq!(made.json()["spec"], json!({"sail": "red", "meters": 7, "crew": [{"name": "cat"}]}));
     assert_eq!(made.json()["metadata"]["generation"], 1);
     assert!(made.warnings.iter().any(|w| w.contains("unknown field \\\"spec.mast\\\"")), "{:?}", made.warnings);
     let strict =
-        ask(&cluster, "POST", &format!("{BOATS}?fieldValidation=Strict"), "", boat("b", json!({"mast": 1}))).await?;
+        admin_request(&cluster, "POST", &format!("{BOATS}?fieldValidation=Strict"), "", boat("b", json!({"mast": 1})))
+            .await?;
     assert_eq!(strict.code, 400, "{}", strict.text);
-    let refused = ask(&cluster, "POST", BOATS, "", boat("b", json!({"sail": "red", "meters": 0}))).await?;
+    let refused = admin_request(&cluster, "POST", BOATS, "", boat("b", json!({"sail": "red", "meters": 0}))).await?;
     assert_eq!(refused.code, 422);
     assert!(refused.message().contains("spec.meters: Invalid value: 0: must be greater than 0"), "{}", refused.text);
-    let untyped = ask(&cluster, "POST", BOATS, "", json!({"metadata": {"name": "b"}})).await?;
+    let untyped = admin_request(&cluster, "POST", BOATS, "", json!({"metadata": {"name": "b"}})).await?;
     assert_eq!(untyped.code, 400, "{}", untyped.text);
-    let numbered = ask(&cluster, "POST", BOATS, "application/vnd.kubernetes.protobuf", json!({})).await?;
+    let numbered = admin_request(&cluster, "POST", BOATS, "application/vnd.kubernetes.protobuf", json!({})).await?;
     assert_eq!(numbered.code, 415, "{}", numbered.text);
 
-    // Intent counts, the status has its own path.
+    // Spec changes bump the generation, and status is a subresource.
     let skiff = format!("{BOATS}/skiff");
     let sailed =
-        ask(&cluster, "PATCH", &skiff, "", json!({"spec": {"sail": "white"}, "status": {"harbour": "a"}})).await?;
+        admin_request(&cluster, "PATCH", &skiff, "", json!({"spec": {"sail": "white"}, "status": {"harbour": "a"}}))
+            .await?;
     assert_eq!((&sailed.json()["metadata"]["generation"], &sailed.json()["status"]), (&json!(2), &Value::Null));
-    let moored = ask(
+    let moored = admin_request(
         &cluster,
         "PATCH",
         &format!("{skiff}/status"),
@@ -90,17 +98,18 @@ async fn a_kind_is_served_once_it_is_there() -> anyhow::Result<()> {
     assert_eq!((&moored.json()["spec"]["sail"], &moored.json()["status"]["harbour"]), (&json!("white"), &json!("a")));
     assert_eq!(moored.json()["metadata"]["generation"], 2);
     let strategic =
-        ask(&cluster, "PATCH", &skiff, "application/strategic-merge-patch+json", json!({"spec": {}})).await?;
+        admin_request(&cluster, "PATCH", &skiff, "application/strategic-merge-patch+json", json!({"spec": {}})).await?;
     assert_eq!(strategic.code, 415);
 
     // Server-side apply owns items of a list by their key.
     let applied = boat("skiff", json!({"crew": [{"name": "dog", "role": "cook"}]}));
     let applied =
-        ask(&cluster, "PATCH", &format!("{skiff}?fieldManager=me"), "application/apply-patch+yaml", applied).await?;
+        admin_request(&cluster, "PATCH", &format!("{skiff}?fieldManager=me"), "application/apply-patch+yaml", applied)
+            .await?;
     assert_eq!(applied.code, 200, "{}", applied.text);
     assert_eq!(applied.json()["spec"]["crew"], json!([{"name": "cat"}, {"name": "dog", "role": "cook"}]));
 
-    // Found and shown.
+    // Field selectors and tables.
     let red = read(&cluster, &format!("{BOATS}?fieldSelector=spec.sail%3Dred"), "").await?.json();
     let white = read(&cluster, &format!("{BOATS}?fieldSelector=spec.sail%3Dwhite"), "").await?.json();
     assert_eq!((red["items"].as_array().map(Vec::len), white["items"].as_array().map(Vec::len)), (Some(0), Some(1)));
@@ -115,9 +124,9 @@ async fn a_kind_is_served_once_it_is_there() -> anyhow::Result<()> {
         Some(&[json!("skiff"), json!("white")][..])
     );
 
-    // The index beside the bytes knows the kind, too: by label, and of two boats the one that is asked for.
+    // The selector index covers the kind too.
     let other = json!({"apiVersion": "boats.example.com/v1", "kind": "Boat", "metadata": {"name": "dory", "labels": {"a": "b"}}, "spec": {"sail": "red"}});
-    assert_eq!(ask(&cluster, "POST", BOATS, "", other).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", BOATS, "", other).await?.code, 201);
     for (query, expect) in [
         ("labelSelector=a%3Db", "dory"),
         ("fieldSelector=spec.sail%3Dwhite", "skiff"),
@@ -131,17 +140,17 @@ async fn a_kind_is_served_once_it_is_there() -> anyhow::Result<()> {
         );
     }
 
-    // Gone with its kind, and found again.
+    // The objects disappear with their kind, and return with it.
     cluster.server.kinds().change(|kinds| kinds.without("boats.example.com", "v1", "Boat"));
     assert_eq!(read(&cluster, &skiff, "").await?.code, 404);
     assert_eq!(read(&cluster, "/apis/boats.example.com", "").await?.code, 404);
     let kind = boat::kind()?;
     cluster.server.kinds().change(|kinds| kinds.with(kind));
     assert_eq!(read(&cluster, &skiff, "").await?.code, 200);
-    // At once, although an index may not have come so far.
+    // This works immediately, even if the index lags.
     let labelled = read(&cluster, &format!("{BOATS}?labelSelector=a%3Db"), "").await?.json();
     assert_eq!(labelled["items"].as_array().map(Vec::len), Some(1));
-    assert_eq!(ask(&cluster, "DELETE", &skiff, "", Value::Null).await?.json()["status"], "Success");
+    assert_eq!(admin_request(&cluster, "DELETE", &skiff, "", Value::Null).await?.json()["status"], "Success");
     Ok(())
 }
 
@@ -153,24 +162,24 @@ async fn a_built_in_name_in_another_group_is_another_kind() -> anyhow::Result<()
         kinds.with(deployment).with(Kind::new("example.com", "v1", "Event"))
     });
 
-    // Neither schema nor rules: nothing is pruned, defaulted, refused or warned of.
+    // Without a schema or rules, nothing is pruned, defaulted, rejected or warned about.
     let path = "/apis/apps.example.com/v1/namespaces/default/deployments";
     let spec = json!({"template": {"spec": {"containers": []}}, "odd": [null, {}]});
     let object = json!({"apiVersion": "apps.example.com/v1", "kind": "Deployment", "metadata": {"name": "not.a.label"}, "spec": spec});
-    let made = ask(&cluster, "POST", path, "", object.clone()).await?;
+    let made = admin_request(&cluster, "POST", path, "", object.clone()).await?;
     assert_eq!((made.code, &made.json()["spec"]), (201, &spec), "{}", made.text);
     assert!(made.warnings.is_empty() && made.json()["metadata"]["generation"].is_null(), "{}", made.text);
-    let other = ask(&cluster, "POST", "/apis/apps/v1/namespaces/default/deployments", "", object).await?;
+    let other = admin_request(&cluster, "POST", "/apis/apps/v1/namespaces/default/deployments", "", object).await?;
     assert_eq!(other.code, 400, "the built-in kind is not it: {}", other.text);
     let document = read(&cluster, "/openapi/v3/apis/apps.example.com/v1", "").await?;
     assert!(!document.text.contains("io.k8s.api.apps.v1."), "{}", document.text);
     let table = read(&cluster, path, TABLE).await?.json();
     assert_eq!(table["columnDefinitions"][1]["name"], "Created At");
 
-    // No conversion, and a place of its own in the store.
+    // No conversion, and a separate key prefix.
     let path = "/apis/example.com/v1/namespaces/default/events";
     let event = json!({"apiVersion": "example.com/v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m", "regarding": {"name": "x"}});
-    assert_eq!(ask(&cluster, "POST", path, "", event).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", path, "", event).await?.code, 201);
     let kept = read(&cluster, &format!("{path}/e"), "").await?.json();
     assert_eq!((&kept["message"], &kept["regarding"]["name"], &kept["note"]), (&json!("m"), &json!("x"), &Value::Null));
     assert_eq!(read(&cluster, &format!("{path}?fieldSelector=regarding.name%3Dx"), "").await?.code, 400);
@@ -181,9 +190,9 @@ async fn a_built_in_name_in_another_group_is_another_kind() -> anyhow::Result<()
     Ok(())
 }
 
-/// Whatever a document refers to is in it: clients give up on a document where something is missing.
+/// Clients reject a document with unresolved references.
 #[tokio::test]
-async fn every_reference_of_every_document_leads_somewhere() -> anyhow::Result<()> {
+async fn all_openapi_references_resolve() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let kind = boat::kind()?;
     cluster.server.kinds().change(|kinds| kinds.with(kind).with(Kind::new("example.com", "v1", "Anything").cluster()));
@@ -205,7 +214,7 @@ async fn every_reference_of_every_document_leads_somewhere() -> anyhow::Result<(
     Ok(())
 }
 
-/// Berths, counted where other kinds have replicas.
+/// A kind that scales berths instead of replicas.
 struct Harbour;
 
 impl Rules for Harbour {
@@ -216,7 +225,7 @@ impl Rules for Harbour {
 }
 
 #[tokio::test]
-async fn a_scale_is_where_the_kind_says() -> anyhow::Result<()> {
+async fn scale_uses_the_kinds_paths() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let berths = json!({"type": "object", "properties": {"wanted": {"type": "integer"}}});
     let schema = json!({"type": "object", "properties": {
@@ -229,12 +238,12 @@ async fn a_scale_is_where_the_kind_says() -> anyhow::Result<()> {
     let path = "/apis/boats.example.com/v1/namespaces/default/harbours";
     let object =
         json!({"apiVersion": "boats.example.com/v1", "kind": "Harbour", "metadata": {"name": "h"}, "spec": {}});
-    assert_eq!(ask(&cluster, "POST", path, "", object).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", path, "", object).await?.code, 201);
     let status = json!({"status": {"berths": 2, "selector": "app=h"}});
-    assert_eq!(ask(&cluster, "PATCH", &format!("{path}/h/status"), "", status).await?.code, 200);
+    assert_eq!(admin_request(&cluster, "PATCH", &format!("{path}/h/status"), "", status).await?.code, 200);
 
     let scale = format!("{path}/h/scale");
-    let set = ask(&cluster, "PATCH", &scale, "", json!({"spec": {"replicas": 3}})).await?;
+    let set = admin_request(&cluster, "PATCH", &scale, "", json!({"spec": {"replicas": 3}})).await?;
     assert_eq!(set.code, 200, "{}", set.text);
     let found = read(&cluster, &scale, "").await?.json();
     assert_eq!((&found["apiVersion"], &found["kind"]), (&json!("autoscaling/v1"), &json!("Scale")));
@@ -246,22 +255,22 @@ async fn a_scale_is_where_the_kind_says() -> anyhow::Result<()> {
     let applied =
         json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "h"}, "spec": {"replicas": 4}});
     let apply = format!("{scale}?fieldManager=me&force=true");
-    assert_eq!(ask(&cluster, "PATCH", &apply, "application/apply-patch+yaml", applied).await?.code, 200);
+    assert_eq!(admin_request(&cluster, "PATCH", &apply, "application/apply-patch+yaml", applied).await?.code, 200);
     let object = read(&cluster, &format!("{path}/h"), "").await?.json();
     assert_eq!(object["spec"]["berths"]["wanted"], 4);
     let mine = object["metadata"]["managedFields"].as_array().into_iter().flatten().find(|e| e["manager"] == "me");
     assert_eq!(mine.map(|e| &e["fieldsV1"]), Some(&json!({"f:spec": {"f:berths": {"f:wanted": {}}}})));
-    // What is not status or scale is done for Kubernetes' own kinds only.
-    assert_eq!(ask(&cluster, "POST", &format!("{path}/h/exec"), "", json!({})).await?.code, 404);
+    // Only built-in kinds have subresources other than status and scale.
+    assert_eq!(admin_request(&cluster, "POST", &format!("{path}/h/exec"), "", json!({})).await?.code, 404);
     Ok(())
 }
 
-/// The next news of an object of `plural`: its name, or None after a while without one.
+/// The name of the next object of `plural` in the feed, or `None` on timeout.
 async fn next_of(feed: &mut Feed, plural: &str) -> Option<String> {
     let search = async {
         loop {
             match feed.next().await? {
-                News::Object { resource, key, .. } if resource.plural == plural => return Some(key.name),
+                FeedEvent::Object { resource, key, .. } if resource.plural == plural => return Some(key.name),
                 _ => {}
             }
         }
@@ -270,27 +279,27 @@ async fn next_of(feed: &mut Feed, plural: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn the_feed_tells_of_a_new_kind() -> anyhow::Result<()> {
+async fn feed_delivers_objects_of_new_kind() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let (with, again) = (boat::kind()?, boat::kind()?);
     cluster.server.kinds().change(|kinds| kinds.with(with));
-    let made = ask(&cluster, "POST", BOATS, "", boat("early", json!({"sail": "red"}))).await?;
+    let made = admin_request(&cluster, "POST", BOATS, "", boat("early", json!({"sail": "red"}))).await?;
     assert_eq!(made.code, 201);
-    // A feed that begins while the kind is away passes over its objects, and comes back to them.
+    // A feed that starts while the kind is absent delivers its objects once it returns.
     cluster.server.kinds().change(|kinds| kinds.without("boats.example.com", "v1", "Boat"));
     let mut feed = Feed::new(cluster.server.objects().clone());
     assert!(next_of(&mut feed, "namespaces").await.is_some());
     cluster.server.kinds().change(|kinds| kinds.with(again));
     assert_eq!(next_of(&mut feed, "boats").await.as_deref(), Some("early"));
-    assert_eq!(ask(&cluster, "POST", BOATS, "", boat("late", json!({"sail": "red"}))).await?.code, 201);
+    assert_eq!(admin_request(&cluster, "POST", BOATS, "", boat("late", json!({"sail": "red"}))).await?.code, 201);
     assert_eq!(next_of(&mut feed, "boats").await.as_deref(), Some("late"));
     Ok(())
 }
 
 #[test]
-fn the_page_shows_this_kind() {
-    let page = include_str!("../../../../docs/adding-a-kind.md");
+fn docs_example_matches_boat_kind() {
+    let page = include_str!("../../../../docs/internals/adding-a-kind.md");
     for shown in [include_str!("../support/boat.rs"), include_str!("../support/boat.json")] {
-        assert!(page.contains(shown), "docs/adding-a-kind.md does not show, word by word:\n{shown}");
+        assert!(page.contains(shown), "docs/internals/adding-a-kind.md does not show, word by word:\n{shown}");
     }
 }

@@ -1,13 +1,13 @@
-//! Long lists that are read in pieces while the cluster goes on, and forgets: who comes too late is told how to go on. The words are upstream's.
+//! Paginated lists across writes and compaction, with upstream's error messages.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use crate::support::wire::h2;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skiff_apiserver::Bounds;
+use skiff_apiserver::ApiLimits;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue \
                        parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token \
@@ -18,19 +18,20 @@ fn names(list: &Value) -> Vec<&str> {
     list["items"].as_array().into_iter().flatten().filter_map(|item| item["metadata"]["name"].as_str()).collect()
 }
 
-/// Has the store forget all that was before now.
+/// Compacts the store up to the current revision.
 async fn compact(cluster: &Cluster) -> anyhow::Result<()> {
     let store = cluster.server.store();
     Ok(store.compact(store.revision(), true).await?)
 }
 
 #[tokio::test]
-async fn a_list_goes_on_after_a_compaction() -> anyhow::Result<()> {
+async fn list_continues_after_compaction() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.user("root", Some("system:masters"))?;
     let get = async |path: String| {
-        let reply =
-            Question { pair: Some(&admin), method: "GET", path: &path, ..Default::default() }.ask(&cluster).await?;
+        let reply = TestRequest { pair: Some(&admin), method: "GET", path: &path, ..Default::default() }
+            .execute(&cluster)
+            .await?;
         anyhow::Ok((reply.code, reply.json()))
     };
     let map = |name: &str, tier: &str| json!({"metadata": {"name": name, "labels": {"tier": tier}}});
@@ -42,7 +43,7 @@ async fn a_list_goes_on_after_a_compaction() -> anyhow::Result<()> {
         let (code, first) = get(path("")).await?;
         assert_eq!((code, names(&first)), (200, vec!["a", "b"]));
         let token = first["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
-        // It is one list as long as the store remembers: what comes meanwhile is not in it.
+        // Until compaction, all pages come from one snapshot.
         cluster.create("", "configmaps", "default", map("bb", "web")).await?;
         let (code, second) = get(path(&format!("&continue={token}"))).await?;
         assert_eq!((code, names(&second)), (200, vec!["c", "d"]));
@@ -54,7 +55,7 @@ async fn a_list_goes_on_after_a_compaction() -> anyhow::Result<()> {
         assert!(!fresh.is_empty() && fresh != token, "{late}");
         let (code, rest) = get(path(&format!("&continue={fresh}"))).await?;
         assert_eq!((code, names(&rest)), (200, vec!["bb", "c"]), "the rest as it is now");
-        // From here on it is one list again.
+        // The remaining pages are consistent again.
         let token = rest["metadata"]["continue"].as_str().unwrap_or_default();
         assert_ne!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
         let (code, last) = get(path(&format!("&continue={token}"))).await?;
@@ -66,7 +67,7 @@ async fn a_list_goes_on_after_a_compaction() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn versions_match_as_they_are_asked_to() -> anyhow::Result<()> {
+async fn honors_resource_version_match() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.user("root", Some("system:masters"))?;
     let made = cluster.create("", "configmaps", "default", json!({"metadata": {"name": "a"}})).await?;
@@ -75,8 +76,9 @@ async fn versions_match_as_they_are_asked_to() -> anyhow::Result<()> {
     let path = "/api/v1/namespaces/default/configmaps";
     let get = async |query: &str| {
         let path = format!("{path}?{query}");
-        let reply =
-            Question { pair: Some(&admin), method: "GET", path: &path, ..Default::default() }.ask(&cluster).await?;
+        let reply = TestRequest { pair: Some(&admin), method: "GET", path: &path, ..Default::default() }
+            .execute(&cluster)
+            .await?;
         anyhow::Ok((reply.code, reply.json()))
     };
     for (query, expect) in [
@@ -104,7 +106,7 @@ async fn versions_match_as_they_are_asked_to() -> anyhow::Result<()> {
     let (code, status) = get(&format!("resourceVersion={old}&resourceVersionMatch=Exact")).await?;
     let expect = json!("The resourceVersion for the provided list is too old.");
     assert_eq!((code, &status["message"], &status["metadata"]["continue"]), (410, &expect, &Value::Null));
-    // What is merely old is still new enough for who wants nothing older.
+    // NotOlderThan still works with a compacted revision.
     let (code, list) = get(&format!("resourceVersion={old}&resourceVersionMatch=NotOlderThan")).await?;
     assert_eq!((code, names(&list)), (200, vec!["a", "b"]));
     let (_, told) = get(&format!("watch=true&resourceVersion={old}")).await?;
@@ -113,10 +115,10 @@ async fn versions_match_as_they_are_asked_to() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A hundred clients that ask for everything and read nothing hold no copies of it: all are answered at once, in the memory of eight lists.
+/// A hundred stalled clients all get responses within the memory of eight lists, because lists are streamed.
 #[tokio::test]
-async fn a_long_list_is_written_as_it_is_read() -> anyhow::Result<()> {
-    let cluster = Cluster::bounded(Bounds { memory_bytes: 16 << 20, ..Bounds::default() }).await?;
+async fn large_list_is_streamed() -> anyhow::Result<()> {
+    let cluster = Cluster::bounded(ApiLimits { memory_bytes: 16 << 20, ..ApiLimits::default() }).await?;
     let map =
         |number: usize| json!({"metadata": {"name": format!("m{number:02}")}, "data": {"text": "x".repeat(50_000)}});
     for number in 0..40 {
@@ -130,7 +132,7 @@ async fn a_long_list_is_written_as_it_is_read() -> anyhow::Result<()> {
         assert_eq!(answer.status(), 200);
         answers.push(answer);
     }
-    let last = answers.pop().ok_or_else(|| anyhow::anyhow!("no answer"))?;
+    let last = answers.pop().ok_or_else(|| anyhow::anyhow!("no response"))?;
     let whole: Value = serde_json::from_slice(&last.into_body().collect().await?.to_bytes())?;
     let read = names(&whole);
     assert_eq!((read.len(), read.first(), read.last()), (40, Some(&"m00"), Some(&"m39")));

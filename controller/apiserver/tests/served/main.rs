@@ -1,4 +1,5 @@
-//! What a running server answers, a file for each topic. They are one program, because each program has a whole server to compile and to link.
+//! Integration tests against a running API server, one file per topic. They share one binary to save compile and link
+//! time.
 
 mod accepted;
 mod admission;
@@ -11,6 +12,7 @@ mod connections;
 mod definitions;
 mod deletion;
 mod deployers;
+mod external_authn;
 mod fairness;
 mod identities;
 mod kinds;
@@ -25,7 +27,6 @@ mod protobuf;
 mod relay;
 mod scale;
 mod service_ranges;
-mod sign_in;
 mod upstream;
 mod validation;
 mod webhooks;

@@ -1,8 +1,9 @@
-//! Admission of Services, NetworkPolicies and Ingresses: limits, foreign addresses, warnings, and the time of host claims.
+//! Admission tests for Services, NetworkPolicies and Ingresses: size limits, external IPs assigned elsewhere, warnings
+//! and hostname claim timestamps.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
-use crate::support::nodes::Scripted;
+use crate::support::nodes::ScriptedNodes;
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
@@ -10,7 +11,7 @@ use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
 
 /// `at` is `NAMESPACE/PLURAL`, with `/NAME` for a merge patch.
-async fn write(cluster: &Cluster, at: &str, body: Value) -> anyhow::Result<Reply> {
+async fn write(cluster: &Cluster, at: &str, body: Value) -> anyhow::Result<TestResponse> {
     let api = if at.contains("/services") { "/api/v1" } else { "/apis/networking.k8s.io/v1" };
     let (pair, path) = (cluster.user("admin", Some("system:masters"))?, format!("{api}/namespaces/{at}"));
     let (method, media) = match at.matches('/').count() {
@@ -18,8 +19,8 @@ async fn write(cluster: &Cluster, at: &str, body: Value) -> anyhow::Result<Reply
         _ => ("PATCH", "application/merge-patch+json"),
     };
     let question =
-        Question { pair: Some(&pair), method, media, path: &path, body: body.to_string(), ..Default::default() };
-    question.ask(cluster).await
+        TestRequest { pair: Some(&pair), method, media, path: &path, body: body.to_string(), ..Default::default() };
+    question.execute(cluster).await
 }
 
 fn named(name: &str, spec: Value) -> Value {
@@ -56,7 +57,7 @@ async fn products_over_a_limit_are_rejected_and_stored_ones_stay_editable() -> a
 
 #[tokio::test]
 async fn external_ip_cannot_name_an_address_of_the_pool_or_another_namespace() -> anyhow::Result<()> {
-    let cluster = Cluster::configured(Arc::new(Scripted), |config, _| {
+    let cluster = Cluster::configured(Arc::new(ScriptedNodes), |config, _| {
         config.balancer_pool = vec![[198, 51, 100, 1].into()];
         Ok(())
     })
@@ -104,7 +105,7 @@ async fn unenforced_restriction_gets_a_warning() -> anyhow::Result<()> {
 async fn host_added_by_an_edit_is_younger_than_earlier_claims() -> anyhow::Result<()> {
     let cluster = with_class().await?;
     let spec = |hosts: &[&str]| json!({"ingressClassName": "own", "rules": hosts.iter().map(|host| json!({"host": host})).collect::<Vec<_>>()});
-    let since = |reply: &Reply, host: &str| {
+    let since = |reply: &TestResponse, host: &str| {
         let ingress = reply.json();
         let created = meta::creation_timestamp(&ingress).expect(&reply.text).as_second();
         ClaimTimes::new(created, meta::annotation(&ingress, CLAIMED_AT)).since(host)

@@ -1,7 +1,7 @@
-//! What nodes may do, as real requests of a node's certificate, and the same from inside.
+//! Node authorization and NodeRestriction, for requests with a node certificate and for in-process ones.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{PatchType, Select, UserInfo};
@@ -28,7 +28,7 @@ async fn uid(cluster: &Cluster, resource: &str, namespace: &str, name: &str) -> 
 }
 
 #[tokio::test]
-async fn a_node_speaks_for_itself() -> anyhow::Result<()> {
+async fn node_is_restricted_to_its_own_objects() -> anyhow::Result<()> {
     let cluster = two_nodes().await?;
     let node = cluster.ca.issue(&Subject::Node { name: "n1".into() })?;
     let (own, mine, other) = (
@@ -213,17 +213,18 @@ async fn a_node_speaks_for_itself() -> anyhow::Result<()> {
             body["apiVersion"] = json!("policy/v1");
         }
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let reply =
-            Question { pair: Some(&node), method, path: &path, body, ..Default::default() }.ask(&cluster).await?;
+        let reply = TestRequest { pair: Some(&node), method, path: &path, body, ..Default::default() }
+            .execute(&cluster)
+            .await?;
         assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
         assert!(reply.message().contains(words), "{method} {path}: {}", reply.text);
     }
     Ok(())
 }
 
-/// What comes over a node's stream runs as that node, and is asked the same questions.
+/// Requests over a node's stream run as that node, with the same checks.
 #[tokio::test]
-async fn the_same_holds_from_inside() -> anyhow::Result<()> {
+async fn restrictions_apply_to_in_process_requests() -> anyhow::Result<()> {
     let cluster = two_nodes().await?;
     let node = cluster.server.client(UserInfo::new("system:node:n1", ["system:nodes", "system:authenticated"]));
     let kind = |resource: &str| kinds::by_resource("", "v1", resource).ok_or_else(|| anyhow::anyhow!("no {resource}"));

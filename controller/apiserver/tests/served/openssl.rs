@@ -1,4 +1,4 @@
-//! Keys, requests and certificates as the `openssl` command creates them, used by `curl`.
+//! Tests of client certificate authentication with keys and CSRs created by `openssl` and used by `curl`.
 
 use crate::support::Cluster;
 use anyhow::ensure;
@@ -50,7 +50,7 @@ async fn client_certificates_from_openssl_authenticate() -> anyhow::Result<()> {
     // A P-384 key with SHA-256, and an extension that the signer does not copy.
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-384 -addext subjectKeyIdentifier=hash";
     let csr = sh(&cluster, &format!("{request} {key}; cat user.csr")).await?;
-    let signed = cluster.ca.sign_as_asked(&csr, &["client auth".into()], SignedDuration::from_hours(1))?;
+    let signed = cluster.ca.sign_csr(&csr, &["client auth".into()], SignedDuration::from_hours(1))?;
     std::fs::write(cluster.folder.join("user.crt"), signed)?;
     let text = responses(&cluster).await?;
     assert!(text.contains(r#"User \"ann\""#), "{text}");

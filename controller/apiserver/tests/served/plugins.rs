@@ -1,7 +1,7 @@
-//! Rules for writes that are in force because a flag names them: AlwaysPullImages, ExtendedResourceToleration, PodNodeSelector.
+//! The optional admission plugins: AlwaysPullImages, ExtendedResourceToleration and PodNodeSelector.
 
 use crate::support::Cluster;
-use crate::support::nodes::Scripted;
+use crate::support::nodes::ScriptedNodes;
 use serde_json::{Value, json};
 use skiff_apiserver::{AdmissionOptions, PatchType};
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
@@ -13,8 +13,8 @@ fn pod(name: &str, selector: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": {"containers": [container], "nodeSelector": selector}})
 }
 
-/// A pod from before AlwaysPullImages was in force can be labelled, and keeps its policy.
-async fn stays_as_it_is(cluster: &Cluster) -> anyhow::Result<()> {
+/// A pod that predates AlwaysPullImages can be labelled, and keeps its pull policy.
+async fn check_existing_pod_unchanged(cluster: &Cluster) -> anyhow::Result<()> {
     let key = "/registry/core/pods/default/web";
     let found =
         cluster.server.objects().range(RangeRequest { range: KeyRange::key(key), ..Default::default() }).await?;
@@ -32,8 +32,8 @@ async fn stays_as_it_is(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn rules_that_a_flag_names_are_in_force() -> anyhow::Result<()> {
-    let cluster = Cluster::configured(Arc::new(Scripted), |config, folder| {
+async fn enabled_plugins_take_effect() -> anyhow::Result<()> {
+    let cluster = Cluster::configured(Arc::new(ScriptedNodes), |config, folder| {
         let path = folder.join("admission.yaml");
         std::fs::write(
             &path,
@@ -54,7 +54,7 @@ async fn rules_that_a_flag_names_are_in_force() -> anyhow::Result<()> {
         tolerations.contains(&json!({"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"})),
         "{tolerations:?}"
     );
-    stays_as_it_is(&cluster).await?;
+    check_existing_pod_unchanged(&cluster).await?;
     let refused = cluster.create("", "pods", "default", pod("other", json!({"disk": "slow"}))).await;
     let why = refused.map(|made| made.to_string()).unwrap_err().to_string();
     assert!(why.contains("pod node label selector conflicts with its namespace node label selector"), "{why}");

@@ -1,7 +1,7 @@
 //! Admission of pods: the Secrets that they may use, and Pod Security on updates.
 
 use crate::support::Cluster;
-use crate::support::ask::as_admin;
+use crate::support::request::as_admin;
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";

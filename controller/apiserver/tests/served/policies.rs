@@ -1,42 +1,42 @@
-//! Admission policies on a server: refused, warned of, changed; wrong ones, and hostile ones.
+//! CEL admission policy tests: denials, warnings, mutations, and invalid or hostile policies.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
-use skiff_identity::Pair;
+use skiff_identity::CertPair;
 use std::time::{Duration, Instant};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-struct Asker {
+struct AdminSession {
     cluster: Cluster,
-    pair: Pair,
+    pair: CertPair,
 }
 
-impl Asker {
-    async fn start() -> anyhow::Result<Asker> {
+impl AdminSession {
+    async fn start() -> anyhow::Result<AdminSession> {
         let cluster = Cluster::start().await?;
         let pair = cluster.user("root", Some("system:masters"))?;
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-        let asker = Asker { cluster, pair };
+        let asker = AdminSession { cluster, pair };
         asker.make("/api/v1/namespaces/default/serviceaccounts", account).await?;
         Ok(asker)
     }
 
-    async fn ask(&self, method: &str, path: &str, body: Value) -> anyhow::Result<Reply> {
+    async fn send_request(&self, method: &str, path: &str, body: Value) -> anyhow::Result<TestResponse> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        Question { pair: Some(&self.pair), method, path, body, ..Default::default() }.ask(&self.cluster).await
+        TestRequest { pair: Some(&self.pair), method, path, body, ..Default::default() }.execute(&self.cluster).await
     }
 
-    /// Makes something, which must be taken.
-    async fn make(&self, path: &str, body: Value) -> anyhow::Result<Reply> {
-        let reply = self.ask("POST", path, body).await?;
+    /// Creates an object and expects success.
+    async fn make(&self, path: &str, body: Value) -> anyhow::Result<TestResponse> {
+        let reply = self.send_request("POST", path, body).await?;
         anyhow::ensure!(reply.code == 201, "{path}: {}", reply.text);
         Ok(reply)
     }
 
-    /// Puts a policy into force: its kind is `Validating` or `Mutating`.
+    /// Creates a policy and its binding. `kind` is `ValidatingPolicy` or `MutatingPolicy`.
     async fn policy(&self, kind: &str, name: &str, spec: Value, binding: Value) -> anyhow::Result<()> {
         let path = path_of(kind);
         self.make(&path, named(&format!("{kind}AdmissionPolicy"), name, spec)).await?;
@@ -79,10 +79,10 @@ fn pod(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "nginx"}]}})
 }
 
-/// From upstream's documentation: how many replicas there may be, by environment.
+/// The replica limit example from upstream's documentation.
 #[tokio::test]
 async fn replicas_are_limited_by_parameters_of_the_namespace() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+    let server = AdminSession::start().await?;
     let spec = json!({"matchConstraints": rules("apps", "deployments"), "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "variables": [{"name": "most", "expression": "int(params.data.maxReplicas)"}],
         "validations": [{"expression": "object.spec.replicas <= variables.most", "reason": "Forbidden",
@@ -100,9 +100,9 @@ async fn replicas_are_limited_by_parameters_of_the_namespace() -> anyhow::Result
     }
     let deploy = async |namespace: &str, replicas: i64| {
         let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
-        server.ask("POST", &path, deployment(&format!("d{replicas}"), replicas)).await
+        server.send_request("POST", &path, deployment(&format!("d{replicas}"), replicas)).await
     };
-    // It acts at once: nothing waits here.
+    // The policy applies immediately.
     let refused = deploy("test", 5).await?;
     assert_eq!((refused.code, refused.json()["reason"].as_str()), (403, Some("Forbidden")), "{}", refused.text);
     let told = "deployments.apps \"d5\" is forbidden: ValidatingAdmissionPolicy 'replicas' with binding 'replicas' denied request: \
@@ -111,15 +111,15 @@ async fn replicas_are_limited_by_parameters_of_the_namespace() -> anyhow::Result
     for (namespace, replicas) in [("test", 3), ("wide", 5), ("prod", 50)] {
         assert_eq!(deploy(namespace, replicas).await?.code, 201, "{namespace} {replicas}");
     }
-    // Without its parameter nothing is let in.
-    server.ask("DELETE", "/api/v1/namespaces/test/configmaps/limit", Value::Null).await?;
+    // Without its parameter, everything is denied.
+    server.send_request("DELETE", "/api/v1/namespaces/test/configmaps/limit", Value::Null).await?;
     assert!(deploy("test", 1).await?.message().contains("no params found for policy binding with `Deny`"));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_failure_can_be_a_warning() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+    let server = AdminSession::start().await?;
     let spec = json!({"matchConstraints": rules("", "pods"), "validations": [{"expression": "'team' in object.metadata.?labels.orValue({})",
         "message": "pods should say whose they are"}]});
     server.policy("Validating", "team", spec, json!({"validationActions": ["Warn", "Audit"]})).await?;
@@ -130,29 +130,29 @@ async fn a_failure_can_be_a_warning() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An expression may loop as it likes: the write is refused soon, and the server goes on.
+/// An expensive expression is cut off quickly, and the write is rejected.
 #[tokio::test]
 async fn an_expression_that_loops_is_stopped() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+    let server = AdminSession::start().await?;
     let range = "lists.range(100000)";
     let hostile = format!("{range}.all(a, {range}.all(b, {range}.all(c, a + b + c >= 0)))");
     let spec = json!({"matchConstraints": rules("", "pods"), "validations": [{"expression": hostile}]});
     server.policy("Validating", "loops", spec, json!({})).await?;
     let began = Instant::now();
-    let refused = server.ask("POST", PODS, pod("a")).await?;
+    let refused = server.send_request("POST", PODS, pod("a")).await?;
     assert!(refused.message().contains("actual cost limit exceeded"), "{}", refused.text);
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
-    // Who wrote it can take it away: policies are never asked about policies.
-    server.ask("DELETE", &format!("{}/loops", path_of("Validating")), Value::Null).await?;
+    // The policy can be deleted, because policies never apply to policies.
+    server.send_request("DELETE", &format!("{}/loops", path_of("Validating")), Value::Null).await?;
     server.make(PODS, pod("a")).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_wrong_policy_is_told_and_can_be_mended() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+async fn invalid_policy_is_reported_and_fixable() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
     let spec = |expression: &str| json!({"matchConstraints": rules("apps", "deployments"), "validations": [{"expression": expression}]});
     let path = path_of("Validating");
-    // What cannot be read is refused.
+    // Expressions that do not compile are rejected.
     for (expression, expect) in [
         ("object.spec.", "compilation failed: ERROR: <input>:1:"),
         ("obj.spec.replicas > 1", "undeclared reference to 'obj' (in container '')"),
@@ -161,14 +161,18 @@ async fn a_wrong_policy_is_told_and_can_be_mended() -> anyhow::Result<()> {
         ("request.user == 'a'", "undefined field 'user'"),
     ] {
         let reply = server
-            .ask("POST", &format!("{path}?dryRun=All"), named("ValidatingAdmissionPolicy", "p", spec(expression)))
+            .send_request(
+                "POST",
+                &format!("{path}?dryRun=All"),
+                named("ValidatingAdmissionPolicy", "p", spec(expression)),
+            )
             .await?;
         let is_refused = reply.code == 422 && reply.message().contains(expect);
         assert!(is_refused || expect == "no such thing" && reply.code == 201, "{expression}: {}", reply.text);
     }
-    // What reads well may still be wrong of the objects: the status says so, and the failure policy holds.
+    // Type errors appear in the status, and the failure policy applies.
     server.policy("Validating", "p", spec("object.replicas < 5"), json!({})).await?;
-    let refused = server.ask("POST", DEPLOYMENTS, deployment("web", 2)).await?;
+    let refused = server.send_request("POST", DEPLOYMENTS, deployment("web", 2)).await?;
     assert!(
         refused.message().contains("expression 'object.replicas < 5' resulted in error: no such key: replicas"),
         "{}",
@@ -176,7 +180,7 @@ async fn a_wrong_policy_is_told_and_can_be_mended() -> anyhow::Result<()> {
     );
     let mut told = Value::Null;
     for _ in 0..500 {
-        told = server.ask("GET", &format!("{path}/p"), Value::Null).await?.json();
+        told = server.send_request("GET", &format!("{path}/p"), Value::Null).await?.json();
         if told["status"]["observedGeneration"] == 1 {
             break;
         }
@@ -186,9 +190,9 @@ async fn a_wrong_policy_is_told_and_can_be_mended() -> anyhow::Result<()> {
     assert_eq!(warning["fieldRef"], "spec.validations[0].expression", "{told}");
     assert!(warning["warning"].as_str().is_some_and(|text| text.contains("undefined field 'replicas'")), "{told}");
     let mended = json!({"spec": {"validations": [{"expression": "object.spec.replicas < 5"}]}});
-    assert_eq!(server.ask("PATCH", &format!("{path}/p"), mended).await?.code, 200);
+    assert_eq!(server.send_request("PATCH", &format!("{path}/p"), mended).await?.code, 200);
     server.make(DEPLOYMENTS, deployment("web", 2)).await?;
-    let changed = server.ask("PATCH", &format!("{DEPLOYMENTS}/web"), json!({"spec": {"replicas": 7}})).await?;
+    let changed = server.send_request("PATCH", &format!("{DEPLOYMENTS}/web"), json!({"spec": {"replicas": 7}})).await?;
     assert!(
         changed.message().ends_with("denied request: failed expression: object.spec.replicas < 5"),
         "{}",
@@ -197,10 +201,10 @@ async fn a_wrong_policy_is_told_and_can_be_mended() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A label by merging, a container by merging, an annotation by steps; and what was added is completed as if it had been sent.
+/// Adds a label and a container by apply configuration, and an annotation by JSON patch. Additions are defaulted.
 #[tokio::test]
 async fn policies_add_a_label_and_a_sidecar() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+    let server = AdminSession::start().await?;
     let apply =
         |expression: &str| json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let condition =
@@ -222,11 +226,11 @@ async fn policies_add_a_label_and_a_sidecar() -> anyhow::Result<()> {
         added["volumeMounts"][0]["mountPath"].as_str().is_some_and(|path| path.contains("serviceaccount")),
         "{added}"
     );
-    // A list that has one owner cannot be had in part.
+    // An atomic list cannot be partially applied.
     let spec =
         json!({"matchConstraints": rules("", "pods"), "reinvocationPolicy": "Never", "mutations": [apply(sidecar)]});
     server.policy("Mutating", "atomic", spec, json!({})).await?;
-    let refused = server.ask("POST", PODS, pod("b")).await?;
+    let refused = server.send_request("POST", PODS, pod("b")).await?;
     let told = "policy 'atomic' with binding 'atomic' denied request: error applying patch: invalid ApplyConfiguration: \
         may not mutate atomic arrays, maps or structs: .spec.containers[0].args";
     assert_eq!(refused.message(), told, "{}", refused.text);
@@ -234,8 +238,8 @@ async fn policies_add_a_label_and_a_sidecar() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn expressions_ask_for_rights() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+async fn expressions_can_check_authorization() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
     let spec = json!({"matchConstraints": rules("", "configmaps"), "validations": [
         {"expression": "authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()",
             "message": "only who may read secrets"}]});
@@ -251,8 +255,9 @@ async fn expressions_ask_for_rights() -> anyhow::Result<()> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     let path = "/api/v1/namespaces/default/configmaps";
     let alice = server.cluster.user("alice", None)?;
-    let question = Question { pair: Some(&alice), method: "POST", path, body: map.to_string(), ..Default::default() };
-    let refused = question.ask(&server.cluster).await?;
+    let question =
+        TestRequest { pair: Some(&alice), method: "POST", path, body: map.to_string(), ..Default::default() };
+    let refused = question.execute(&server.cluster).await?;
     assert!(refused.code == 422 && refused.message().ends_with("only who may read secrets"), "{}", refused.text);
     server.make(path, map).await.map(drop)
 }
@@ -261,10 +266,10 @@ fn config_map(name: &str, labels: Value, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": labels}, "data": data})
 }
 
-/// Each parameter is asked with; where there is none, the binding says what holds.
+/// The policy runs once per parameter. Without any, the binding decides.
 #[tokio::test]
 async fn parameters_can_be_selected() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+    let server = AdminSession::start().await?;
     let spec = json!({"matchConstraints": rules("", "configmaps"), "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "validations": [{"expression": "!object.metadata.name.startsWith(params.data.prefix)"}]});
     let selector = json!({"matchLabels": {"forbids": "names"}});
@@ -276,15 +281,15 @@ async fn parameters_can_be_selected() -> anyhow::Result<()> {
         server.make(path, config_map(name, json!({"forbids": "names"}), json!({"prefix": prefix}))).await?;
     }
     for (name, expect) in [("a-2", 422), ("b-2", 422), ("c-2", 201)] {
-        let reply = server.ask("POST", path, config_map(name, json!({}), json!({}))).await?;
+        let reply = server.send_request("POST", path, config_map(name, json!({}), json!({}))).await?;
         assert_eq!(reply.code, expect, "{name}: {}", reply.text);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn deletions_are_judged_by_what_was_there() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+async fn deletions_are_validated_against_old_object() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["configmaps"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]},
         "matchConditions": [{"name": "kept", "expression": "oldObject.metadata.?labels[?'keep'].orValue('') == 'yes'"}],
@@ -293,16 +298,16 @@ async fn deletions_are_judged_by_what_was_there() -> anyhow::Result<()> {
     let path = "/api/v1/namespaces/default/configmaps";
     server.make(path, config_map("kept", json!({"keep": "yes"}), json!({}))).await?;
     server.make(path, config_map("other", json!({"keep": "no"}), json!({}))).await?;
-    let refused = server.ask("DELETE", &format!("{path}/kept"), Value::Null).await?;
+    let refused = server.send_request("DELETE", &format!("{path}/kept"), Value::Null).await?;
     assert!(refused.code == 422 && refused.message().ends_with("it is kept"), "{}", refused.text);
-    assert_eq!(server.ask("DELETE", &format!("{path}/other"), Value::Null).await?.code, 200);
+    assert_eq!(server.send_request("DELETE", &format!("{path}/other"), Value::Null).await?.code, 200);
     Ok(())
 }
 
-/// One that counts containers comes before the one that adds one, and is asked again where it wants that.
+/// A policy that counts containers runs before one that adds a container, and is reinvoked if it requests that.
 #[tokio::test]
-async fn policies_are_asked_again_after_a_change() -> anyhow::Result<()> {
-    let server = Asker::start().await?;
+async fn policies_are_reinvoked_after_a_change() -> anyhow::Result<()> {
+    let server = AdminSession::start().await?;
     let spec = |again: &str, expression: &str| {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
         json!({"matchConstraints": rules("", "pods"), "reinvocationPolicy": again, "mutations": [mutation]})

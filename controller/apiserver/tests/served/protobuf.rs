@@ -1,8 +1,8 @@
-//! Answers in protobuf over the network, as programs in Go ask for them, read by a decoder that is not ours with messages that were written down for this test.
+//! Protobuf responses over the network, checked with an independent decoder (prost) and messages defined in this test.
 
 use crate::boat;
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
+use crate::support::request::{TestRequest, TestResponse};
 use prost::Message;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ struct ListMeta {
     remaining: Option<i64>,
 }
 
-/// Of ConfigMaps, and of the metadata of anything.
+/// A list of ConfigMaps, or of any kind's metadata.
 #[derive(Clone, PartialEq, Message)]
 struct List {
     #[prost(message, required, tag = "1")]
@@ -108,14 +108,20 @@ fn read<M: Message + Default>(bytes: &[u8]) -> anyhow::Result<(String, M)> {
     Ok((format!("{} {}", types.api_version, types.kind), M::decode(&*raw)?))
 }
 
-async fn ask(cluster: &Cluster, method: &str, path: &str, accept: &str, body: String) -> anyhow::Result<Reply> {
+async fn admin_request(
+    cluster: &Cluster,
+    method: &str,
+    path: &str,
+    accept: &str,
+    body: String,
+) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
     let media = if body.starts_with("k8s") { MEDIA } else { "" };
-    Question { pair: Some(&pair), method, path, media, accept, body, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method, path, media, accept, body, ..Default::default() }.execute(cluster).await
 }
 
 async fn get<M: Message + Default>(cluster: &Cluster, path: &str) -> anyhow::Result<(String, M)> {
-    let reply = ask(cluster, "GET", path, &format!("{MEDIA},application/json"), String::new()).await?;
+    let reply = admin_request(cluster, "GET", path, &format!("{MEDIA},application/json"), String::new()).await?;
     assert_eq!(reply.media, MEDIA, "{path}: {}", reply.text);
     read(&reply.bytes)
 }
@@ -125,7 +131,7 @@ fn map(name: &str, value: &str) -> ConfigMap {
     ConfigMap { metadata: ObjectMeta { name: name.into(), ..Default::default() }, data }
 }
 
-/// A map as its client sends it.
+/// Encodes a ConfigMap as a request body.
 fn body(map: &ConfigMap) -> anyhow::Result<String> {
     let types = Types { api_version: "v1".into(), kind: "ConfigMap".into() };
     let document = Document { types, raw: map.encode_to_vec(), ..Default::default() };
@@ -137,7 +143,7 @@ async fn objects_lists_and_errors() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let mut versions = Vec::new();
     for name in ["a", "b", "c"] {
-        let made = ask(&cluster, "POST", MAPS, MEDIA, body(&map(name, "\u{e9}"))?).await?;
+        let made = admin_request(&cluster, "POST", MAPS, MEDIA, body(&map(name, "\u{e9}"))?).await?;
         let (kind, found): (_, ConfigMap) = read(&made.bytes)?;
         assert_eq!((made.code, made.media.as_str(), kind.as_str()), (201, MEDIA, "v1 ConfigMap"));
         assert_eq!((&found.metadata.name, &found.data), (&name.to_owned(), &map(name, "\u{e9}").data));
@@ -161,23 +167,24 @@ async fn objects_lists_and_errors() -> anyhow::Result<()> {
     let (kind, lost): (_, Status) = get(&cluster, &format!("{MAPS}/none")).await?;
     let expect = Status { status: "Failure".into(), message: "configmaps \"none\" not found".into(), code: 404 };
     assert_eq!((kind.as_str(), lost), ("v1 Status", expect));
-    let gone = ask(&cluster, "DELETE", &format!("{MAPS}/a"), MEDIA, String::new()).await?;
+    let gone = admin_request(&cluster, "DELETE", &format!("{MAPS}/a"), MEDIA, String::new()).await?;
     assert_eq!(read::<Status>(&gone.bytes)?.1.status, "Success");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_watch_is_a_row_of_events() -> anyhow::Result<()> {
+async fn watch_is_length_prefixed_events() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     for (method, path, body) in [
         ("POST", MAPS.to_owned(), body(&map("a", "1"))?),
         ("PUT", format!("{MAPS}/a"), body(&map("a", "2"))?),
         ("DELETE", format!("{MAPS}/a"), String::new()),
     ] {
-        assert!(ask(&cluster, method, &path, MEDIA, body).await?.code < 300, "{method}");
+        assert!(admin_request(&cluster, method, &path, MEDIA, body).await?.code < 300, "{method}");
     }
     let path = format!("{MAPS}?watch=1&resourceVersion=1&allowWatchBookmarks=true&timeoutSeconds=1");
-    let reply = ask(&cluster, "GET", &path, &format!("{MEDIA};stream=watch,application/json"), String::new()).await?;
+    let reply =
+        admin_request(&cluster, "GET", &path, &format!("{MEDIA};stream=watch,application/json"), String::new()).await?;
     assert_eq!(reply.media, format!("{MEDIA};stream=watch"));
     let (mut rest, mut told) = (&*reply.bytes, Vec::new());
     while let Some((len, further)) = rest.split_first_chunk() {
@@ -193,25 +200,25 @@ async fn a_watch_is_a_row_of_events() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nobody gave numbers to the fields of other kinds: only their metadata can be had in protobuf.
+/// Custom kinds have no protobuf messages, so only their metadata is available in protobuf.
 #[tokio::test]
-async fn other_kinds_are_answered_in_the_next_form() -> anyhow::Result<()> {
+async fn custom_kinds_fall_back_to_json() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let kind = boat::kind()?;
     cluster.server.kinds().change(|kinds| kinds.with(kind));
     let boats = "/apis/boats.example.com/v1/namespaces/default/boats";
     let boat = json!({"apiVersion": "boats.example.com/v1", "kind": "Boat", "metadata": {"name": "skiff"}, "spec": {"sail": "red"}});
-    let made = ask(&cluster, "POST", boats, &format!("{MEDIA}, */*"), boat.to_string()).await?;
+    let made = admin_request(&cluster, "POST", boats, &format!("{MEDIA}, */*"), boat.to_string()).await?;
     assert_eq!((made.code, made.json()["kind"].as_str()), (201, Some("Boat")), "{}", made.text);
-    let refused = ask(&cluster, "GET", boats, MEDIA, String::new()).await?;
+    let refused = admin_request(&cluster, "GET", boats, MEDIA, String::new()).await?;
     assert_eq!((refused.code, read::<Status>(&refused.bytes)?.1.code), (406, 406));
     let accept = format!("{MEDIA};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1");
-    let (kind, found): (_, List) = read(&ask(&cluster, "GET", boats, &accept, String::new()).await?.bytes)?;
+    let (kind, found): (_, List) = read(&admin_request(&cluster, "GET", boats, &accept, String::new()).await?.bytes)?;
     assert_eq!(kind, "meta.k8s.io/v1 PartialObjectMetadataList");
     assert_eq!(found.items.first().map(|item| item.metadata.name.as_str()), Some("skiff"));
-    // Tables are there in JSON only, as upstream has it.
+    // Tables are only available in JSON, as upstream.
     let accept = format!("{MEDIA};as=Table;g=meta.k8s.io;v=v1,application/json;as=Table;g=meta.k8s.io;v=v1");
-    let table = ask(&cluster, "GET", MAPS, &accept, String::new()).await?;
+    let table = admin_request(&cluster, "GET", MAPS, &accept, String::new()).await?;
     assert_eq!(table.json()["kind"], "Table");
     Ok(())
 }

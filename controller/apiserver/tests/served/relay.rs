@@ -1,23 +1,23 @@
-//! Requests that the server passes on: to pods and Services through `proxy`, and to the servers of other groups. Real servers answer here, on 127.0.0.1.
+//! Tests of the `proxy` subresource of pods and Services, against real servers on 127.0.0.1.
 
 use crate::backend::Backend;
-use crate::client::{Ask, PATIENCE};
+use crate::client::{CLIENT_TIMEOUT, RawRequest};
 use crate::support::Cluster;
-use crate::support::nodes::Neighbours;
+use crate::support::nodes::LoopbackNodes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use skiff_apiserver::Bounds;
+use skiff_apiserver::ApiLimits;
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Message;
 
-/// A cluster with one pod, `web`, behind whose port `http` a backend answers; and the Service `web`, whose port 80 has that name too.
+/// A cluster with a pod `web` whose port `http` has a backend, and a Service `web` whose port 80 has the same name.
 async fn web() -> anyhow::Result<(Cluster, Backend)> {
-    let cluster = Cluster::with(Bounds::default(), Arc::new(Neighbours)).await?;
+    let cluster = Cluster::with(ApiLimits::default(), Arc::new(LoopbackNodes)).await?;
     let backend = Backend::start().await?;
     cluster.running_pod("n1", "web").await?;
-    cluster.has_address("web").await?;
+    cluster.assign_pod_ip("web").await?;
     service(&cluster, "web", json!([{"name": "http", "port": 80}]), backend.port).await?;
     Ok((cluster, backend))
 }
@@ -44,24 +44,24 @@ fn of_service(id: &str, rest: &str) -> String {
 #[tokio::test]
 async fn a_page_comes_through_a_pod() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
-    let page = Ask::get(&of_pod(&backend, "/page")).send(&cluster).await?;
+    let page = RawRequest::get(&of_pod(&backend, "/page")).send(&cluster).await?;
     let expect = format!("<a href=\"{}\">next</a><a href=\"near\">near</a>", of_pod(&backend, "/next"));
     assert_eq!((page.code, page.text()), (200, expect), "links lead through the proxy again");
-    let moved = Ask::get(&of_pod(&backend, "/moved")).send(&cluster).await?;
+    let moved = RawRequest::get(&of_pod(&backend, "/moved")).send(&cluster).await?;
     assert_eq!((moved.code, moved.header("location")), (302, of_pod(&backend, "/next")));
-    // Without the slash, a page's relative links would lead beside it.
-    let bare = Ask::get(&of_pod(&backend, "?a=b")).send(&cluster).await?;
+    // Without the trailing slash, relative links would leave the proxy path.
+    let bare = RawRequest::get(&of_pod(&backend, "?a=b")).send(&cluster).await?;
     assert_eq!((bare.code, bare.header("location")), (301, of_pod(&backend, "/?a=b")));
     Ok(())
 }
 
-/// What the pod sees is the request, and nothing by which it could act as who sent it.
+/// The pod receives the request without the sender's credentials.
 #[tokio::test]
-async fn every_method_is_passed_on() -> anyhow::Result<()> {
+async fn proxies_every_method() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
     for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
         let path = of_pod(&backend, "/seen/a%2Fb//?x=1&path=/y");
-        let mut ask = Ask::new(method.parse::<Method>()?, &path);
+        let mut ask = RawRequest::new(method.parse::<Method>()?, &path);
         ask.headers = vec![("x-mine", "1"), ("x-remote-user", "root"), ("connection", "x-hop"), ("x-hop", "1")];
         ask.body = if method == "GET" { String::new() } else { "words".into() };
         let seen = ask.send(&cluster).await?.json();
@@ -74,7 +74,7 @@ async fn every_method_is_passed_on() -> anyhow::Result<()> {
             assert_eq!(headers[gone], Value::Null, "{method}: {gone}");
         }
     }
-    let head = Ask::new(Method::HEAD, &of_pod(&backend, "/page")).send(&cluster).await?;
+    let head = RawRequest::new(Method::HEAD, &of_pod(&backend, "/page")).send(&cluster).await?;
     assert_eq!((head.code, head.text()), (200, String::new()));
     Ok(())
 }
@@ -87,12 +87,12 @@ async fn a_service_is_reached_by_the_name_of_its_port_or_the_number() -> anyhow:
     service(&cluster, "by-hand", json!([{"port": 80}]), backend.port).await?;
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/by-hand";
     let address = json!({"endpoints": [{"addresses": ["192.0.2.7"]}]}).to_string();
-    assert_eq!(Ask { body: address, ..Ask::new(Method::PATCH, slices) }.send(&cluster).await?.code, 200);
+    assert_eq!(RawRequest { body: address, ..RawRequest::new(Method::PATCH, slices) }.send(&cluster).await?.code, 200);
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/empty";
-    let nobody = Ask { body: json!({"endpoints": []}).to_string(), ..Ask::new(Method::PATCH, slices) };
+    let nobody = RawRequest { body: json!({"endpoints": []}).to_string(), ..RawRequest::new(Method::PATCH, slices) };
     assert_eq!(nobody.send(&cluster).await?.code, 200);
     let check = async |id: &str, code: u16, expect: &str| -> anyhow::Result<()> {
-        let answer = Ask::get(&of_service(id, "/seen")).send(&cluster).await?;
+        let answer = RawRequest::get(&of_service(id, "/seen")).send(&cluster).await?;
         let told = answer.json();
         let told = if code == 200 { &told["uri"] } else { &told["message"] };
         assert_eq!((answer.code, told.as_str()), (code, Some(expect)), "{id}");
@@ -109,7 +109,7 @@ async fn a_service_is_reached_by_the_name_of_its_port_or_the_number() -> anyhow:
     check("ftp:web:80", 400, "invalid service request \"ftp:web:80\"").await
 }
 
-/// Whoever asks for `https` gets it; whose certificate it is nobody here can tell.
+/// The `https` scheme uses TLS without verifying the certificate.
 #[tokio::test]
 async fn a_pod_may_speak_tls() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
@@ -117,7 +117,7 @@ async fn a_pod_may_speak_tls() -> anyhow::Result<()> {
     service(&cluster, "safe", json!([{"name": "tls", "port": 443}]), port).await?;
     let pod = format!("/api/v1/namespaces/default/pods/https:web:{port}/proxy/seen");
     for path in [pod, of_service("https:safe:tls", "/seen"), of_service("https:safe:443", "/seen")] {
-        let answer = Ask::get(&path).send(&cluster).await?;
+        let answer = RawRequest::get(&path).send(&cluster).await?;
         assert_eq!(answer.json()["uri"], "/seen", "{path}: {}", answer.text());
     }
     Ok(())
@@ -126,7 +126,7 @@ async fn a_pod_may_speak_tls() -> anyhow::Result<()> {
 #[tokio::test]
 async fn a_websocket_goes_through_a_service() -> anyhow::Result<()> {
     let (cluster, _backend) = web().await?;
-    let mut socket = Ask::get(&of_service("web:http", "/echo")).websocket(&cluster).await?;
+    let mut socket = RawRequest::get(&of_service("web:http", "/echo")).websocket(&cluster).await?;
     for word in ["one", "two"] {
         socket.send(Message::text(word)).await?;
         let answer = socket.next().await.ok_or_else(|| anyhow::anyhow!("the socket ended"))??;
@@ -136,47 +136,51 @@ async fn a_websocket_goes_through_a_service() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Neither side's body is kept whole, whatever its size.
+/// Neither body is buffered, whatever its size.
 #[tokio::test]
 async fn large_bodies_stream_both_ways() -> anyhow::Result<()> {
     const BYTES: usize = 24 << 20;
     let (cluster, backend) = web().await?;
-    let ask = Ask { body: "x".repeat(BYTES), ..Ask::new(Method::POST, &of_pod(&backend, "/back")) };
+    let ask = RawRequest { body: "x".repeat(BYTES), ..RawRequest::new(Method::POST, &of_pod(&backend, "/back")) };
     let answer = ask.send(&cluster).await?;
     assert_eq!((answer.code, answer.body.len()), (200, BYTES));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_slow_answer_is_seen_as_it_comes_and_ends_with_its_reader() -> anyhow::Result<()> {
+async fn slow_response_streams_and_ends_with_client() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
-    let answer = Ask::get(&of_pod(&backend, "/slow")).open(&cluster).await?;
+    let answer = RawRequest::get(&of_pod(&backend, "/slow")).open(&cluster).await?;
     let mut body = answer.into_body();
-    let first = body.frame().await.ok_or_else(|| anyhow::anyhow!("nothing came"))??;
-    assert_eq!(first.data_ref().map(|data| &data[..]), Some(&b"first"[..]), "the second piece never comes");
+    let first = body.frame().await.ok_or_else(|| anyhow::anyhow!("no data received"))??;
+    assert_eq!(
+        first.data_ref().map(|data| &data[..]),
+        Some(&b"first"[..]),
+        "the first chunk arrives without waiting for the second"
+    );
     assert!(!backend.is_left(), "it is being read");
     drop(body);
-    tokio::time::timeout(PATIENCE, backend.left()).await?;
+    tokio::time::timeout(CLIENT_TIMEOUT, backend.left()).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn who_cannot_be_reached_is_told_with_the_reason() -> anyhow::Result<()> {
+async fn reports_why_backend_is_unreachable() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
     let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    let refused = Ask::get(&format!("/api/v1/namespaces/default/pods/web:{free}/proxy/")).send(&cluster).await?;
+    let refused = RawRequest::get(&format!("/api/v1/namespaces/default/pods/web:{free}/proxy/")).send(&cluster).await?;
     assert_eq!(refused.code, 503, "{}", refused.text());
     let message = refused.json()["message"].as_str().unwrap_or_default().to_owned();
     assert!(message.starts_with("error trying to reach service: ") && message.contains("refused"), "{message}");
-    // TLS to somebody who does not speak it.
+    // TLS to a plaintext backend.
     let deaf = format!("/api/v1/namespaces/default/pods/https:web:{}/proxy/", backend.port);
-    assert_eq!(Ask::get(&deaf).send(&cluster).await?.code, 503);
+    assert_eq!(RawRequest::get(&deaf).send(&cluster).await?.code, 503);
     Ok(())
 }
 
-/// Each method is a right of its own.
+/// Each method requires its own verb.
 #[tokio::test]
-async fn rights_are_asked_for_by_method() -> anyhow::Result<()> {
+async fn authorizes_by_http_method() -> anyhow::Result<()> {
     let (cluster, backend) = web().await?;
     let group = "rbac.authorization.k8s.io";
     let rules = json!([{"apiGroups": [""], "resources": ["pods/proxy"], "verbs": ["get"]}]);
@@ -185,10 +189,13 @@ async fn rights_are_asked_for_by_method() -> anyhow::Result<()> {
         "subjects": [{"kind": "User", "apiGroup": group, "name": "ann"}]});
     cluster.create(group, "rolebindings", "default", binding).await?;
     for (method, code) in [("GET", 200), ("HEAD", 200), ("POST", 403), ("DELETE", 403), ("OPTIONS", 403)] {
-        let ask = Ask { user: ("ann", None), ..Ask::new(method.parse::<Method>()?, &of_pod(&backend, "/seen")) };
+        let ask = RawRequest {
+            user: ("ann", None),
+            ..RawRequest::new(method.parse::<Method>()?, &of_pod(&backend, "/seen"))
+        };
         assert_eq!(ask.send(&cluster).await?.code, code, "{method}");
     }
-    let ask = Ask { user: ("ann", None), ..Ask::get(&of_service("web:http", "/seen")) };
+    let ask = RawRequest { user: ("ann", None), ..RawRequest::get(&of_service("web:http", "/seen")) };
     assert_eq!(ask.send(&cluster).await?.code, StatusCode::FORBIDDEN.as_u16());
     Ok(())
 }

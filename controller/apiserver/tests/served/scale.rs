@@ -1,7 +1,7 @@
-//! `scale` by server-side apply: who owns the replicas is asked, and told, as on the object itself.
+//! Server-side apply on the `scale` subresource shares ownership of the replicas with the object.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -11,8 +11,8 @@ async fn replicas_have_one_applier() -> anyhow::Result<()> {
     let path = "/apis/apps/v1/namespaces/default/deployments/d";
     let ask = async |path: String, body: &Value| {
         let (media, body) = ("application/apply-patch+yaml", body.to_string());
-        let reply = Question { pair: Some(&admin), method: "PATCH", path: &path, media, body, ..Default::default() };
-        reply.ask(&cluster).await
+        let reply = TestRequest { pair: Some(&admin), method: "PATCH", path: &path, media, body, ..Default::default() };
+        reply.execute(&cluster).await
     };
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {"replicas": 2,
         "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}}});
@@ -24,7 +24,8 @@ async fn replicas_have_one_applier() -> anyhow::Result<()> {
     assert_eq!(refused.message(), expect);
     let forced = ask(format!("{path}/scale?fieldManager=scaler&force=true"), &scale(5)).await?;
     assert_eq!((forced.code, &forced.json()["spec"]["replicas"]), (200, &json!(5)), "{}", forced.text);
-    let read = Question { pair: Some(&admin), method: "GET", path, ..Default::default() }.ask(&cluster).await?.json();
+    let read =
+        TestRequest { pair: Some(&admin), method: "GET", path, ..Default::default() }.execute(&cluster).await?.json();
     let entries = read["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let of = |manager: &str| entries.iter().find(|e| e["manager"] == manager).cloned().unwrap_or_default();
     let scaler = json!({"manager": "scaler", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1",
@@ -32,7 +33,7 @@ async fn replicas_have_one_applier() -> anyhow::Result<()> {
     assert_eq!(of("scaler"), scaler);
     assert!(of("writer").pointer("/fieldsV1/f:spec/f:replicas").is_none(), "{entries:?}");
     assert!(of("writer").pointer("/fieldsV1/f:spec/f:template").is_some(), "{entries:?}");
-    // Now the first one is in the way of the second.
+    // Now the first applier conflicts with the second.
     let refused = ask(format!("{path}?fieldManager=writer"), &deployment).await?;
     assert_eq!(refused.code, 409, "{}", refused.text);
     assert!(refused.message().contains(r#"conflict with "scaler" with subresource "scale""#), "{}", refused.message());

@@ -1,7 +1,7 @@
-//! ServiceCIDRs and IPAddresses: every address of a Service is written down, ranges are added while the cluster runs, and end when nobody needs them.
+//! ServiceCIDR and IPAddress tests: allocation records, adding ranges at run time, and deleting unused ranges.
 
 use crate::support::Cluster;
-use crate::support::nodes::Scripted;
+use crate::support::nodes::ScriptedNodes;
 use serde_json::{Value, json};
 use skiff_api::{Kind, kinds, meta};
 use skiff_apiserver::{Client, DeleteOptions};
@@ -25,7 +25,7 @@ async fn delete(client: &Client, kind: &Kind, namespace: &str, name: &str) -> an
     client.delete(kind, namespace, name, &DeleteOptions::default()).await.map(drop).map_err(anyhow::Error::msg)
 }
 
-/// Looks at an object until it is as wanted.
+/// Polls an object until it satisfies the predicate.
 async fn until(
     client: &Client,
     kind: &Kind,
@@ -61,7 +61,7 @@ async fn addresses_come_and_go_with_their_services() -> anyhow::Result<()> {
     let noted = admin.get(&addresses, "", &ip).await.map_err(anyhow::Error::msg)?;
     assert_eq!(noted["spec"]["parentRef"]["name"], "web");
     assert_eq!(meta::label(&noted, "ipaddress.kubernetes.io/managed-by"), Some("ipallocator.k8s.io"));
-    // An address that somebody has noted is taken, whoever it is.
+    // Any existing IPAddress blocks its IP, whatever its parent.
     let theirs = json!({"metadata": {"name": "10.43.7.7"}, "spec": {"parentRef": {"resource": "routers", "group": "example.com", "name": "r"}}});
     cluster.create("networking.k8s.io", "ipaddresses", "", theirs).await?;
     let refused =
@@ -81,16 +81,16 @@ async fn addresses_come_and_go_with_their_services() -> anyhow::Result<()> {
 
 /// A cluster whose range has six addresses, and one of them is the API's.
 async fn small() -> anyhow::Result<Cluster> {
-    Cluster::configured(Arc::new(Scripted), |config, _| {
+    Cluster::configured(Arc::new(ScriptedNodes), |config, _| {
         config.service_cidr = "10.43.0.0/29".parse().map_err(anyhow::Error::msg)?;
         Ok(())
     })
     .await
 }
 
-/// After an upgrade, the addresses of Services that are there have no IPAddress yet, and are not free.
+/// After an upgrade, existing Services have no IPAddress yet, but their IPs are still allocated.
 #[tokio::test]
-async fn what_earlier_versions_gave_is_taken() -> anyhow::Result<()> {
+async fn legacy_allocations_stay_reserved() -> anyhow::Result<()> {
     let cluster = small().await?;
     cluster.create("", "services", "default", service("old", "10.43.0.5")).await?;
     let noted = Txn::of(Op::delete("/registry/networking.k8s.io/ipaddresses/10.43.0.5"));
@@ -109,7 +109,7 @@ async fn what_earlier_versions_gave_is_taken() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn ranges_are_added_and_end() -> anyhow::Result<()> {
+async fn ranges_can_be_added_and_deleted() -> anyhow::Result<()> {
     let cluster = small().await?;
     let (admin, ranges, services) = (cluster.admin(), kind("networking.k8s.io", "servicecidrs"), kind("", "services"));
     for number in 0..5 {
@@ -127,10 +127,10 @@ async fn ranges_are_added_and_end() -> anyhow::Result<()> {
     let mut greedy = service("greedy", "None");
     greedy["spec"]["externalIPs"] = json!(["10.9.0.5"]);
     let refused = cluster.create("", "services", "default", greedy).await.expect_err("it is meant for others");
-    assert!(refused.to_string().contains("must be outside of 10.9.0.0/28"), "{refused}");
+    assert!(refused.to_string().contains("must be outside 10.9.0.0/28"), "{refused}");
     let made = cluster.create("", "services", "default", service("more", "")).await?;
     assert!(meta::str_at(&made, &["spec", "clusterIP"]).starts_with("10.9.0."), "{made}");
-    // It ends when its last address is free.
+    // It is deleted once its last IP is released.
     delete(&admin, &ranges, "", "more").await?;
     let waits = |found: Option<&Value>| found.is_some_and(|r| r["status"]["conditions"][0]["reason"] == "Terminating");
     until(&admin, &ranges, "more", waits).await?;

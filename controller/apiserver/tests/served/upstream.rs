@@ -1,7 +1,7 @@
 //! Behaviour that Kubernetes' end-to-end tests rely on: watches, OpenAPI documents, protobuf and metrics.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, as_admin};
+use crate::support::request::{TestRequest, as_admin};
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -35,7 +35,8 @@ async fn an_absent_schema_reference_stays_absent_in_protobuf() -> anyhow::Result
     let pair = cluster.user("root", Some("system:masters"))?;
     let (path, accept) =
         ("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/as.a.example", "application/vnd.kubernetes.protobuf");
-    let reply = Question { pair: Some(&pair), method: "GET", path, accept, ..Default::default() }.ask(&cluster).await?;
+    let reply =
+        TestRequest { pair: Some(&pair), method: "GET", path, accept, ..Default::default() }.execute(&cluster).await?;
     // Empty fields 1 (id), 2 ($schema) and 4 (description), then the type. Field 3 is $ref.
     let schema = b"\x0a\x00\x12\x00\x22\x00\x2a\x06object";
     assert!(reply.bytes.windows(schema.len()).any(|window| window == schema), "{:?}", reply.text);

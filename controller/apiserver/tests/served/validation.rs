@@ -1,7 +1,7 @@
-//! Validation through the API: a table of rules, and requests that are wrong as a whole.
+//! Validation through the API: a table of field rules, and malformed requests.
 
 use crate::support::Cluster;
-use crate::support::ask::Question;
+use crate::support::request::TestRequest;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use skiff_api::{kinds, meta, patch};
@@ -55,15 +55,17 @@ async fn send(
     body: &Value,
 ) -> anyhow::Result<(u16, BTreeSet<String>)> {
     let admin = cluster.user("root", Some("system:masters"))?;
-    let question = Question { pair: Some(&admin), method, path, media, body: body.to_string(), ..Default::default() };
-    let reply = question.ask(cluster).await?;
+    let question =
+        TestRequest { pair: Some(&admin), method, path, media, body: body.to_string(), ..Default::default() };
+    let reply = question.execute(cluster).await?;
     let status = reply.json();
     let fields =
         meta::list_at(&status, &["details", "causes"]).iter().map(|cause| meta::str_at(cause, &["field"]).to_owned());
     Ok((reply.code, fields.collect()))
 }
 
-/// Stores the differential test's objects of built-in kinds. Returns them by `Kind/name`, each with the path of its collection.
+/// Stores the differential test's objects of built-in kinds. Returns them by `Kind/name`, each with the path of its
+/// collection.
 async fn store_objects(cluster: &Cluster) -> anyhow::Result<HashMap<String, (String, Value)>> {
     let mut all = HashMap::new();
     for text in OBJECTS {
@@ -156,7 +158,7 @@ async fn malformed_requests_get_the_status_code_of_kube_apiserver() -> anyhow::R
         assert_eq!(send(&cluster, method, path, media, &body).await?.0, code, "{method} {path} {body}");
     }
     let gadgets = "/apis/stored.example.org/v2/gadgets";
-    tokio::time::timeout(crate::client::PATIENCE, async {
+    tokio::time::timeout(crate::client::CLIENT_TIMEOUT, async {
         while !matches!(send(&cluster, "POST", &format!("{gadgets}?dryRun=All"), JSON, &gadget).await, Ok((201, _))) {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }

@@ -1,11 +1,11 @@
-//! Webhooks as their authors meet them: a server of one's own is asked before something is written, and says how objects look in other versions.
+//! Admission and conversion webhook tests, against real webhook servers.
 
 use crate::support::Cluster;
-use crate::support::ask::{Question, Reply};
-use crate::support::hook::{Hook, patched};
-use crate::support::nodes::Neighbours;
+use crate::support::hook::{WebhookServer, patched};
+use crate::support::nodes::LoopbackNodes;
+use crate::support::request::{TestRequest, TestResponse};
 use serde_json::{Value, json};
-use skiff_apiserver::Bounds;
+use skiff_apiserver::ApiLimits;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,25 +15,31 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 const SHIPS: &str = "/apis/sea.example.com/v1/namespaces/default/ships";
 const OLD_SHIPS: &str = "/apis/sea.example.com/v1beta1/namespaces/default/ships";
 
-async fn ask(cluster: &Cluster, method: &str, path: &str, body: Value) -> anyhow::Result<Reply> {
+async fn admin_request(cluster: &Cluster, method: &str, path: &str, body: Value) -> anyhow::Result<TestResponse> {
     let pair = cluster.user("root", Some("system:masters"))?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    Question { pair: Some(&pair), method, path, body, ..Default::default() }.ask(cluster).await
+    TestRequest { pair: Some(&pair), method, path, body, ..Default::default() }.execute(cluster).await
 }
 
-/// The same, where the answer must have a code.
-async fn done(cluster: &Cluster, method: &str, path: &str, body: Value, code: u16) -> anyhow::Result<Reply> {
-    let reply = ask(cluster, method, path, body).await?;
+/// Sends a request and expects a status code.
+async fn expect_status(
+    cluster: &Cluster,
+    method: &str,
+    path: &str,
+    body: Value,
+    code: u16,
+) -> anyhow::Result<TestResponse> {
+    let reply = admin_request(cluster, method, path, body).await?;
     anyhow::ensure!(reply.code == code, "{method} {path}: {}", reply.text);
     Ok(reply)
 }
 
-/// Configures one webhook for all operations on some resources; `more` is put over it.
+/// Configures one webhook for all operations on a resource. `more` overrides its fields.
 async fn configure(
     cluster: &Cluster,
     kind: &str,
     name: &str,
-    hook: &Hook,
+    hook: &WebhookServer,
     resource: &str,
     more: Value,
 ) -> anyhow::Result<()> {
@@ -48,7 +54,7 @@ async fn configure(
         "metadata": {"name": name}, "webhooks": [webhook],
     });
     let path = format!("/apis/admissionregistration.k8s.io/v1/{}webhookconfigurations", kind.to_lowercase());
-    let reply = done(cluster, "POST", &path, object, 201).await?;
+    let reply = expect_status(cluster, "POST", &path, object, 201).await?;
     anyhow::ensure!(reply.warnings.is_empty(), "it is in force, and nothing is to be warned of: {:?}", reply.warnings);
     Ok(())
 }
@@ -66,20 +72,20 @@ async fn account(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "default"}})).await.map(drop)
 }
 
-/// The sidecar is there for whoever reads the pod, with everything that the cluster gives to containers.
+/// An injected sidecar gets the same defaults as any other container.
 #[tokio::test]
 async fn a_sidecar_is_added() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     account(&cluster).await?;
-    let hook = Hook::start(|_| {
+    let hook = WebhookServer::start(|_| {
         patched(json!([{"op": "add", "path": "/spec/containers/-", "value": {"name": "side", "image": "made-up"}}]))
     })
     .await?;
     let only_new =
         json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
     configure(&cluster, "Mutating", "side", &hook, "pods", only_new).await?;
-    done(&cluster, "POST", PODS, pod("p"), 201).await?;
-    let found = ask(&cluster, "GET", &format!("{PODS}/p"), Value::Null).await?.json();
+    expect_status(&cluster, "POST", PODS, pod("p"), 201).await?;
+    let found = admin_request(&cluster, "GET", &format!("{PODS}/p"), Value::Null).await?.json();
     let side = &found["spec"]["containers"][1];
     assert_eq!((&side["name"], &side["imagePullPolicy"]), (&json!("side"), &json!("Always")), "{found}");
     assert_eq!(side["volumeMounts"], found["spec"]["containers"][0]["volumeMounts"], "the token is mounted there, too");
@@ -90,26 +96,26 @@ async fn a_sidecar_is_added() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_refusal_has_its_message_and_its_code() -> anyhow::Result<()> {
+async fn denial_carries_message_and_code() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|request| {
+    let hook = WebhookServer::start(|request| {
         let said = json!({"code": 403, "reason": "Forbidden", "message": "no maps on Sundays"});
         json!({"allowed": request["operation"] == "DELETE", "status": said, "warnings": ["it is Sunday"]})
     })
     .await?;
-    done(&cluster, "POST", MAPS, map("old"), 201).await?;
+    expect_status(&cluster, "POST", MAPS, map("old"), 201).await?;
     configure(&cluster, "Validating", "sundays", &hook, "configmaps", json!({})).await?;
-    let refused = ask(&cluster, "POST", MAPS, map("m")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
     let message = "admission webhook \"sundays.example.com\" denied the request: no maps on Sundays";
     assert_eq!((refused.code, refused.message().as_str()), (403, message));
     assert_eq!(refused.warnings, ["299 - \"it is Sunday\""]);
-    assert_eq!(ask(&cluster, "GET", &format!("{MAPS}/m"), Value::Null).await?.code, 404);
+    assert_eq!(admin_request(&cluster, "GET", &format!("{MAPS}/m"), Value::Null).await?.code, 404);
     let changed = json!({"data": {"k": "w"}});
-    assert_eq!(ask(&cluster, "PATCH", &format!("{MAPS}/old"), changed).await?.code, 403);
+    assert_eq!(admin_request(&cluster, "PATCH", &format!("{MAPS}/old"), changed).await?.code, 403);
     let asked = hook.requests().pop().unwrap_or_default();
     assert_eq!((&asked["object"]["data"]["k"], &asked["oldObject"]["data"]["k"]), (&json!("w"), &json!("v")));
-    // Each object of a collection is asked about.
-    done(&cluster, "DELETE", MAPS, Value::Null, 200).await?;
+    // The webhook is called for each object of a collection delete.
+    expect_status(&cluster, "DELETE", MAPS, Value::Null, 200).await?;
     let asked = hook.requests().pop().unwrap_or_default();
     assert_eq!((&asked["operation"], &asked["oldObject"]["metadata"]["name"]), (&json!("DELETE"), &json!("old")));
     assert_eq!(asked["options"]["kind"], "DeleteOptions");
@@ -117,44 +123,45 @@ async fn a_refusal_has_its_message_and_its_code() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nobody listens: the write is refused, or goes on, as the webhook's owner wants it.
+/// An unreachable webhook rejects or allows the write, according to its failure policy.
 #[tokio::test]
-async fn a_webhook_that_is_down() -> anyhow::Result<()> {
+async fn failure_policy_applies_to_unreachable_webhook() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|_| json!({"allowed": true})).await?;
+    let hook = WebhookServer::start(|_| json!({"allowed": true})).await?;
     configure(&cluster, "Validating", "closed", &hook, "configmaps", json!({"failurePolicy": "Fail"})).await?;
     configure(&cluster, "Mutating", "open", &hook, "secrets", json!({"failurePolicy": "Ignore"})).await?;
     let address = hook.address;
     drop(hook);
-    let refused = ask(&cluster, "POST", MAPS, map("m")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
     let told = format!(
         "Internal error occurred: failed calling webhook \"closed.example.com\": failed to call webhook: Post \"https://{address}/?timeout=10s\": dial tcp {address}: connect: connection refused"
     );
     assert!(refused.code == 500 && refused.message() == told, "{}", refused.text);
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
-    done(&cluster, "POST", "/api/v1/namespaces/default/secrets", secret, 201).await?;
+    expect_status(&cluster, "POST", "/api/v1/namespaces/default/secrets", secret, 201).await?;
     let pair = cluster.user("root", Some("system:masters"))?;
-    let metrics =
-        Question { pair: Some(&pair), method: "GET", path: "/metrics", ..Default::default() }.ask(&cluster).await?;
+    let metrics = TestRequest { pair: Some(&pair), method: "GET", path: "/metrics", ..Default::default() }
+        .execute(&cluster)
+        .await?;
     for line in [
         r#"apiserver_admission_webhook_fail_open_count{name="open.example.com",type="admit"} 1"#,
         r#"apiserver_admission_webhook_rejection_count{error_type="calling_webhook_error",name="closed.example.com",operation="CREATE",rejection_code="503",type="validating"} 1"#,
     ] {
         assert!(metrics.text.contains(line), "{line}\n{}", metrics.text);
     }
-    // Whoever takes the configuration away is never asked about that.
+    // Webhooks never apply to webhook configurations.
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations/closed";
-    done(&cluster, "DELETE", path, Value::Null, 200).await?;
-    done(&cluster, "POST", MAPS, map("m"), 201).await.map(drop)
+    expect_status(&cluster, "DELETE", path, Value::Null, 200).await?;
+    expect_status(&cluster, "POST", MAPS, map("m"), 201).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_webhook_that_hangs_costs_its_time_and_no_more() -> anyhow::Result<()> {
+async fn hanging_webhook_times_out() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|_| Value::Null).await?;
+    let hook = WebhookServer::start(|_| Value::Null).await?;
     configure(&cluster, "Validating", "slow", &hook, "configmaps", json!({"timeoutSeconds": 1})).await?;
     let began = Instant::now();
-    let refused = ask(&cluster, "POST", MAPS, map("m")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
     assert!(
         refused.code == 500 && refused.message().ends_with("?timeout=1s\": context deadline exceeded"),
         "{}",
@@ -165,11 +172,11 @@ async fn a_webhook_that_hangs_costs_its_time_and_no_more() -> anyhow::Result<()>
 }
 
 #[tokio::test]
-async fn a_dry_run_is_told_as_such() -> anyhow::Result<()> {
+async fn webhook_is_informed_of_dry_run() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|_| patched(json!([{"op": "add", "path": "/data/seen", "value": "yes"}]))).await?;
+    let hook = WebhookServer::start(|_| patched(json!([{"op": "add", "path": "/data/seen", "value": "yes"}]))).await?;
     configure(&cluster, "Mutating", "dry", &hook, "configmaps", json!({"sideEffects": "NoneOnDryRun"})).await?;
-    let tried = done(&cluster, "POST", &format!("{MAPS}?dryRun=All&fieldManager=me"), map("m"), 201).await?;
+    let tried = expect_status(&cluster, "POST", &format!("{MAPS}?dryRun=All&fieldManager=me"), map("m"), 201).await?;
     assert_eq!(tried.json()["data"]["seen"], "yes");
     let asked = &hook.requests()[0];
     assert_eq!(asked["dryRun"], true);
@@ -177,32 +184,32 @@ async fn a_dry_run_is_told_as_such() -> anyhow::Result<()> {
         asked["options"],
         json!({"kind": "CreateOptions", "apiVersion": "meta.k8s.io/v1", "dryRun": ["All"], "fieldManager": "me"})
     );
-    assert_eq!(ask(&cluster, "GET", &format!("{MAPS}/m"), Value::Null).await?.code, 404);
+    assert_eq!(admin_request(&cluster, "GET", &format!("{MAPS}/m"), Value::Null).await?.code, 404);
     Ok(())
 }
 
-/// The first counts the keys of the map, the second adds one: the first wants to see that.
+/// The first webhook counts the keys and the second adds one, so the first is reinvoked.
 #[tokio::test]
-async fn who_wants_to_sees_later_changes() -> anyhow::Result<()> {
+async fn webhook_is_reinvoked_after_later_change() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let counts = Hook::start(|request| {
+    let counts = WebhookServer::start(|request| {
         let keys = request["object"]["data"].as_object().map_or(0, serde_json::Map::len);
         patched(json!([{"op": "add", "path": "/metadata/labels", "value": {"keys": keys.to_string()}}]))
     })
     .await?;
-    let adds = Hook::start(|_| patched(json!([{"op": "add", "path": "/data/more", "value": "x"}]))).await?;
+    let adds = WebhookServer::start(|_| patched(json!([{"op": "add", "path": "/data/more", "value": "x"}]))).await?;
     configure(&cluster, "Mutating", "a-counts", &counts, "configmaps", json!({"reinvocationPolicy": "IfNeeded"}))
         .await?;
     configure(&cluster, "Mutating", "b-adds", &adds, "configmaps", json!({})).await?;
-    let made = done(&cluster, "POST", MAPS, map("m"), 201).await?.json();
+    let made = expect_status(&cluster, "POST", MAPS, map("m"), 201).await?.json();
     assert_eq!(made["metadata"]["labels"]["keys"], "2");
     assert_eq!((counts.requests().len(), adds.requests().len()), (2, 1));
     Ok(())
 }
 
-/// So do policies: one that writes down how many keys there are sees the key that a webhook added after it.
+/// A policy is reinvoked too, and sees the key that a webhook added.
 #[tokio::test]
-async fn a_policy_that_wants_to_sees_what_webhooks_changed() -> anyhow::Result<()> {
+async fn policy_is_reinvoked_after_webhook_change() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     let counts = "Object{metadata: Object.metadata{labels: {'keys': string(size(object.data))}}}";
@@ -213,46 +220,46 @@ async fn a_policy_that_wants_to_sees_what_webhooks_changed() -> anyhow::Result<(
         ("MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings", json!({"policyName": "counts"})),
     ] {
         let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "counts"}, "spec": spec});
-        done(&cluster, "POST", &format!("/apis/admissionregistration.k8s.io/v1/{path}"), object, 201).await?;
+        expect_status(&cluster, "POST", &format!("/apis/admissionregistration.k8s.io/v1/{path}"), object, 201).await?;
     }
-    let made = done(&cluster, "POST", MAPS, map("before"), 201).await?.json();
+    let made = expect_status(&cluster, "POST", MAPS, map("before"), 201).await?.json();
     assert_eq!(made["metadata"]["labels"]["keys"], "1");
-    let adds = Hook::start(|_| patched(json!([{"op": "add", "path": "/data/more", "value": "x"}]))).await?;
+    let adds = WebhookServer::start(|_| patched(json!([{"op": "add", "path": "/data/more", "value": "x"}]))).await?;
     configure(&cluster, "Mutating", "adds", &adds, "configmaps", json!({})).await?;
-    let made = done(&cluster, "POST", MAPS, map("after"), 201).await?.json();
+    let made = expect_status(&cluster, "POST", MAPS, map("after"), 201).await?.json();
     assert_eq!(made["metadata"]["labels"]["keys"], "2");
     Ok(())
 }
 
-/// The words are those that people look for, and `failurePolicy` is not for them: there was an answer.
+/// An invalid response gives upstream's error, and `failurePolicy` does not apply to it.
 #[tokio::test]
-async fn an_answer_that_makes_no_sense_is_told() -> anyhow::Result<()> {
+async fn reports_invalid_webhook_response() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|request| match request["name"].as_str() {
+    let hook = WebhookServer::start(|request| match request["name"].as_str() {
         Some("nowhere") => patched(json!([{"op": "add", "path": "/metadata/labels/a", "value": "b"}])),
         _ => json!({"allowed": true, "patch": "W10="}),
     })
     .await?;
     configure(&cluster, "Mutating", "odd", &hook, "configmaps", json!({"failurePolicy": "Ignore"})).await?;
-    let refused = ask(&cluster, "POST", MAPS, map("nowhere")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("nowhere")).await?;
     let words = "add operation does not apply: doc is missing path: \"/metadata/labels/a\": missing value";
     assert_eq!((refused.code, refused.message()), (500, format!("Internal error occurred: {words}")));
-    done(&cluster, "POST", MAPS, map("untyped"), 201).await?;
+    expect_status(&cluster, "POST", MAPS, map("untyped"), 201).await?;
     let strict = json!({"failurePolicy": "Fail"});
     configure(&cluster, "Validating", "strict", &hook, "configmaps", strict).await?;
-    let refused = ask(&cluster, "POST", MAPS, map("m")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
     let words = "received invalid webhook response: validating webhook may not return response.patch";
     let told = format!("Internal error occurred: failed calling webhook \"strict.example.com\": {words}");
     assert_eq!((refused.code, refused.message()), (500, told));
     Ok(())
 }
 
-/// Rules, selectors and kinds: who is asked about what.
+/// Matching by rules, selectors and kinds.
 #[tokio::test]
-async fn a_webhook_is_asked_about_what_it_is_for() -> anyhow::Result<()> {
+async fn webhook_is_called_only_when_it_matches() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     account(&cluster).await?;
-    let hook = Hook::start(|_| json!({"allowed": true})).await?;
+    let hook = WebhookServer::start(|_| json!({"allowed": true})).await?;
     let chosen = json!({
         "objectSelector": {"matchLabels": {"tier": "web"}},
         "namespaceSelector": {"matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system"]}]},
@@ -263,13 +270,13 @@ async fn a_webhook_is_asked_about_what_it_is_for() -> anyhow::Result<()> {
         map["metadata"]["labels"] = json!({"tier": "web"});
         map
     };
-    done(&cluster, "POST", MAPS, map("plain"), 201).await?;
-    done(&cluster, "POST", "/api/v1/namespaces/kube-system/configmaps", labelled("system"), 201).await?;
+    expect_status(&cluster, "POST", MAPS, map("plain"), 201).await?;
+    expect_status(&cluster, "POST", "/api/v1/namespaces/kube-system/configmaps", labelled("system"), 201).await?;
     assert_eq!(hook.requests().len(), 0);
-    done(&cluster, "POST", MAPS, labelled("web"), 201).await?;
+    expect_status(&cluster, "POST", MAPS, labelled("web"), 201).await?;
     assert_eq!(hook.requests().len(), 1);
-    // Paths below objects: what they speak is what is shown.
-    let below = Hook::start(|request| match request["subResource"].as_str() {
+    // For a subresource, the webhook sees the subresource's kind.
+    let below = WebhookServer::start(|request| match request["subResource"].as_str() {
         Some("scale") => patched(json!([{"op": "replace", "path": "/spec/replicas", "value": 3}])),
         Some("exec") => json!({"allowed": true, "warnings": ["it is in production"]}),
         _ => json!({"allowed": true}),
@@ -281,17 +288,18 @@ async fn a_webhook_is_asked_about_what_it_is_for() -> anyhow::Result<()> {
         json!({"metadata": {"name": "d"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}});
     cluster.create("apps", "deployments", "default", deployment).await?;
     let path = "/apis/apps/v1/namespaces/default/deployments/d/scale";
-    let scaled = done(&cluster, "PATCH", path, json!({"spec": {"replicas": 9}}), 200).await?.json();
+    let scaled = expect_status(&cluster, "PATCH", path, json!({"spec": {"replicas": 9}}), 200).await?.json();
     assert_eq!(scaled["spec"]["replicas"], 3);
     cluster.running_pod("n1", "p").await?;
-    let opened = done(&cluster, "GET", &format!("{PODS}/p/exec?command=cat&stdout=true"), Value::Null, 400).await?;
+    let opened =
+        expect_status(&cluster, "GET", &format!("{PODS}/p/exec?command=cat&stdout=true"), Value::Null, 400).await?;
     assert_eq!(opened.warnings, ["299 - \"it is in production\""]);
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
-    done(&cluster, "POST", &format!("{PODS}/p/eviction"), eviction, 201).await?;
+    expect_status(&cluster, "POST", &format!("{PODS}/p/eviction"), eviction, 201).await?;
     let asked = below.requests();
     let told: Vec<String> = asked
         .iter()
-        // The server itself says how its flows are.
+        // Ignore the server's own FlowSchema status updates.
         .filter(|asked| !asked["subResource"].is_null() && asked["object"]["kind"] != "FlowSchema")
         .map(|asked| {
             format!("{} {} {}", asked["operation"], asked["subResource"], asked["object"]["kind"]).replace('"', "")
@@ -305,44 +313,44 @@ async fn a_webhook_is_asked_about_what_it_is_for() -> anyhow::Result<()> {
         "CREATE eviction Eviction",
     ];
     assert_eq!(told, expect);
-    // Nobody is asked about those who are asked, or about what is only asked.
+    // Webhook configurations and review kinds are exempt.
     let path = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/below";
-    done(&cluster, "PATCH", path, json!({"metadata": {"labels": {"a": "b"}}}), 200).await?;
+    expect_status(&cluster, "PATCH", path, json!({"metadata": {"labels": {"a": "b"}}}), 200).await?;
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    done(&cluster, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", review, 201).await?;
+    expect_status(&cluster, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", review, 201).await?;
     let of_clients = |all: &[Value]| all.iter().filter(|asked| asked["object"]["kind"] != "FlowSchema").count();
     assert_eq!(of_clients(&below.requests()), of_clients(&asked));
     Ok(())
 }
 
-/// What rules cannot say, expressions do.
+/// Match conditions refine the rules.
 #[tokio::test]
-async fn conditions_say_what_a_webhook_is_not_for() -> anyhow::Result<()> {
+async fn match_conditions_filter_requests() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|_| json!({"allowed": true})).await?;
+    let hook = WebhookServer::start(|_| json!({"allowed": true})).await?;
     let when = |expression: &str| json!({"matchConditions": [{"name": "when", "expression": expression}]});
     let mine = "request.userInfo.username == 'root' && object.data.k == 'v'";
     configure(&cluster, "Validating", "mine", &hook, "configmaps", when(mine)).await?;
-    done(&cluster, "POST", MAPS, map("m"), 201).await?;
+    expect_status(&cluster, "POST", MAPS, map("m"), 201).await?;
     assert_eq!(hook.requests().len(), 1);
     let mut other = map("other");
     other["data"]["k"] = json!("w");
-    done(&cluster, "POST", MAPS, other, 201).await?;
+    expect_status(&cluster, "POST", MAPS, other, 201).await?;
     assert_eq!(hook.requests().len(), 1);
-    // Whether one that cannot be answered matters is the webhook's policy.
+    // The failure policy applies to a condition that cannot be evaluated.
     let empty = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "empty"}});
-    let refused = ask(&cluster, "POST", MAPS, empty).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, empty).await?;
     let why = format!("configmaps \"empty\" is forbidden: expression '{mine}' resulted in error: no such key: data");
     assert_eq!((refused.code, refused.message()), (403, why));
     assert_eq!(hook.requests().len(), 1);
     Ok(())
 }
 
-/// The server is not in the pod network: the way leads through the agent of the node on which the webhook's pod runs.
+/// The server is not on the pod network, so it reaches the webhook through the pod's agent.
 #[tokio::test]
 async fn a_service_is_reached_through_its_node() -> anyhow::Result<()> {
-    let cluster = Cluster::with(Bounds::default(), Arc::new(Neighbours)).await?;
-    let hook = Hook::start(|_| patched(json!([{"op": "add", "path": "/data/by", "value": "a pod"}]))).await?;
+    let cluster = Cluster::with(ApiLimits::default(), Arc::new(LoopbackNodes)).await?;
+    let hook = WebhookServer::start(|_| patched(json!([{"op": "add", "path": "/data/by", "value": "a pod"}]))).await?;
     cluster.running_pod("n1", "hook").await?;
     let ports = json!([{"port": 443, "targetPort": hook.address.port()}]);
     cluster
@@ -361,20 +369,22 @@ async fn a_service_is_reached_through_its_node() -> anyhow::Result<()> {
     cluster.create("discovery.k8s.io", "endpointslices", "default", slice).await?;
     let config = json!({"service": {"name": "hook", "namespace": "default"}, "caBundle": hook.bundle});
     configure(&cluster, "Mutating", "service", &hook, "configmaps", json!({"clientConfig": config})).await?;
-    let made = done(&cluster, "POST", MAPS, map("m"), 201).await?.json();
+    let made = expect_status(&cluster, "POST", MAPS, map("m"), 201).await?.json();
     assert_eq!(made["data"]["by"], "a pod");
     Ok(())
 }
 
-/// A webhook whose certificate somebody else has made is not asked anything.
+/// A webhook with an untrusted certificate receives no request.
 #[tokio::test]
-async fn a_webhook_must_show_the_certificate_that_was_named() -> anyhow::Result<()> {
+async fn rejects_untrusted_webhook_certificate() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (hook, other) =
-        (Hook::start(|_| json!({"allowed": true})).await?, Hook::start(|_| json!({"allowed": true})).await?);
+    let (hook, other) = (
+        WebhookServer::start(|_| json!({"allowed": true})).await?,
+        WebhookServer::start(|_| json!({"allowed": true})).await?,
+    );
     let config = json!({"url": format!("https://{}/", hook.address), "caBundle": other.bundle});
     configure(&cluster, "Validating", "stranger", &hook, "configmaps", json!({"clientConfig": config})).await?;
-    let refused = ask(&cluster, "POST", MAPS, map("m")).await?;
+    let refused = admin_request(&cluster, "POST", MAPS, map("m")).await?;
     let words = "tls: failed to verify certificate: x509: certificate signed by unknown authority";
     assert!(refused.message().ends_with(words), "{}", refused.text);
     assert!(hook.requests().is_empty());
@@ -398,7 +408,7 @@ fn converted(request: &Value) -> Value {
     json!({"result": {"status": "Success"}, "convertedObjects": objects})
 }
 
-async fn define(cluster: &Cluster, hook: &Hook) -> anyhow::Result<()> {
+async fn define(cluster: &Cluster, hook: &WebhookServer) -> anyhow::Result<()> {
     let version = |name: &str, storage: bool, spec: Value| {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": spec}}});
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": schema}})
@@ -413,10 +423,10 @@ async fn define(cluster: &Cluster, hook: &Hook) -> anyhow::Result<()> {
         "spec": {"group": "sea.example.com", "scope": "Namespaced", "names": {"plural": "ships", "kind": "Ship"}, "versions": versions,
             "conversion": {"strategy": "Webhook", "webhook": webhook}},
     });
-    let made = done(cluster, "POST", DEFINITIONS, definition, 201).await?;
+    let made = expect_status(cluster, "POST", DEFINITIONS, definition, 201).await?;
     anyhow::ensure!(made.warnings.is_empty(), "{:?}", made.warnings);
     for _ in 0..500 {
-        if ask(cluster, "GET", SHIPS, Value::Null).await?.code == 200 {
+        if admin_request(cluster, "GET", SHIPS, Value::Null).await?.code == 200 {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -429,45 +439,50 @@ fn ship(version: &str, name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn each_version_shows_the_same_ship() -> anyhow::Result<()> {
+async fn conversion_webhook_serves_each_version() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(converted).await?;
+    let hook = WebhookServer::start(converted).await?;
     define(&cluster, &hook).await?;
-    let made = done(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?.json();
+    let made =
+        expect_status(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?.json();
     assert_eq!((&made["apiVersion"], &made["spec"]), (&json!("sea.example.com/v1beta1"), &json!({"masts": 2})));
     let asked = hook.requests().len();
-    let stored = ask(&cluster, "GET", &format!("{SHIPS}/brig"), Value::Null).await?.json();
+    let stored = admin_request(&cluster, "GET", &format!("{SHIPS}/brig"), Value::Null).await?.json();
     assert_eq!(stored["spec"], json!({"rig": {"masts": 2}}));
-    assert_eq!(hook.requests().len(), asked, "it is stored in this version: nobody was asked");
-    // A change through one version is one of the other's, too; a watch tells it as it was asked.
-    let changed =
-        done(&cluster, "PATCH", &format!("{OLD_SHIPS}/brig"), json!({"spec": {"masts": 3}}), 200).await?.json();
+    assert_eq!(hook.requests().len(), asked, "stored in this version, so the webhook was not called");
+    // A change through one version is visible in the other, and a watch reports it in the watched version.
+    let changed = expect_status(&cluster, "PATCH", &format!("{OLD_SHIPS}/brig"), json!({"spec": {"masts": 3}}), 200)
+        .await?
+        .json();
     assert_eq!((&changed["spec"], &changed["metadata"]["generation"]), (&json!({"masts": 3}), &json!(2)));
-    let watched = ask(&cluster, "GET", &format!("{OLD_SHIPS}?watch=true&timeoutSeconds=1"), Value::Null).await?;
+    let watched =
+        admin_request(&cluster, "GET", &format!("{OLD_SHIPS}?watch=true&timeoutSeconds=1"), Value::Null).await?;
     assert!(watched.text.contains(r#""spec":{"masts":3}"#), "{}", watched.text);
-    done(&cluster, "DELETE", &format!("{OLD_SHIPS}/brig"), Value::Null, 200).await.map(drop)
+    expect_status(&cluster, "DELETE", &format!("{OLD_SHIPS}/brig"), Value::Null, 200).await.map(drop)
 }
 
-/// A rule for one version covers the others (`matchPolicy: Equivalent`): the webhook sees the version that it knows, and may change the object there.
+/// With `matchPolicy: Equivalent`, the webhook sees and mutates the version in its rule.
 #[tokio::test]
 async fn a_webhook_sees_the_version_that_it_knows() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let converts = Hook::start(converted).await?;
+    let converts = WebhookServer::start(converted).await?;
     define(&cluster, &converts).await?;
-    let adds = Hook::start(|_| patched(json!([{"op": "replace", "path": "/spec/rig/masts", "value": 4}]))).await?;
+    let adds =
+        WebhookServer::start(|_| patched(json!([{"op": "replace", "path": "/spec/rig/masts", "value": 4}]))).await?;
     let only = |operation: &str, policy: &str| {
         let rule = json!({"operations": [operation], "apiGroups": ["sea.example.com"], "apiVersions": ["v1"], "resources": ["ships"]});
         json!({"rules": [rule], "matchPolicy": policy})
     };
     configure(&cluster, "Mutating", "adds", &adds, "ships", only("CREATE", "Equivalent")).await?;
-    let sees = Hook::start(|_| json!({"allowed": true})).await?;
+    let sees = WebhookServer::start(|_| json!({"allowed": true})).await?;
     configure(&cluster, "Validating", "sees", &sees, "ships", only("*", "Equivalent")).await?;
-    let exact = Hook::start(|_| json!({"allowed": false})).await?;
+    let exact = WebhookServer::start(|_| json!({"allowed": false})).await?;
     configure(&cluster, "Validating", "exact", &exact, "ships", only("*", "Exact")).await?;
-    let made = done(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?.json();
+    let made =
+        expect_status(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?.json();
     assert_eq!(made["spec"], json!({"masts": 4}));
-    done(&cluster, "PATCH", &format!("{OLD_SHIPS}/brig"), json!({"spec": {"masts": 3}}), 200).await?;
-    done(&cluster, "DELETE", &format!("{OLD_SHIPS}/brig"), Value::Null, 200).await?;
+    expect_status(&cluster, "PATCH", &format!("{OLD_SHIPS}/brig"), json!({"spec": {"masts": 3}}), 200).await?;
+    expect_status(&cluster, "DELETE", &format!("{OLD_SHIPS}/brig"), Value::Null, 200).await?;
     let asked = sees.requests();
     let told: Vec<String> = asked
         .iter()
@@ -484,11 +499,11 @@ async fn a_webhook_sees_the_version_that_it_knows() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A policy judges the version that it is for, however the object was sent.
+/// A policy evaluates the version in its rule, whichever version was sent.
 #[tokio::test]
 async fn a_policy_sees_the_version_that_it_is_for() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let converts = Hook::start(converted).await?;
+    let converts = WebhookServer::start(converted).await?;
     define(&cluster, &converts).await?;
     let rule = json!({"operations": ["CREATE"], "apiGroups": ["sea.example.com"], "apiVersions": ["v1"], "resources": ["ships"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.rig.masts < 4"}]});
@@ -498,29 +513,29 @@ async fn a_policy_sees_the_version_that_it_is_for() -> anyhow::Result<()> {
         ("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings", binding),
     ] {
         let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "masts"}, "spec": spec});
-        done(&cluster, "POST", &format!("/apis/admissionregistration.k8s.io/v1/{path}"), object, 201).await?;
+        expect_status(&cluster, "POST", &format!("/apis/admissionregistration.k8s.io/v1/{path}"), object, 201).await?;
     }
-    done(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?;
-    let refused = ask(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "wide", json!({"masts": 5}))).await?;
+    expect_status(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "brig", json!({"masts": 2})), 201).await?;
+    let refused = admin_request(&cluster, "POST", OLD_SHIPS, ship("v1beta1", "wide", json!({"masts": 5}))).await?;
     assert!(refused.message().ends_with("failed expression: object.spec.rig.masts < 4"), "{}", refused.text);
     Ok(())
 }
 
-/// Its operator is gone, and with it the webhook that would have to agree.
+/// The operator is gone, and so is the webhook that would validate the deletions.
 #[tokio::test]
-async fn a_definition_ends_without_its_webhook() -> anyhow::Result<()> {
+async fn crd_deletion_skips_webhooks() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let converts = Hook::start(converted).await?;
+    let converts = WebhookServer::start(converted).await?;
     define(&cluster, &converts).await?;
-    done(&cluster, "POST", SHIPS, ship("v1", "brig", json!({})), 201).await?;
-    let agrees = Hook::start(|_| json!({"allowed": true})).await?;
+    expect_status(&cluster, "POST", SHIPS, ship("v1", "brig", json!({})), 201).await?;
+    let agrees = WebhookServer::start(|_| json!({"allowed": true})).await?;
     configure(&cluster, "Validating", "agrees", &agrees, "ships", json!({"failurePolicy": "Fail"})).await?;
     drop((agrees, converts));
-    assert_eq!(ask(&cluster, "DELETE", &format!("{SHIPS}/brig"), Value::Null).await?.code, 500);
+    assert_eq!(admin_request(&cluster, "DELETE", &format!("{SHIPS}/brig"), Value::Null).await?.code, 500);
     let path = format!("{DEFINITIONS}/ships.sea.example.com");
-    done(&cluster, "DELETE", &path, Value::Null, 200).await?;
+    expect_status(&cluster, "DELETE", &path, Value::Null, 200).await?;
     for _ in 0..500 {
-        if ask(&cluster, "GET", &path, Value::Null).await?.code == 404 {
+        if admin_request(&cluster, "GET", &path, Value::Null).await?.code == 404 {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -531,19 +546,20 @@ async fn a_definition_ends_without_its_webhook() -> anyhow::Result<()> {
 #[tokio::test]
 async fn a_watch_selects_by_a_converted_field() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(converted).await?;
+    let hook = WebhookServer::start(converted).await?;
     define(&cluster, &hook).await?;
-    let other = done(&cluster, "POST", SHIPS, ship("v1", "other", json!({"rig": {"masts": 1}})), 201).await?.json();
-    done(&cluster, "POST", SHIPS, ship("v1", "brig", json!({"rig": {"masts": 2}})), 201).await?;
+    let other =
+        expect_status(&cluster, "POST", SHIPS, ship("v1", "other", json!({"rig": {"masts": 1}})), 201).await?.json();
+    expect_status(&cluster, "POST", SHIPS, ship("v1", "brig", json!({"rig": {"masts": 2}})), 201).await?;
     let (brig, masts) = (format!("{SHIPS}/brig"), |masts: i32| json!({"spec": {"rig": {"masts": masts}}}));
     for patch in [json!({"metadata": {"labels": {"a": "b"}}}), masts(3), masts(4), masts(2)] {
-        done(&cluster, "PATCH", &brig, patch, 200).await?;
+        expect_status(&cluster, "PATCH", &brig, patch, 200).await?;
     }
     let since = other["metadata"]["resourceVersion"].as_str().unwrap_or_default();
     for (version, expect) in [(since, &["ADDED", "MODIFIED", "DELETED", "ADDED"][..]), ("", &["ADDED"])] {
         let path =
             format!("{OLD_SHIPS}?watch=1&timeoutSeconds=1&fieldSelector=spec.masts%3D2&resourceVersion={version}");
-        let text = ask(&cluster, "GET", &path, Value::Null).await?.text;
+        let text = admin_request(&cluster, "GET", &path, Value::Null).await?.text;
         let events = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
         assert_eq!(events.iter().map(|event| &event["type"]).collect::<Vec<_>>(), expect, "{text}");
         assert!(events.iter().all(|event| event["object"]["spec"] == json!({"masts": 2})), "{text}");
@@ -552,9 +568,9 @@ async fn a_watch_selects_by_a_converted_field() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn five_hundred_are_converted_by_one_question() -> anyhow::Result<()> {
+async fn converts_large_list_in_one_call() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(converted).await?;
+    let hook = WebhookServer::start(converted).await?;
     define(&cluster, &hook).await?;
     let kinds = cluster.server.kinds().now();
     let kind = kinds.by_resource("sea.example.com", "v1", "ships").ok_or_else(|| anyhow::anyhow!("no ships"))?;
@@ -563,12 +579,13 @@ async fn five_hundred_are_converted_by_one_question() -> anyhow::Result<()> {
         cluster.admin().create(&kind, "default", object).await.map_err(|status| anyhow::anyhow!(status.message))?;
     }
     assert_eq!(hook.requests().len(), 0);
-    let all = done(&cluster, "GET", OLD_SHIPS, Value::Null, 200).await?.json();
+    let all = expect_status(&cluster, "GET", OLD_SHIPS, Value::Null, 200).await?.json();
     let items = all["items"].as_array().cloned().unwrap_or_default();
     assert_eq!((items.len(), hook.requests().len()), (500, 1));
     assert!(items.iter().all(|item| item["apiVersion"] == "sea.example.com/v1beta1" && item["spec"]["masts"].is_i64()));
     // A field that the stored version does not have.
-    let found = done(&cluster, "GET", &format!("{OLD_SHIPS}?fieldSelector=spec.masts%3D7"), Value::Null, 200).await?;
+    let found =
+        expect_status(&cluster, "GET", &format!("{OLD_SHIPS}?fieldSelector=spec.masts%3D7"), Value::Null, 200).await?;
     let names = found.json()["items"]
         .as_array()
         .into_iter()
@@ -579,11 +596,11 @@ async fn five_hundred_are_converted_by_one_question() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Who needs no other version does not notice that nobody can say it.
+/// Requests that need no conversion are unaffected.
 #[tokio::test]
-async fn a_conversion_that_fails_is_told_and_holds_up_nobody_else() -> anyhow::Result<()> {
+async fn failed_conversion_does_not_block_others() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let hook = Hook::start(|request| match request["objects"][0]["metadata"]["name"].as_str() {
+    let hook = WebhookServer::start(|request| match request["objects"][0]["metadata"]["name"].as_str() {
         Some("ghost") => Value::Null,
         _ => json!({"result": {"status": "Failure", "message": "no such rig"}}),
     })
@@ -592,19 +609,19 @@ async fn a_conversion_that_fails_is_told_and_holds_up_nobody_else() -> anyhow::R
     for name in ["bark", "ghost"] {
         let mut object = ship("v1", name, json!({}));
         object["metadata"]["finalizers"] = json!(["example.com/anchor"]);
-        done(&cluster, "POST", SHIPS, object, 201).await?;
+        expect_status(&cluster, "POST", SHIPS, object, 201).await?;
     }
-    let refused = ask(&cluster, "GET", &format!("{OLD_SHIPS}/bark"), Value::Null).await?;
+    let refused = admin_request(&cluster, "GET", &format!("{OLD_SHIPS}/bark"), Value::Null).await?;
     let words = "conversion webhook for sea.example.com/v1, Kind=Ship failed: no such rig";
     assert_eq!((refused.code, refused.message().as_str()), (500, words));
-    let hanging = async { ask(&cluster, "GET", &format!("{OLD_SHIPS}/ghost"), Value::Null).await };
+    let hanging = async { admin_request(&cluster, "GET", &format!("{OLD_SHIPS}/ghost"), Value::Null).await };
     let others = async {
-        done(&cluster, "GET", SHIPS, Value::Null, 200).await?;
-        done(&cluster, "POST", MAPS, map("m"), 201).await?;
-        done(&cluster, "DELETE", &format!("{OLD_SHIPS}/bark"), Value::Null, 200).await
+        expect_status(&cluster, "GET", SHIPS, Value::Null, 200).await?;
+        expect_status(&cluster, "POST", MAPS, map("m"), 201).await?;
+        expect_status(&cluster, "DELETE", &format!("{OLD_SHIPS}/bark"), Value::Null, 200).await
     };
     tokio::select! {
-        answer = hanging => anyhow::bail!("nobody answers for the ghost: {answer:?}"),
+        answer = hanging => anyhow::bail!("the request for the ghost should hang: {answer:?}"),
         done = others => done.map(drop),
     }
 }

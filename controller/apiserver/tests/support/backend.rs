@@ -1,4 +1,4 @@
-//! What runs in the pod: a small web server that tells what it saw.
+//! A small web server that stands in for a pod and echoes what it receives.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -45,7 +45,7 @@ impl Backend {
         Ok(Backend { port, left, _stop: stop.drop_guard() })
     }
 
-    /// A port at which it speaks TLS, with a certificate that nobody knows.
+    /// Starts a TLS listener with an untrusted certificate, and returns its port.
     pub async fn secured(&self) -> anyhow::Result<u16> {
         let own = Ca::generate()?.issue(&Subject::Server { name: "web".into(), names: vec![], addresses: vec![] })?;
         let acceptor = TlsAcceptor::from(skiff_identity::server(Ca::generate()?.certificate(), &own)?);
@@ -64,7 +64,7 @@ impl Backend {
         Ok(port)
     }
 
-    /// Whether the reader of the slow answer went away.
+    /// Whether the client of the slow response disconnected.
     pub fn is_left(&self) -> bool {
         *self.left.borrow()
     }
@@ -82,19 +82,19 @@ async fn echo(mut socket: axum::extract::ws::WebSocket) {
     }
 }
 
-/// Tells when it is dropped.
-struct Leaving(watch::Sender<bool>);
+/// Signals when it is dropped.
+struct DropSignal(watch::Sender<bool>);
 
-impl Drop for Leaving {
+impl Drop for DropSignal {
     fn drop(&mut self) {
         self.0.send_replace(true);
     }
 }
 
-/// A first piece, and then nothing for as long as somebody listens.
+/// Sends one chunk, then stalls until the client disconnects.
 async fn slow(State(leaving): State<watch::Sender<bool>>) -> Response {
-    let pieces = stream::unfold((Leaving(leaving), false), |(leaving, is_told)| async move {
-        if is_told {
+    let pieces = stream::unfold((DropSignal(leaving), false), |(leaving, is_sent)| async move {
+        if is_sent {
             std::future::pending::<()>().await;
         }
         Some((Ok::<_, Infallible>(Bytes::from_static(b"first")), (leaving, true)))

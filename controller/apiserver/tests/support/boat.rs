@@ -1,4 +1,4 @@
-//! Boat: a kind of nobody's, to show what a kind is made of.
+//! Boat: an example kind that shows how to define one.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -39,7 +39,7 @@ impl Rules for Boat {
     }
 
     fn columns(&self) -> Vec<Column> {
-        table::heads(&[("Sail", "string", 0, "The sail it carries"), AGE])
+        table::columns_from_specs(&[("Sail", "string", 0, "The sail it carries"), AGE])
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

@@ -1,4 +1,4 @@
-//! A client that sees the whole answer: its headers, and its body while it comes.
+//! An HTTP/1.1 test client with access to response headers and streaming bodies.
 
 use crate::support::Cluster;
 use axum::body::Body;
@@ -17,11 +17,11 @@ use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
 
 /// Long enough for a slow machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who asks what.
+/// A request and its user.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct RawRequest {
     pub method: Method,
     pub path: String,
     pub headers: Vec<(&'static str, &'static str)>,
@@ -31,13 +31,13 @@ pub struct Ask {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct RawResponse {
     pub code: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl RawResponse {
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -51,14 +51,14 @@ impl Answer {
     }
 }
 
-impl Ask {
-    pub fn new(method: Method, path: &str) -> Ask {
+impl RawRequest {
+    pub fn new(method: Method, path: &str) -> RawRequest {
         let user = ("root", Some("system:masters"));
-        Ask { method, path: path.to_owned(), headers: Vec::new(), body: String::new(), user }
+        RawRequest { method, path: path.to_owned(), headers: Vec::new(), body: String::new(), user }
     }
 
-    pub fn get(path: &str) -> Ask {
-        Ask::new(Method::GET, path)
+    pub fn get(path: &str) -> RawRequest {
+        RawRequest::new(Method::GET, path)
     }
 
     async fn connect(&self, cluster: &Cluster) -> anyhow::Result<TlsStream<TcpStream>> {
@@ -71,7 +71,7 @@ impl Ask {
             .await?)
     }
 
-    /// The answer when its head is there.
+    /// Returns the response once its headers arrive.
     pub async fn open(&self, cluster: &Cluster) -> anyhow::Result<Response<Incoming>> {
         let (mut sender, connection) = http1::handshake(TokioIo::new(self.connect(cluster).await?)).await?;
         tokio::spawn(connection);
@@ -84,18 +84,18 @@ impl Ask {
             request = request.header(*name, *value);
         }
         let answer = sender.send_request(request.body(Body::from(self.body.clone()))?);
-        Ok(tokio::time::timeout(PATIENCE, answer).await??)
+        Ok(tokio::time::timeout(CLIENT_TIMEOUT, answer).await??)
     }
 
-    pub async fn send(&self, cluster: &Cluster) -> anyhow::Result<Answer> {
+    pub async fn send(&self, cluster: &Cluster) -> anyhow::Result<RawResponse> {
         let (head, body) = self.open(cluster).await?.into_parts();
-        let body = tokio::time::timeout(PATIENCE, body.collect()).await??.to_bytes();
-        Ok(Answer { code: head.status.as_u16(), headers: head.headers, body })
+        let body = tokio::time::timeout(CLIENT_TIMEOUT, body.collect()).await??.to_bytes();
+        Ok(RawResponse { code: head.status.as_u16(), headers: head.headers, body })
     }
 
     pub async fn websocket(&self, cluster: &Cluster) -> anyhow::Result<WebSocketStream<TlsStream<TcpStream>>> {
         let stream = self.connect(cluster).await?;
         let url = format!("wss://localhost{}", self.path);
-        Ok(tokio::time::timeout(PATIENCE, tokio_tungstenite::client_async(url, stream)).await??.0)
+        Ok(tokio::time::timeout(CLIENT_TIMEOUT, tokio_tungstenite::client_async(url, stream)).await??.0)
     }
 }

@@ -1,4 +1,4 @@
-//! A small server of a group of its own, `sea.example.com/v1` with boats: it believes front proxies who asks, and tells it.
+//! A small extension API server for `sea.example.com/v1`. It trusts the front proxy's headers and echoes the caller.
 
 use crate::support::Cluster;
 use axum::Router;
@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
-use skiff_identity::{Ca, Own, Subject, Trust};
+use skiff_identity::{Ca, ReloadableCert, Subject, Trust};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub struct Extension {
     pub port: u16,
-    /// Of the authority that its certificate is of, PEM.
+    /// The CA of its certificate, in PEM.
     pub ca: String,
     _stop: DropGuard,
 }
@@ -33,12 +33,12 @@ pub struct Extension {
 const BOATS: &str = "/apis/sea.example.com/v1/namespaces/default/boats";
 
 impl Extension {
-    /// Serves as the Service `default/boats`. Whom it believes it reads where every extension server does.
+    /// Serves as the Service `default/boats`, with trust roots from the standard ConfigMap.
     pub async fn start(cluster: &Cluster) -> anyhow::Result<Extension> {
         let ca = Ca::generate()?;
         let subject =
             Subject::Server { name: "boats".into(), names: vec!["boats.default.svc".into()], addresses: vec![] };
-        let own = Own::new(ca.issue(&subject)?)?;
+        let own = ReloadableCert::new(ca.issue(&subject)?)?;
         let told = trust(cluster).await?;
         let proxies = Trust::new(told["requestheader-client-ca-file"].as_str().unwrap_or_default())?;
         let acceptor = TlsAcceptor::from(skiff_identity::server_with(&proxies, &own)?);
@@ -55,7 +55,7 @@ impl Extension {
     }
 }
 
-/// What the cluster tells extension servers of itself.
+/// The `extension-apiserver-authentication` data.
 pub async fn trust(cluster: &Cluster) -> anyhow::Result<Value> {
     let maps = skiff_api::kinds::by_resource("", "v1", "configmaps").ok_or_else(|| anyhow::anyhow!("no maps"))?;
     for _ in 0..1000 {
@@ -65,7 +65,7 @@ pub async fn trust(cluster: &Cluster) -> anyhow::Result<Value> {
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    anyhow::bail!("the cluster never said whom extension servers may believe")
+    anyhow::bail!("the cluster never published the authentication config for extension servers")
 }
 
 async fn serve(stream: TcpStream, acceptor: TlsAcceptor, afloat: Arc<AtomicBool>) {
@@ -104,7 +104,7 @@ async fn echo(mut socket: axum::extract::ws::WebSocket) {
     }
 }
 
-/// Who is said to ask.
+/// The caller according to the front proxy headers.
 fn caller(headers: &HeaderMap) -> Value {
     let all = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
@@ -116,13 +116,13 @@ fn boat(name: &str, headers: &HeaderMap) -> Value {
     json!({"apiVersion": "sea.example.com/v1", "kind": "Boat", "metadata": {"name": name}, "caller": caller(headers)})
 }
 
-/// What is asked for is the figure's name.
+/// Returns the request URI as the described object's name.
 async fn measured(request: Request) -> Json<Value> {
     let name = request.uri().to_string();
     Json(json!({"kind": "MetricValueList", "items": [{"describedObject": {"name": name}, "value": "1500m"}]}))
 }
 
-/// One in each namespace, until somebody deletes them.
+/// One buoy per namespace, until they are deleted.
 async fn buoys(request: Request, afloat: Arc<AtomicBool>) -> Json<Value> {
     if request.method() == Method::DELETE {
         afloat.store(false, Ordering::Relaxed);
@@ -141,7 +141,7 @@ async fn boats(request: Request) -> Response {
     }
     if head.uri.query().is_some_and(|query| query.contains("watch")) {
         let event = json!({"type": "ADDED", "object": boat("brig", &head.headers)}).to_string() + "\n";
-        // It goes on for as long as somebody watches.
+        // The watch stays open until the client disconnects.
         let events = stream::unfold(Some(event), |event| async move {
             match event {
                 Some(event) => Some((Ok::<_, Infallible>(event), None)),

@@ -1,23 +1,23 @@
-//! A webhook's server, with answers that a test writes as a function.
+//! A test webhook server whose responses come from a closure.
 
-use super::site::Site;
+use super::site::HttpsServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 /// A running server; it stops when this is dropped.
-pub struct Hook {
+pub struct WebhookServer {
     pub address: SocketAddr,
-    site: Site,
+    site: HttpsServer,
     /// Its own certificate, as `caBundle` wants it.
     pub bundle: String,
 }
 
-impl Hook {
-    /// Answers each `request` of a review with the `response` that `answer` makes of it; with null, never.
-    pub async fn start(answer: impl Fn(&Value) -> Value + Send + Sync + 'static) -> anyhow::Result<Hook> {
-        let site = Site::start(move |_, review| {
+impl WebhookServer {
+    /// Responds to each review with the result of `answer`, or hangs if that is null.
+    pub async fn start(answer: impl Fn(&Value) -> Value + Send + Sync + 'static) -> anyhow::Result<WebhookServer> {
+        let site = HttpsServer::start(move |_, review| {
             let mut response = answer(&review["request"]);
             if response.is_null() {
                 return Value::Null;
@@ -26,15 +26,15 @@ impl Hook {
             json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response})
         });
         let site = site.await?;
-        Ok(Hook { address: site.address, bundle: STANDARD.encode(&site.certificate), site })
+        Ok(WebhookServer { address: site.address, bundle: STANDARD.encode(&site.certificate), site })
     }
 
-    /// Where it is, as a configuration says it.
+    /// Its `clientConfig`.
     pub fn client_config(&self) -> Value {
         json!({"url": self.site.url("/"), "caBundle": self.bundle})
     }
 
-    /// What it was asked until now.
+    /// The requests received so far.
     pub fn requests(&self) -> Vec<Value> {
         self.site.requests().into_iter().map(|(_, review)| review["request"].clone()).collect()
     }
@@ -45,7 +45,7 @@ impl Hook {
     }
 }
 
-/// A yes with a JSON patch.
+/// An allow response with a JSON patch.
 pub fn patched(patch: Value) -> Value {
     json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
 }

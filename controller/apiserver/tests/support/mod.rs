@@ -1,26 +1,28 @@
-//! A server of its own for a test: real TLS with a cluster CA, an in-memory store, one node whose containers are made up here.
+//! A test API server with real TLS, a cluster CA, an in-memory store and one node with fake containers.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
-pub mod ask;
 pub mod hook;
 pub mod nodes;
+pub mod request;
 pub mod site;
 pub mod wire;
 
 use base64::Engine as _;
 use serde_json::{Value, json};
 use skiff_api::kinds;
-use skiff_apiserver::{ApiServer, Bounds, Client, Config, NodeConnector, Objects, Sealing, TokenSigner, UserInfo};
+use skiff_apiserver::{
+    ApiLimits, ApiServer, Client, Config, NodeConnector, ObjectStore, Sealing, TokenSigner, UserInfo,
+};
 use skiff_identity::sealing::{Keyring, SealingKeys};
-use skiff_identity::{Ca, Own, Pair, Subject, Trust};
+use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A running server; it stops, and its folder goes, when this is dropped.
+/// A running server. Dropping it stops the server and deletes its directory.
 pub struct Cluster {
     pub address: SocketAddr,
     pub server: ApiServer,
@@ -38,24 +40,24 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub async fn start() -> anyhow::Result<Cluster> {
-        Cluster::bounded(Bounds::default()).await
+        Cluster::bounded(ApiLimits::default()).await
     }
 
-    /// A server of which clients may hold this much.
-    pub async fn bounded(bounds: Bounds) -> anyhow::Result<Cluster> {
-        Cluster::with(bounds, Arc::new(nodes::Scripted)).await
+    /// A server with these limits.
+    pub async fn bounded(bounds: ApiLimits) -> anyhow::Result<Cluster> {
+        Cluster::with(bounds, Arc::new(nodes::ScriptedNodes)).await
     }
 
     /// A server that reaches its nodes by `connector`.
-    pub async fn with(bounds: Bounds, connector: Arc<dyn NodeConnector>) -> anyhow::Result<Cluster> {
+    pub async fn with(bounds: ApiLimits, connector: Arc<dyn NodeConnector>) -> anyhow::Result<Cluster> {
         Cluster::configured(connector, |config, _| {
-            config.bounds = bounds;
+            config.limits = bounds;
             Ok(())
         })
         .await
     }
 
-    /// A server that is told more, perhaps in files of its folder.
+    /// A server with custom configuration, which may write files to its directory.
     pub async fn configured(
         connector: Arc<dyn NodeConnector>,
         configure: impl FnOnce(&mut Config, &Path) -> anyhow::Result<()>,
@@ -69,20 +71,20 @@ impl Cluster {
         let addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
         let own = ca.issue(&Subject::Server { name: "test".into(), names: vec!["localhost".into()], addresses })?;
         let trust = Trust::new(ca.certificate())?;
-        let tls = skiff_identity::server_with(&trust, &Own::new(own)?)?;
+        let tls = skiff_identity::server_with(&trust, &ReloadableCert::new(own)?)?;
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         config.controllers = false;
         config.trust = Some(trust);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        // Endpoints may not be on the loopback; nobody dials this one.
+        // Endpoints cannot be on loopback. This address is never dialed.
         config.endpoints = vec![SocketAddr::from(([192, 0, 2, 1], address.port()))];
         configure(&mut config, &folder)?;
-        // Every test that touches a Secret goes through a sealed one.
+        // Secrets are encrypted at rest in all tests.
         let keys = Keyring::new(SealingKeys::generate()?)?;
-        let objects = Objects::new(skiff_store::Store::in_memory().await, Sealing::new(keys, &["secrets".into()])?);
+        let objects = ObjectStore::new(skiff_store::Store::in_memory().await, Sealing::new(keys, &["secrets".into()])?);
         let server = ApiServer::new(config, objects, connector).inspect_err(|_| {
-            // Nobody else removes it: there is no cluster.
+            // Clean up here, because no `Cluster` exists to do it on drop.
             let _ = std::fs::remove_dir_all(&folder);
         })?;
         let stop = CancellationToken::new();
@@ -97,7 +99,7 @@ impl Cluster {
     }
 
     /// A key pair of the cluster for a user.
-    pub fn user(&self, name: &str, group: Option<&str>) -> anyhow::Result<Pair> {
+    pub fn user(&self, name: &str, group: Option<&str>) -> anyhow::Result<CertPair> {
         Ok(self.ca.issue(&Subject::User { name: name.into(), group: group.map(String::from) })?)
     }
 
@@ -126,7 +128,7 @@ impl Cluster {
     }
 
     /// Gives a running pod an address.
-    pub async fn has_address(&self, pod: &str) -> anyhow::Result<()> {
+    pub async fn assign_pod_ip(&self, pod: &str) -> anyhow::Result<()> {
         let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| anyhow::anyhow!("no pods"))?;
         let status = json!({"status": {"podIP": "10.42.0.7", "podIPs": [{"ip": "10.42.0.7"}]}});
         let how = skiff_apiserver::PatchType::Merge;

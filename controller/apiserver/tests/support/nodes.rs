@@ -1,7 +1,8 @@
-//! Nodes whose containers run a handful of made-up commands, so that streams can be tested without containers.
+//! Fake nodes with a few scripted commands, for testing streams without containers.
 //!
-//! `echo WORDS`, `warn WORDS` (to stderr), `cat`, `exit CODE`, `size` (prints the terminal's first size). Attach is `cat`. A log is two lines,
-//! the second of which comes only when the log is followed and [`MORE`] is told. Forwarded ports answer in upper case; port 9 refuses.
+//! The commands are `echo WORDS`, `warn WORDS` (to stderr), `cat`, `exit CODE` and `size` (prints the initial terminal
+//! size). Attach is `cat`. A log has two lines; the second comes only when following, after [`MORE`] is notified.
+//! Forwarded ports echo in uppercase, and port 9 refuses connections.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -12,12 +13,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// Lets the log that is followed go on.
+/// Releases the second line of a followed log.
 pub static MORE: Notify = Notify::const_new();
 
-pub struct Scripted;
+pub struct ScriptedNodes;
 
-impl NodeConnector for Scripted {
+impl NodeConnector for ScriptedNodes {
     fn open(&self, node: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
         let connected = node == "n1";
         Box::pin(async move {
@@ -34,10 +35,10 @@ impl NodeConnector for Scripted {
     }
 }
 
-/// Nodes whose pods are servers of this machine: each port of a pod is that port of 127.0.0.1.
-pub struct Neighbours;
+/// Nodes that forward each pod port to the same port on 127.0.0.1.
+pub struct LoopbackNodes;
 
-impl NodeConnector for Neighbours {
+impl NodeConnector for LoopbackNodes {
     fn open(&self, _: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
         Box::pin(async move {
             let NodeRequest::PortForward { port, .. } = request else {
@@ -50,7 +51,7 @@ impl NodeConnector for Neighbours {
     }
 }
 
-/// As an agent does it: a refusal is the last word of a stream that is open.
+/// Like an agent, it reports a connection error as the stream's final status.
 async fn forward(mut stream: NodeStream, port: u16) {
     let socket = match TcpStream::connect(("127.0.0.1", port)).await {
         Ok(socket) => socket,
@@ -129,7 +130,7 @@ async fn send(stream: &NodeStream, channel: u8, data: Bytes) {
     let _ = stream.send.send(Frame { channel, data }).await;
 }
 
-/// Gives back what comes, until the client's half ends. Standard output and the data of a port have different numbers.
+/// Echoes input until the client half-closes. Stdout and port data use different channels.
 async fn echo(stream: &mut NodeStream, port: bool) {
     while let Some(frame) = stream.receive.recv().await {
         match frame.channel {

@@ -1,4 +1,4 @@
-//! A server that others run: real TLS on 127.0.0.1, with answers that a test writes as a function of the path and the JSON that was sent.
+//! A test HTTPS server on 127.0.0.1 whose responses come from a closure over the path and JSON body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,26 +18,26 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-type Answer = dyn Fn(&str, &Value) -> Value + Send + Sync;
+type Responder = dyn Fn(&str, &Value) -> Value + Send + Sync;
 
 /// A running server; it stops when this is dropped.
-pub struct Site {
+pub struct HttpsServer {
     pub address: SocketAddr,
     /// Its own certificate, PEM.
     pub certificate: String,
-    heard: Arc<Heard>,
+    received: Arc<Received>,
     _serving: AbortOnDropHandle<()>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct Received {
     requests: Mutex<Vec<(String, Value)>>,
     connections: AtomicUsize,
 }
 
-impl Site {
-    /// Answers each request by what `answer` makes of its path and body: with null, never; with a number, by that code; with a string, by a redirect to it.
-    pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> anyhow::Result<Site> {
+impl HttpsServer {
+    /// Responds with the result of `answer`. Null hangs, a number is a status code, and a string is a redirect.
+    pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> anyhow::Result<HttpsServer> {
         skiff_identity::install_crypto();
         let names = ["localhost", "127.0.0.1", "hook.default.svc"].map(String::from);
         let made = rcgen::generate_simple_self_signed(names)?;
@@ -45,9 +45,9 @@ impl Site {
         let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key)?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (address, heard, answer) =
-            (listener.local_addr()?, Arc::new(Heard::default()), Arc::new(answer) as Arc<Answer>);
-        let hears = heard.clone();
+        let (address, received, answer) =
+            (listener.local_addr()?, Arc::new(Received::default()), Arc::new(answer) as Arc<Responder>);
+        let hears = received.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, hears, answer) = (acceptor.clone(), hears.clone(), answer.clone());
@@ -61,40 +61,40 @@ impl Site {
                 });
             }
         });
-        Ok(Site { address, certificate: made.cert.pem(), heard, _serving: AbortOnDropHandle::new(serving) })
+        Ok(HttpsServer { address, certificate: made.cert.pem(), received, _serving: AbortOnDropHandle::new(serving) })
     }
 
     pub fn url(&self, path: &str) -> String {
         format!("https://{}{path}", self.address)
     }
 
-    /// A kubeconfig that leads to it.
+    /// A kubeconfig for this server.
     pub fn kubeconfig(&self, path: &str) -> String {
         let cluster =
             json!({"server": self.url(path), "certificate-authority-data": STANDARD.encode(&self.certificate)});
         json!({"clusters": [{"name": "site", "cluster": cluster}]}).to_string()
     }
 
-    /// Path and body of what it was asked until now.
+    /// The paths and bodies received so far.
     pub fn requests(&self) -> Vec<(String, Value)> {
-        self.heard.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.received.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// How many connections were made to it.
     pub fn connections(&self) -> usize {
-        self.heard.connections.load(Ordering::Relaxed)
+        self.received.connections.load(Ordering::Relaxed)
     }
 }
 
 async fn respond(
     request: Request<Incoming>,
-    heard: Arc<Heard>,
-    answer: Arc<Answer>,
+    received: Arc<Received>,
+    answer: Arc<Responder>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    heard.requests.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
+    received.requests.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
     let answer = answer(&path, &body);
     if answer.is_null() {
         std::future::pending::<()>().await;

@@ -1,41 +1,42 @@
-//! A pod that served is told to stop only after every live node has taken in that it is no endpoint any more; otherwise clients would still be sent to it.
+//! Connection draining: a deleted pod is only stopped after every live node has removed it as an endpoint.
 //!
-//! The endpoints controller withdraws a pod the moment its deletion is asked for. What is held back here is the news of the deletion, from the pod's own node, until every
-//! live node has acknowledged a revision in which no EndpointSlice offers the pod. Who waits belongs to the service, so a session that begins anew changes nothing.
+//! The endpoints controller withdraws a pod as soon as it is deleted. The deletion is withheld from the pod's node
+//! until every live node has acknowledged a revision in which no EndpointSlice offers the pod. This state is
+//! independent of sessions, so a reconnect does not affect it.
 //!
-//! What is offered is taken from the slices as agents are told of them, not from the view, which may be ahead of that.
+//! Endpoint state comes from the slices as they are sent to agents, because the view may be ahead.
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_view::{Key, Pod};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-/// A node that lives and never acknowledges must not hold a deletion for ever.
+/// Maximum delay, in case a live node never acknowledges.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Pods that serve, and pods whose deletion is held back; by uid.
+/// Endpoint state and withheld deletions, by pod UID.
 #[derive(Default)]
 pub struct Drains {
-    served: HashMap<String, Served>,
-    /// Who is in each slice.
+    served: HashMap<String, EndpointState>,
+    /// The pod UIDs in each slice.
     slices: HashMap<Key, Vec<String>>,
-    /// Pods that there are: of others nothing is kept once no slice lists them.
-    there: HashSet<String>,
+    /// Existing pods. Others are forgotten once no slice lists them.
+    existing: HashSet<String>,
     waiting: BTreeMap<String, Waiting>,
 }
 
-/// What the slices say of a pod.
+/// A pod's state in the EndpointSlices.
 #[derive(Default)]
-struct Served {
+struct EndpointState {
     /// The slices that list it, and whether they offer it for new connections.
     slices: BTreeMap<Key, bool>,
-    /// The first revision since which none offers it.
+    /// The revision since which no slice offers it.
     withdrawn_at: u64,
     /// The first since which one does.
     offered_at: Option<u64>,
 }
 
-impl Served {
+impl EndpointState {
     fn is_offered(&self) -> bool {
         self.slices.values().any(|offered| *offered)
     }
@@ -44,17 +45,17 @@ impl Served {
 struct Waiting {
     key: Key,
     since: Instant,
-    /// It has waited for too long, and was told.
-    let_go: bool,
+    /// The wait timed out, and the deletion was sent.
+    timed_out: bool,
 }
 
 impl Drains {
-    /// Takes in a slice as of a revision; None where it is gone.
+    /// Applies a slice at a revision. `None` is a deletion.
     pub fn slice(&mut self, key: &Key, slice: Option<&EndpointSlice>, revision: u64) {
         let mut now: BTreeMap<String, bool> = BTreeMap::new();
         for endpoint in slice.into_iter().flat_map(|slice| slice.endpoints.iter().flatten()) {
             let Some(uid) = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone()) else { continue };
-            // A Service may publish those that are not ready, and then one that ends is `ready` to its end.
+            // With `publishNotReadyAddresses`, a terminating pod stays `ready`.
             let offered = endpoint.conditions.as_ref();
             let offered = offered.is_none_or(|c| c.ready != Some(false) && c.terminating != Some(true));
             *now.entry(uid).or_default() |= offered;
@@ -71,10 +72,10 @@ impl Drains {
         }
     }
 
-    /// A slice offers a pod or only lists it, or (None) does so no longer.
+    /// Records whether a slice offers a pod, only lists it, or (`None`) dropped it.
     fn change(&mut self, uid: &str, slice: &Key, offered: Option<bool>, revision: u64) {
         let served = self.served.entry(uid.to_owned()).or_default();
-        // What was not known before may have been offered until a moment ago.
+        // An unknown pod may have been offered until now.
         let was_offered = served.slices.is_empty() || served.is_offered();
         match offered {
             Some(offered) => served.slices.insert(slice.clone(), offered),
@@ -84,7 +85,7 @@ impl Drains {
             served.withdrawn_at = revision;
         }
         served.offered_at = served.is_offered().then(|| served.offered_at.unwrap_or(revision));
-        if served.slices.is_empty() && !self.there.contains(uid) {
+        if served.slices.is_empty() && !self.existing.contains(uid) {
             self.served.remove(uid);
         }
     }
@@ -94,12 +95,13 @@ impl Drains {
         self.served.get(uid)?.offered_at
     }
 
-    /// A pod runs somewhere.
-    pub fn there(&mut self, uid: &str) {
-        self.there.insert(uid.to_owned());
+    /// Records that a pod exists.
+    pub fn existing(&mut self, uid: &str) {
+        self.existing.insert(uid.to_owned());
     }
 
-    /// Whether the deletion of this pod, which is running, must not be told now. `acknowledged` says whether every live node has taken in a revision.
+    /// Whether to withhold this running pod's deletion. `acknowledged` returns whether every live node has applied a
+    /// revision.
     pub fn holds(&mut self, key: &Key, pod: &Pod, now: Instant, acknowledged: impl Fn(u64) -> bool) -> bool {
         let uid = pod.identity.uid.as_str();
         let at_once = pod.deletion_grace_seconds == Some(0);
@@ -108,41 +110,41 @@ impl Drains {
             self.waiting.remove(uid);
             return false;
         }
-        let fresh = || Waiting { key: key.clone(), since: now, let_go: false };
+        let fresh = || Waiting { key: key.clone(), since: now, timed_out: false };
         let waiting = self.waiting.entry(uid.to_owned()).or_insert_with(fresh);
-        if !waiting.let_go && now.duration_since(waiting.since) > WAIT_MAX {
-            waiting.let_go = true;
+        if !waiting.timed_out && now.duration_since(waiting.since) > WAIT_MAX {
+            waiting.timed_out = true;
             let why = match offered {
                 true => "an EndpointSlice still offers this pod",
-                false => "a live node has not taken in that this pod is no endpoint any more",
+                false => "a live node has not acknowledged this pod's removal from its endpoints",
             };
-            tracing::warn!(pod = %key, "{why}, {} s after its deletion; it is stopped now", WAIT_MAX.as_secs());
+            tracing::warn!(pod = %key, "{why}, {} s after its deletion; stopping it anyway", WAIT_MAX.as_secs());
         }
-        !waiting.let_go
+        !waiting.timed_out
     }
 
-    /// A pod has ended by itself: there is nothing to hold back.
+    /// Stops withholding the deletion of a pod that has exited.
     pub fn ended(&mut self, uid: &str) {
         self.waiting.remove(uid);
     }
 
-    /// Forgets a pod that is no more.
+    /// Forgets a deleted pod.
     pub fn gone(&mut self, uid: &str) {
         self.waiting.remove(uid);
-        self.there.remove(uid);
+        self.existing.remove(uid);
         if self.served.get(uid).is_some_and(|served| served.slices.is_empty()) {
             self.served.remove(uid);
         }
     }
 
-    /// The pods that wait: acknowledgements matter to these.
+    /// The pods whose deletion waits for acknowledgements.
     pub fn waiting(&self) -> Vec<Key> {
-        let held = self.waiting.values().filter(|waiting| !waiting.let_go);
+        let held = self.waiting.values().filter(|waiting| !waiting.timed_out);
         held.map(|waiting| waiting.key.clone()).collect()
     }
 
     pub fn is_waiting(&self) -> bool {
-        self.waiting.values().any(|waiting| !waiting.let_go)
+        self.waiting.values().any(|waiting| !waiting.timed_out)
     }
 }
 
@@ -165,12 +167,13 @@ mod tests {
         }
     }
 
-    /// A script of slices (`slice a=ready,b=not`), removals (`gone`) and acknowledgements, each at the next revision; then whether the pod is held.
+    /// Runs a script of slices (`slice a=ready,b=not`), removals (`gone`) and acknowledgements, one per revision, then
+    /// checks whether the deletion is withheld.
     #[test]
-    fn a_deletion_waits_for_those_who_may_still_send() {
+    fn deletion_waits_for_acknowledgements() {
         let check = |script: &[&str], acknowledged: u64, grace: i64, expect: bool| {
             let mut drains = Drains::default();
-            drains.there("a");
+            drains.existing("a");
             for (revision, step) in script.iter().enumerate() {
                 let slice = step.split_once(' ').map(|(_, pods)| {
                     let endpoints = pods.split(',').filter_map(|pod| pod.split_once('=')).map(|(uid, state)| {
@@ -211,28 +214,31 @@ mod tests {
         check(&["slice a=not"], 0, 30, true);
         check(&["slice a=not"], 1, 30, false);
         check(&["slice a=ready"], 0, 0, false);
-        // A Service that publishes those that are not ready.
+        // A Service with `publishNotReadyAddresses`.
         check(&["slice a=ready", "slice a=published"], 1, 30, true);
         check(&["slice a=ready", "slice a=published"], 2, 30, false);
     }
 
     #[test]
-    fn nothing_is_kept_of_pods_that_are_gone() {
+    fn forgets_deleted_pods() {
         let mut drains = Drains::default();
         let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": [{"addresses": [], "targetRef": {"uid": "a"}}], "ports": []});
         let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
         let key = Key::new("d", "s");
-        drains.there("a");
+        drains.existing("a");
         drains.slice(&key, Some(&slice), 1);
         drains.gone("a");
-        // The slice comes late.
+        // The slice arrives late.
         drains.slice(&key, Some(&slice), 2);
         drains.slice(&key, None, 3);
         let nothing = |drains: &Drains| {
-            drains.served.is_empty() && drains.slices.is_empty() && drains.waiting.is_empty() && drains.there.is_empty()
+            drains.served.is_empty()
+                && drains.slices.is_empty()
+                && drains.waiting.is_empty()
+                && drains.existing.is_empty()
         };
         assert!(nothing(&drains));
-        drains.there("a");
+        drains.existing("a");
         drains.slice(&key, Some(&slice), 4);
         drains.slice(&key, None, 5);
         drains.gone("a");

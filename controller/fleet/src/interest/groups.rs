@@ -1,53 +1,53 @@
-//! The addresses behind the selectors of NetworkPolicies: a group for each selection, kept once for all nodes that need it.
+//! NetworkPolicy peer groups: the pod IPs that match each peer selector, stored once for all nodes that need them.
 //!
-//! A group lies in parts, one for each node that has pods of it. A pod that comes or goes changes the part of its node, some hundred bytes, whatever the size of
-//! the group; and who needs the group hears of that part alone.
+//! A group is split into one part per node that hosts its pods. A pod change updates only that part, a few hundred
+//! bytes whatever the group's size.
 
-use super::shelf::{Mark, Shelf};
+use super::cache::{Mark, ObjectCache};
 use skiff_api::network_policy::{Namespaces, Selection, matches};
 use skiff_proto::fleet::Object;
-use skiff_proto::news::Encoded;
+use skiff_proto::object_updates::Encoded;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Who has something new to hear.
+/// The sessions to wake.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Woken {
+pub struct WakeSet {
     pub everyone: bool,
     pub nodes: BTreeSet<String>,
 }
 
-/// As agents know it: a group's part under its name and that of the node; the group itself under its name alone.
+/// The resource name for agents. A part is keyed by group and node, and the group itself by its name alone.
 pub const PEERS: &str = "peers";
 
-/// A group that more nodes need is news for everyone, which come at a pace that a server can keep.
-const NODES_MANY: usize = 64;
+/// Changes to a group that more nodes need use the rate-limited broadcast.
+const BROADCAST_THRESHOLD: usize = 64;
 
-/// See the module.
+/// All peer groups, and the nodes that need them.
 #[derive(Default)]
 pub struct Groups {
-    /// By the namespace whose pods a group is of (empty: of several), and its name.
+    /// By the pods' namespace (empty for several) and the group's name.
     all: BTreeMap<Key, Group>,
     needs: HashMap<String, BTreeMap<Key, Need>>,
 }
 
 struct Group {
     selection: Selection,
-    parts: Shelf,
+    parts: ObjectCache,
     nodes: BTreeSet<String>,
 }
 
-/// That a node needs a group.
+/// A node's use of a group.
 struct Need {
-    /// For so many policies.
+    /// The number of policies that use it.
     policies: usize,
-    /// Who has heard only what was before knows nothing of the group.
+    /// A session before this mark needs the full group.
     since: Mark,
 }
 
-/// Where a selection's group stands.
-pub fn place(selection: &Selection) -> Key {
+/// The key of a selection's group.
+pub fn group_key(selection: &Selection) -> Key {
     match &selection.namespaces {
         Namespaces::One(namespace) => Key::new(namespace.clone(), selection.id()),
         Namespaces::Labelled(_) => Key::new("", selection.id()),
@@ -55,7 +55,7 @@ pub fn place(selection: &Selection) -> Key {
 }
 
 impl Groups {
-    /// One more policy for which a node needs a group; true where it did not before.
+    /// Adds a policy's use of a group on a node. Returns true for the first.
     pub fn join(&mut self, view: &View, node: &str, at: &Key, selection: &Selection, mark: &mut Mark) -> bool {
         let needs = self.needs.entry(node.to_owned()).or_default();
         if let Some(need) = needs.get_mut(at) {
@@ -66,7 +66,7 @@ impl Groups {
         needs.insert(at.clone(), Need { policies: 1, since: *mark });
         let group = self.all.entry(at.clone()).or_insert_with(|| {
             let mut group =
-                Group { selection: selection.clone(), parts: Shelf::begun_at(*mark), nodes: BTreeSet::new() };
+                Group { selection: selection.clone(), parts: ObjectCache::starting_at(*mark), nodes: BTreeSet::new() };
             let pods: &mut dyn Iterator<Item = (&Key, &Arc<Pod>)> = match &selection.namespaces {
                 Namespaces::One(namespace) => &mut view.pods.namespace(namespace),
                 Namespaces::Labelled(_) => &mut view.pods.iter(),
@@ -74,7 +74,7 @@ impl Groups {
             let of = pods.filter(|(_, pod)| matches(&selection.pods, &pod.labels));
             let nodes: BTreeSet<_> = of.filter_map(|(_, pod)| pod.node.clone()).collect();
             for node in &nodes {
-                group.look(view, at, node, mark);
+                group.sync_part(view, at, node, mark);
             }
             group
         });
@@ -82,7 +82,7 @@ impl Groups {
         true
     }
 
-    /// One policy less; true where the node needs the group no more.
+    /// Removes one use. Returns true if the node no longer needs the group.
     pub fn leave(&mut self, node: &str, at: &Key) -> bool {
         let Some(needs) = self.needs.get_mut(node) else { return false };
         let Some(need) = needs.get_mut(at) else { return false };
@@ -103,21 +103,21 @@ impl Groups {
         true
     }
 
-    /// A pod is not as it was.
-    pub fn look_at_pod(&mut self, view: &View, key: &Key, were: &[&Pod], mark: &mut Mark, woken: &mut Woken) {
-        let nodes: BTreeSet<&str> = were.iter().filter_map(|pod| pod.node.as_deref()).collect();
+    /// Updates the groups after a pod change.
+    pub fn sync_pod(&mut self, view: &View, key: &Key, versions: &[&Pod], mark: &mut Mark, woken: &mut WakeSet) {
+        let nodes: BTreeSet<&str> = versions.iter().filter_map(|pod| pod.node.as_deref()).collect();
         for scope in [key.namespace.as_str(), ""] {
             let own = self.all.range_mut(Key::new(scope, "")..).take_while(|(at, _)| at.namespace == scope);
             for (at, group) in own {
-                if were.iter().any(|pod| matches(&group.selection.pods, &pod.labels)) {
-                    nodes.iter().for_each(|node| group.tell(view, at, node, mark, woken));
+                if versions.iter().any(|pod| matches(&group.selection.pods, &pod.labels)) {
+                    nodes.iter().for_each(|node| group.publish(view, at, node, mark, woken));
                 }
             }
         }
     }
 
-    /// A namespace may have other labels.
-    pub fn look_at_namespace(&mut self, view: &View, namespace: &str, mark: &mut Mark, woken: &mut Woken) {
+    /// Updates the groups after a namespace's labels may have changed.
+    pub fn sync_namespace(&mut self, view: &View, namespace: &str, mark: &mut Mark, woken: &mut WakeSet) {
         let labelled = self.all.range_mut(Key::default()..).take_while(|(at, _)| at.namespace.is_empty());
         let mut labelled = labelled.peekable();
         if labelled.peek().is_none() {
@@ -125,21 +125,21 @@ impl Groups {
         }
         let nodes: BTreeSet<_> = view.pods.namespace(namespace).filter_map(|(_, pod)| pod.node.clone()).collect();
         for (at, group) in labelled {
-            nodes.iter().for_each(|node| group.tell(view, at, node, mark, woken));
+            nodes.iter().for_each(|node| group.publish(view, at, node, mark, woken));
         }
     }
 
-    /// What a node has not heard of its groups since a mark. None where that is not known any more.
+    /// The changes to a node's groups since a mark. Returns `None` if the mark is too old.
     pub fn since(&self, node: &str, mark: Mark) -> Option<Vec<Arc<Encoded>>> {
-        let mut news = Vec::new();
+        let mut changes = Vec::new();
         for (need, group) in self.needed(node) {
             if need.since > mark {
-                news.extend(group.parts.all().cloned());
+                changes.extend(group.parts.all().cloned());
             } else {
-                news.extend(group.parts.since(mark)?);
+                changes.extend(group.parts.since(mark)?);
             }
         }
-        Some(news)
+        Some(changes)
     }
 
     /// All groups of a node.
@@ -154,19 +154,19 @@ impl Groups {
 }
 
 impl Group {
-    /// Brings a part in step with the view, and wakes whom it concerns.
-    fn tell(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark, woken: &mut Woken) {
-        if self.look(view, at, node, mark) {
-            match self.nodes.len() > NODES_MANY {
+    /// Syncs a part with the view, and wakes the affected nodes.
+    fn publish(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark, woken: &mut WakeSet) {
+        if self.sync_part(view, at, node, mark) {
+            match self.nodes.len() > BROADCAST_THRESHOLD {
                 true => woken.everyone = true,
                 false => woken.nodes.extend(self.nodes.iter().cloned()),
             }
         }
     }
 
-    /// True where the part was another.
-    fn look(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark) -> bool {
-        let own = view.pods_on(node).filter(|(key, pod)| means(view, &self.selection, key, pod));
+    /// Syncs a part with the view, and returns whether it changed.
+    fn sync_part(&mut self, view: &View, at: &Key, node: &str, mark: &mut Mark) -> bool {
+        let own = view.pods_on(node).filter(|(key, pod)| selects(view, &self.selection, key, pod));
         let addresses: BTreeSet<String> = own.flat_map(|(_, pod)| addresses(&self.selection, pod)).collect();
         let part = (!addresses.is_empty()).then(|| {
             let json = serde_json::json!(addresses).to_string().into();
@@ -179,23 +179,23 @@ impl Group {
     }
 }
 
-fn means(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
+fn selects(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
     let nothing = BTreeMap::new();
     let labels = || view.namespaces.get(&Key::new("", &*key.namespace)).and_then(|n| n.metadata.labels.as_ref());
     matches(&selection.pods, &pod.labels)
         && match &selection.namespaces {
-            Namespaces::One(_) => selection.means(&key.namespace, &nothing),
-            Namespaces::Labelled(_) => selection.means(&key.namespace, labels().unwrap_or(&nothing)),
+            Namespaces::One(_) => selection.matches_namespace(&key.namespace, &nothing),
+            Namespaces::Labelled(_) => selection.matches_namespace(&key.namespace, labels().unwrap_or(&nothing)),
         }
 }
 
-/// Where a pod is reached: its address, or, for a port by name, each `address:port` at which it has that. Who is in its node's network is that node, and who has ended
-/// is nowhere: another may have the address.
+/// A pod's addresses, or `address:port` pairs for a named port. Host-network pods have none, and neither do finished
+/// pods, whose IP may be reused.
 fn addresses(selection: &Selection, pod: &Pod) -> Vec<String> {
     let ips = pod.ips().filter(|_| !pod.spec.host_network && !pod.is_finished());
     let Some((protocol, name)) = &selection.port else { return ips.map(str::to_owned).collect() };
-    let beside = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let ports = pod.spec.containers.iter().chain(beside).flat_map(|container| &container.ports);
+    let sidecars = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
     let called = ports.filter(|port| {
         port.name.as_ref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol.as_str()
     });

@@ -1,37 +1,37 @@
-//! Ingresses that the nodes serve. Everybody is told of them, as of Services; the Secrets with their certificates go to those nodes only that serve
-//! (decision 28 says why).
+//! Tracks the Ingresses that nodes serve. All nodes get the Ingresses, but only the serving nodes get their TLS
+//! Secrets.
 
-use super::shown;
+use super::encode;
 use skiff_api::ingress;
-use skiff_api::reads::Reads;
-use skiff_proto::news::Encoded;
+use skiff_api::reads::PodReferences;
+use skiff_proto::object_updates::Encoded;
 use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// See the module.
+/// The served Ingresses, and the nodes that serve them.
 #[derive(Default)]
 pub struct Ingresses {
-    /// What each of them reads; without a name, what Gateways read in that namespace.
-    served: BTreeMap<Key, Reads>,
+    /// The Secrets that each reads. An empty name stands for the Gateways of that namespace.
+    served: BTreeMap<Key, PodReferences>,
     /// The nodes that serve them.
     nodes: BTreeSet<String>,
 }
 
-/// Nodes that read other objects than before, because of an Ingress.
+/// A change in the Secrets that nodes read for an Ingress.
 #[derive(Debug, PartialEq)]
 pub struct Readers {
     pub nodes: Vec<String>,
     pub ingress: Key,
-    pub had: Reads,
-    pub has: Reads,
+    pub had: PodReferences,
+    pub has: PodReferences,
 }
 
 impl Ingresses {
-    /// An Ingress, or its class, came, changed or went: what agents are told of it, and who reads what for it.
-    pub fn look_at_ingress(&mut self, view: &View, key: &Key) -> (Option<Arc<Encoded>>, Vec<Readers>) {
+    /// Handles a change to an Ingress or its class. Returns the object for agents, and the changed Secret reads.
+    pub fn sync_ingress(&mut self, view: &View, key: &Key) -> (Option<Arc<Encoded>>, Vec<Readers>) {
         let now = view.ingresses.get(key).filter(|now| view.is_served(now));
-        let secrets = |now| ingress::secrets(now).map(|name| ("secrets", name.to_owned())).collect::<Reads>();
+        let secrets = |now| ingress::secrets(now).map(|name| ("secrets", name.to_owned())).collect::<PodReferences>();
         let has = now.map(|now| secrets(now));
         let had = match &has {
             Some(has) => self.served.insert(key.clone(), has.clone()),
@@ -39,17 +39,19 @@ impl Ingresses {
         };
         let (had, has) = (had.unwrap_or_default(), has.unwrap_or_default());
         let identity = view.identity_at(&Resource::new("networking.k8s.io", "v1", "ingresses"), key);
-        let told = now.zip(identity).map(|(now, identity)| shown::ingress(identity, now));
+        let encoded = now.zip(identity).map(|(now, identity)| encode::ingress(identity, now));
         let differs = had != has;
         let readers = Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), had, has };
-        (told, differs.then_some(readers).into_iter().collect())
+        (encoded, differs.then_some(readers).into_iter().collect())
     }
 
-    /// Gateways read these Secrets from now on.
-    pub fn look_at_gateways<'s>(&mut self, secrets: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Readers> {
-        let mut all = BTreeMap::<Key, [Reads; 2]>::new();
+    /// Sets the Secrets that Gateways read.
+    pub fn sync_gateways<'s>(&mut self, secrets: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Readers> {
+        let mut all = BTreeMap::<Key, [PodReferences; 2]>::new();
         all.extend(
-            self.served.extract_if(.., |key, _| key.name.is_empty()).map(|(key, had)| (key, [had, Reads::new()])),
+            self.served
+                .extract_if(.., |key, _| key.name.is_empty())
+                .map(|(key, had)| (key, [had, PodReferences::new()])),
         );
         for (namespace, name) in secrets {
             let (key, secret) = (Key::new(namespace, ""), ("secrets", name.to_owned()));
@@ -62,13 +64,14 @@ impl Ingresses {
             .collect()
     }
 
-    /// A node came, changed or went: it may serve from now on, or no longer.
-    pub fn look_at_node(&mut self, view: &View, name: &str) -> Vec<Readers> {
+    /// Handles a node change, which may start or stop its serving.
+    pub fn sync_node(&mut self, view: &View, name: &str) -> Vec<Readers> {
         let serves = view.nodes.get(&Key::new("", name)).is_some_and(|node| !ingress::ports(node).is_empty());
         let changed = if serves { self.nodes.insert(name.to_owned()) } else { self.nodes.remove(name) };
         let all = changed.then_some(&self.served).into_iter().flatten();
         all.map(|(ingress, reads)| {
-            let (had, has) = if serves { (Reads::new(), reads.clone()) } else { (reads.clone(), Reads::new()) };
+            let (had, has) =
+                if serves { (PodReferences::new(), reads.clone()) } else { (reads.clone(), PodReferences::new()) };
             Readers { nodes: vec![name.to_owned()], ingress: ingress.clone(), had, has }
         })
         .collect()
@@ -85,36 +88,36 @@ mod tests {
         view.apply(&Resource::new(group, "v1", plural), key, bytes.as_deref()).unwrap();
     }
 
-    /// Only nodes that serve read the keys, and only those of Ingresses that are the nodes' own.
+    /// Only serving nodes get TLS keys, and only for Ingresses of the built-in class.
     #[test]
-    fn certificates_go_to_who_serves() {
+    fn certificates_go_only_to_serving_nodes() {
         let (mut view, mut ingresses) = (View::default(), Ingresses::default());
-        let (group, key, none) = ("networking.k8s.io", Key::new("a", "web"), Reads::new());
-        let reads: Reads = [("secrets", "tls".to_owned())].into();
+        let (group, key, none) = ("networking.k8s.io", Key::new("a", "web"), PodReferences::new());
+        let reads: PodReferences = [("secrets", "tls".to_owned())].into();
         let ports = |ports: &str| Some(json!({"metadata": {"annotations": {ingress::PORTS: ports}}}));
         let class = |controller: &str| Some(json!({"metadata": {}, "spec": {"controller": controller}}));
         let spec = json!({"ingressClassName": "c", "tls": [{"secretName": "tls"}]});
         put(&mut view, "", "nodes", &Key::new("", "n1"), ports("80,443"));
         put(&mut view, "", "nodes", &Key::new("", "n2"), ports(""));
-        assert_eq!((ingresses.look_at_node(&view, "n1"), ingresses.look_at_node(&view, "n2")), (vec![], vec![]));
+        assert_eq!((ingresses.sync_node(&view, "n1"), ingresses.sync_node(&view, "n2")), (vec![], vec![]));
         put(&mut view, group, "ingresses", &key, Some(json!({"metadata": {"uid": "u"}, "spec": spec})));
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), class("example.com/other"));
-        assert!(matches!(ingresses.look_at_ingress(&view, &key), (None, readers) if readers.is_empty()));
+        assert!(matches!(ingresses.sync_ingress(&view, &key), (None, readers) if readers.is_empty()));
         put(&mut view, group, "ingressclasses", &Key::new("", "c"), class(ingress::CONTROLLER));
-        let (told, readers) = ingresses.look_at_ingress(&view, &key);
-        let change = |node: &str, had: &Reads, has: &Reads| {
+        let (encoded, readers) = ingresses.sync_ingress(&view, &key);
+        let change = |node: &str, had: &PodReferences, has: &PodReferences| {
             vec![Readers { nodes: vec![node.into()], ingress: key.clone(), had: had.clone(), has: has.clone() }]
         };
-        assert!(told.is_some());
+        assert!(encoded.is_some());
         assert_eq!(readers, change("n1", &none, &reads));
         put(&mut view, "", "nodes", &Key::new("", "n2"), ports("80,443"));
-        assert_eq!(ingresses.look_at_node(&view, "n2"), change("n2", &none, &reads));
+        assert_eq!(ingresses.sync_node(&view, "n2"), change("n2", &none, &reads));
         put(&mut view, "", "nodes", &Key::new("", "n1"), None);
-        assert_eq!(ingresses.look_at_node(&view, "n1"), change("n1", &reads, &none));
+        assert_eq!(ingresses.sync_node(&view, "n1"), change("n1", &reads, &none));
         put(&mut view, group, "ingresses", &key, None);
-        assert_eq!(ingresses.look_at_ingress(&view, &key).1, change("n2", &reads, &none));
+        assert_eq!(ingresses.sync_ingress(&view, &key).1, change("n2", &reads, &none));
         let mut of_gateways = |secrets: &[(&str, &str)]| {
-            let readers = ingresses.look_at_gateways(secrets.iter().copied()).into_iter();
+            let readers = ingresses.sync_gateways(secrets.iter().copied()).into_iter();
             readers.map(|one| Readers { ingress: Key::new(one.ingress.namespace, "web"), ..one }).collect::<Vec<_>>()
         };
         assert_eq!(of_gateways(&[("a", "tls")]), change("n2", &none, &reads));
@@ -131,7 +134,7 @@ mod tests {
             let spec = json!({"ingressClassName": "c", "defaultBackend": {"service": {"name": "admin"}}});
             let metadata = json!({"uid": "u", "annotations": {annotation: "x"}});
             put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
-            let sent = Ingresses::default().look_at_ingress(&view, &key).0.unwrap();
+            let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
             assert_eq!(String::from_utf8_lossy(&sent.json).contains("admin"), expect);
         }
     }

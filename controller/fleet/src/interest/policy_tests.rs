@@ -1,4 +1,4 @@
-//! The policies and peers of which nodes are told, against what a look at the whole view says.
+//! Tests that incremental NetworkPolicy and peer IP updates to agents match a full recomputation.
 
 use super::tests::{Agent, World};
 use super::*;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Where the pods are that a selection means, by a look at all of them.
+/// The addresses that a selection matches, by a full scan.
 fn meant(view: &View, selection: &Selection) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for (key, pod) in view.pods.iter().filter(|(_, pod)| matches(&selection.pods, &pod.labels)) {
@@ -35,18 +35,18 @@ fn meant(view: &View, selection: &Selection) -> BTreeSet<String> {
     all
 }
 
-/// What a node must know of policies: those that select its pods, and the addresses of all whom these name.
+/// The policies that select a node's pods, and the addresses of their peers.
 fn expect(view: &View, node: &str) -> (BTreeSet<String>, BTreeMap<String, BTreeSet<String>>) {
     let isolating = view.network_policies.iter().filter(|(key, policy)| {
         let selected = |(of, pod): (&Key, &Arc<Pod>)| {
-            of.namespace == key.namespace && !pod.spec.host_network && policy.means.selects(&pod.labels)
+            of.namespace == key.namespace && !pod.spec.host_network && policy.compiled.selects(&pod.labels)
         };
         view.pods_on(node).any(selected)
     });
     let (mut policies, mut groups) = (BTreeSet::new(), BTreeMap::new());
     for (key, policy) in isolating {
-        policies.insert(format!("{key} {}", policy.whole.identity.resource_version));
-        for selection in policy.means.selections() {
+        policies.insert(format!("{key} {}", policy.packed.identity.resource_version));
+        for selection in policy.compiled.selections() {
             groups.insert(selection.id().to_owned(), meant(view, &selection));
         }
     }
@@ -97,9 +97,9 @@ fn pod(draw: &mut dyn FnMut(u64) -> u64) -> Value {
         "status": {"podIP": ip, "phase": if draw(8) == 0 { "Failed" } else { "Running" }}})
 }
 
-/// Whatever happens, and whenever an agent asks: it knows the policies of its pods and whom they mean, and nothing else.
+/// After any sequence of changes, an agent has exactly its pods' policies and their peers.
 #[test]
-fn agents_know_what_isolates_their_pods() {
+fn agents_have_exactly_their_policies() {
     for seed in 1..20_u64 {
         let mut lots = seed;
         let mut draw = |below: u64| {
@@ -137,13 +137,13 @@ fn agents_know_what_isolates_their_pods() {
     }
 }
 
-/// A peer that comes is news for who names it, and that part alone; where there are no policies nobody hears of anything.
+/// A new peer only updates one part, for the nodes that need it. Without policies, no node is woken.
 #[test]
-fn a_peer_that_comes_costs_whom_it_concerns() {
+fn new_peer_wakes_only_affected_nodes() {
     let mut world = World::new();
     NODES.iter().for_each(|node| drop(world.change("nodes", "", node, json!({}))));
     let pod = |node: &str, ip: &str, app: &str| json!({"metadata": {"labels": {"app": app}}, "spec": {"nodeName": node, "containers": []}, "status": {"podIP": ip}});
-    let nodes = |names: &[&str]| Woken { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
+    let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
     assert_eq!(world.change("pods", "a", "db", pod("n1", "10.42.1.2", "db")), nodes(&["n1"]));
     let web = json!([{"from": [{"podSelector": {"matchLabels": {"app": "web"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Ingress"], "ingress": web});
@@ -153,12 +153,12 @@ fn a_peer_that_comes_costs_whom_it_concerns() {
     }
     let mut agent = Agent::default();
     agent.ask(&world.interest, "n1");
-    let before = agent.heard;
+    let before = agent.received;
     assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.2", "web")), nodes(&["n1", "n3"]));
     assert_eq!(world.change("pods", "b", "web", pod("n3", "10.42.3.3", "web")), nodes(&["n3"]));
     assert_eq!(world.change("pods", "a", "other", pod("n3", "10.42.3.4", "other")), nodes(&["n3"]));
     agent.ask(&world.interest, "n1");
-    assert_eq!(agent.heard - before, 1);
+    assert_eq!(agent.received - before, 1);
     assert_eq!(known(&agent), expect(&world.view, "n1"));
     assert_eq!(world.change(POLICIES, "a", "p", Value::Null), nodes(&["n1"]));
     assert_eq!(world.change("pods", "a", "web20", pod("n3", "10.42.3.9", "web")), nodes(&["n3"]));

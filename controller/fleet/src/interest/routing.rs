@@ -1,14 +1,15 @@
-//! What Gateways and their routes come to, and the challenges of ACME. Nodes are told the outcome and never the objects: of a Secret that is not granted they do not even hear.
+//! Distributes the computed Gateway API routing configuration and ACME challenge responses to nodes. Nodes get only the
+//! result, so they never learn of a Secret that is not granted.
 
 use skiff_proto::fleet::Object;
-use skiff_proto::news::Encoded;
+use skiff_proto::object_updates::Encoded;
 use skiff_reconcile::{acme, gateway};
 use skiff_routing::{Part, RESOURCE};
 use skiff_view::{Change, Key, Purpose, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What nodes were told.
+/// The parts last published.
 #[derive(Default)]
 pub struct Routing(BTreeMap<Key, Part>);
 
@@ -16,14 +17,14 @@ impl Routing {
     pub fn concerns(&self, view: &View, change: &Change) -> bool {
         match change.resource.plural.as_str() {
             "secrets" if change.key == acme::challenges() => true,
-            // The objects of a kind that is served no more go without a word.
+            // The objects of a removed CRD disappear without events.
             "customresourcedefinitions" => !self.0.is_empty(),
-            _ => gateway::concerns(view, change),
+            _ => gateway::is_affected_by(view, change),
         }
     }
 
-    /// The parts that came, changed or went.
-    pub fn look(&mut self, view: &View, revision: u64) -> Vec<(Key, Option<Arc<Encoded>>)> {
+    /// Recomputes the routing, and returns the changed parts.
+    pub fn recompute(&mut self, view: &View, revision: u64) -> Vec<(Key, Option<Arc<Encoded>>)> {
         let before = std::mem::replace(&mut self.0, gateway::parts(view));
         if let Some(Purpose::Challenges(lines)) = view.secrets.get(&acme::challenges()).map(|secret| &secret.purpose) {
             self.0.insert(acme::challenges(), Part::Challenges(lines.lines().map(str::to_owned).collect()));
@@ -37,7 +38,7 @@ impl Routing {
         gone.chain(new).collect()
     }
 
-    /// Those of listeners: namespace and name.
+    /// The namespace and name of each listener's Secrets.
     pub fn secrets(&self) -> impl Iterator<Item = (&str, &str)> {
         let listeners = self.0.values().flat_map(|part| if let Part::Listeners(all) = part { &all[..] } else { &[] });
         let secrets = listeners.flat_map(|listener| listener.secrets.iter().chain(&listener.client_secret));

@@ -1,11 +1,12 @@
-//! What nodes are told, against what a look at the whole view says; and deletions that wait.
+//! Tests that incremental updates to agents match a full recomputation, and that pod deletions wait for connection
+//! draining.
 
 use super::*;
 use serde_json::{Value, json};
 use skiff_view::Resource;
 use std::collections::BTreeMap;
 
-/// A view whose changes are taken in one by one, and what some sessions have heard so far.
+/// A view and an `Interest`, updated one change at a time.
 pub(super) struct World {
     pub view: View,
     objects: Arc<HashMap<(String, Key), Vec<u8>>>,
@@ -31,18 +32,18 @@ impl World {
         World { view, objects, interest, acknowledged: u64::MAX, revision: 0, now: Instant::now() }
     }
 
-    /// Asks the interest something about this moment.
-    fn ask<T>(&mut self, ask: impl FnOnce(&mut Interest, &Moment<'_>) -> T) -> T {
+    /// Runs a closure on the interest with the current context.
+    fn ask<T>(&mut self, ask: impl FnOnce(&mut Interest, &UpdateContext<'_>) -> T) -> T {
         let (acknowledged, objects) = (self.acknowledged, self.objects.clone());
         let whole = move |identity: &Identity| {
             objects.get(&(identity.resource.plural.clone(), Key::clone(&identity.key))).cloned()
         };
         let acknowledged = &move |wanted| acknowledged >= wanted;
-        ask(&mut self.interest, &Moment { view: &self.view, whole: &whole, now: self.now, acknowledged })
+        ask(&mut self.interest, &UpdateContext { view: &self.view, full: &whole, now: self.now, acknowledged })
     }
 
-    /// Changes one object (null: away), and tells the interest.
-    pub fn change(&mut self, plural: &str, namespace: &str, name: &str, mut object: Value) -> Woken {
+    /// Changes one object (null deletes it), and applies the change to the interest.
+    pub fn change(&mut self, plural: &str, namespace: &str, name: &str, mut object: Value) -> WakeSet {
         self.revision += 1;
         let key = Key::new(namespace, name);
         if !object.is_null() {
@@ -62,14 +63,14 @@ impl World {
             None => Arc::make_mut(&mut self.objects).remove(&place),
         };
         let revision = self.revision;
-        let woken = self.ask(|interest, moment| interest.take(moment, [&change], revision));
+        let woken = self.ask(|interest, moment| interest.apply(moment, [&change], revision));
         self.interest.reached(revision);
         woken
     }
 
-    fn again(&mut self, acknowledged: u64) -> Woken {
+    fn again(&mut self, acknowledged: u64) -> WakeSet {
         self.acknowledged = acknowledged;
-        self.ask(|interest, moment| interest.look_at_waiting(moment))
+        self.ask(|interest, moment| interest.recheck_drains(moment))
     }
 
     pub fn reset(&mut self) {
@@ -77,13 +78,14 @@ impl World {
         self.ask(|interest, moment| interest.reset(moment, revision));
     }
 
-    /// What a node should know, by a look at everything.
-    fn expect(&self, node: &str) -> BTreeMap<Place, String> {
+    /// The objects that a node should have, by a full scan.
+    fn expect(&self, node: &str) -> BTreeMap<CacheKey, String> {
         let mut all = BTreeMap::new();
         let mut add = |resource: &'static str, key: &Key| {
             let Some(json) = self.objects.get(&(resource.to_owned(), key.clone())) else { return };
-            let object: Value = serde_json::from_slice(&skiff_view::without(json, &[]).unwrap()).unwrap();
-            all.insert(place(resource, key), object.to_string());
+            let object: Value =
+                serde_json::from_slice(&skiff_view::without_metadata_fields(json, &[]).unwrap()).unwrap();
+            all.insert(cache_key(resource, key), object.to_string());
         };
         let view = &self.view;
         view.services.iter().for_each(|(key, _)| add("services", key));
@@ -92,30 +94,30 @@ impl World {
         for (key, _) in view.pods_on(node) {
             add("pods", key);
             let pod = &self.objects[&("pods".to_owned(), key.clone())];
-            shown::reads(pod).into_iter().for_each(|(resource, name)| add(resource, &Key::new(&key.namespace, name)));
+            encode::reads(pod).into_iter().for_each(|(resource, name)| add(resource, &Key::new(&key.namespace, name)));
         }
         for (key, other) in view.nodes.iter().filter(|(key, _)| key.name != node) {
             let identity = view.identity_at(&version_of("nodes"), key).unwrap();
-            let Some(shown) = shown::neighbour(identity, other) else { continue };
+            let Some(shown) = encode::peer_summary(identity, other) else { continue };
             let shown: Value = serde_json::from_slice(&shown.json).unwrap();
-            all.insert(place("nodes", key), shown.to_string());
+            all.insert(cache_key("nodes", key), shown.to_string());
         }
         all
     }
 }
 
-/// An agent that asks now and then.
+/// An agent that polls occasionally.
 #[derive(Default)]
 pub(super) struct Agent {
     mark: Option<Mark>,
-    pub knows: BTreeMap<Place, String>,
-    pub heard: usize,
+    pub knows: BTreeMap<CacheKey, String>,
+    pub received: usize,
 }
 
 impl Agent {
     pub fn ask(&mut self, interest: &Interest, node: &str) -> bool {
         let Some(told) = interest.since(node, self.mark) else { return false };
-        if told.whole {
+        if told.full {
             self.knows.clear();
         }
         for object in &told.objects {
@@ -123,7 +125,7 @@ impl Agent {
             let resource = known.into_iter().chain([POLICIES, "peers"]).find(|r| **r == *object.resource);
             let place = (resource.unwrap(), object.namespace.clone(), object.name.clone());
             match object.json.is_empty() {
-                // A group is gone with all its parts.
+                // Deleting a group deletes all its parts.
                 true if place.0 == "peers" && place.2.is_empty() => {
                     self.knows.retain(|(resource, group, _), _| *resource != "peers" || *group != place.1);
                 }
@@ -133,7 +135,7 @@ impl Agent {
                 }
             }
         }
-        self.heard += told.objects.len();
+        self.received += told.objects.len();
         self.mark = Some(told.mark);
         true
     }
@@ -144,9 +146,9 @@ fn pod(node: &str, map: &str, secret: &str) -> Value {
         "volumes": [{"name": "v", "secret": {"secretName": secret}}]}})
 }
 
-/// Whatever happens, and whenever an agent asks: it knows what concerns it, and nothing else.
+/// After any sequence of changes, an agent has exactly the objects that it needs.
 #[test]
-fn agents_know_what_a_look_at_everything_says() {
+fn incremental_updates_match_full_scan() {
     for seed in 1..40_u64 {
         let mut lots = seed;
         let mut draw = |below: u64| {
@@ -217,13 +219,13 @@ fn agents_know_what_a_look_at_everything_says() {
 }
 
 #[test]
-fn a_change_wakes_and_costs_whom_it_concerns() {
+fn change_wakes_only_affected_nodes() {
     let mut world = World::new();
     for node in ["n1", "n2"] {
         world.change("nodes", "", node, json!({"spec": {"podCIDR": "10.0.0.0/24"}}));
     }
-    let nodes = |names: &[&str]| Woken { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
-    let everyone = Woken { everyone: true, ..Woken::default() };
+    let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
+    let everyone = WakeSet { everyone: true, ..WakeSet::default() };
     assert_eq!(world.change("pods", "a", "p", pod("n1", "m", "s")), nodes(&["n1"]));
     assert_eq!(world.change("pods", "a", "waits", pod("", "m", "s")), nodes(&[]));
     assert_eq!(world.change("configmaps", "a", "m", json!({})), nodes(&["n1"]));
@@ -231,9 +233,9 @@ fn a_change_wakes_and_costs_whom_it_concerns() {
     assert_eq!(world.change("pods", "a", "q", pod("n2", "m", "none")), nodes(&["n2"]));
     assert_eq!(world.change("configmaps", "a", "m", json!({"data": {"a": "b"}})), nodes(&["n1", "n2"]));
     assert_eq!(world.change("services", "a", "v", json!({"spec": {}})), everyone);
-    // Where a node is concerns everyone; what it says of itself all the time is its own.
+    // A node's addresses go to all nodes, but its status only to itself.
     let mut node = json!({"spec": {"podCIDR": "10.0.0.0/24"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
-    assert_eq!(world.change("nodes", "", "n1", node.clone()), Woken { everyone: true, ..nodes(&["n1"]) });
+    assert_eq!(world.change("nodes", "", "n1", node.clone()), WakeSet { everyone: true, ..nodes(&["n1"]) });
     node["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
     assert_eq!(world.change("nodes", "", "n1", node), nodes(&["n1"]));
     assert_eq!(world.change("pods", "a", "p", Value::Null), nodes(&["n1"]));
@@ -243,20 +245,20 @@ fn a_change_wakes_and_costs_whom_it_concerns() {
     let mut agent = Agent::default();
     assert!(agent.ask(&world.interest, "n1"));
     world.change("nodes", "", "n1", Value::Null);
-    assert!(!agent.ask(&world.interest, "n1"), "a node that is no part of the cluster hears so");
+    assert!(!agent.ask(&world.interest, "n1"), "a node outside the cluster is notified that it is not a member");
 }
 
-/// A node hears of its pods' volumes under their claims' names, and which data are to go.
+/// A node gets its pods' volumes under their PVC names, and the volumes whose data it must delete.
 #[test]
-fn volumes_are_told_to_whom_they_concern() {
+fn volumes_go_only_to_affected_nodes() {
     let mut world = World::new();
     for node in ["n1", "n2"] {
         world.change("nodes", "", node, json!({}));
     }
-    let nodes = |names: &[&str]| Woken { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
+    let nodes = |names: &[&str]| WakeSet { everyone: false, nodes: names.iter().map(|n| (*n).to_owned()).collect() };
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     world.change("pods", "a", "p", json!({"spec": {"nodeName": "n1", "containers": [], "volumes": volumes}}));
-    let mut spec = skiff_api::local_volumes::place("v", "n2", "n2");
+    let mut spec = skiff_api::local_volumes::location_spec("v", "n2", "n2");
     spec["claimRef"] = json!({"namespace": "a", "name": "c", "uid": "c"});
     spec["persistentVolumeReclaimPolicy"] = "Delete".into();
     let mut volume = json!({"spec": spec, "status": {"phase": "Bound"}});
@@ -277,13 +279,14 @@ fn volumes_are_told_to_whom_they_concern() {
     assert!(world.interest.removals.is_empty() && world.interest.readers.is_empty());
 }
 
-/// A deletion reaches the pod's node when all have acknowledged; until then the pod is told of as it was, by whichever session.
+/// A deletion reaches the pod's node only after all acknowledgements. Until then, every session sends the pod without
+/// it.
 #[test]
 fn a_deletion_waits_in_every_session() {
     let serving = |uid: &str, ready: bool| json!({"addressType": "IPv4", "ports": [], "endpoints": [{"addresses": ["10.0.0.1"], "conditions": {"ready": ready}, "targetRef": {"uid": uid}}]});
     let deleted = |world: &World, agent: &mut Agent| {
         assert!(agent.ask(&world.interest, "n1"));
-        agent.knows[&place("pods", &Key::new("a", "p"))].contains("deletionTimestamp")
+        agent.knows[&cache_key("pods", &Key::new("a", "p"))].contains("deletionTimestamp")
     };
     for restarted in [false, true] {
         let mut world = World::new();
@@ -310,7 +313,7 @@ fn a_deletion_waits_in_every_session() {
             !deleted(&world, &mut old) && !deleted(&world, &mut Agent::default()),
             "it is withdrawn, and not all know"
         );
-        assert_eq!(world.again(withdrawn_at - 1), Woken::default());
+        assert_eq!(world.again(withdrawn_at - 1), WakeSet::default());
         assert!(world.interest.is_waiting());
         world.again(withdrawn_at);
         assert!(deleted(&world, &mut old) && deleted(&world, &mut Agent::default()));

@@ -1,6 +1,7 @@
-//! How many pods there should be by what they use.
+//! HPA replica calculation from pod resource usage.
 //!
-//! A pod that has no figures, or is not ready, is counted so that it holds a change back: as idle where there should be more, as just busy enough where there should be fewer.
+//! Unready pods and pods without metrics dampen scaling: they count as idle when scaling up, and as at target when
+//! scaling down.
 
 use super::target::Target;
 use crate::action::Context;
@@ -11,28 +12,30 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
 use skiff_api::quantity::Quantity;
-use skiff_api::usage::{NodeUse, PodUse, Used};
+use skiff_api::usage::{NodeReport, PodReport, ResourceUsage};
 use skiff_view::{Container, Pod};
 use std::collections::BTreeMap;
 
-/// While a pod starts, its processor time says little (kube-controller-manager's `--horizontal-pod-autoscaler-cpu-initialization-period`).
-const STARTING: SignedDuration = SignedDuration::from_mins(5);
-/// A pod that was never ready since it started, but for so long (`--horizontal-pod-autoscaler-initial-readiness-delay`).
-const FIRST_READY: SignedDuration = SignedDuration::from_secs(30);
+/// CPU usage is unreliable during this startup period (kube-controller-manager's
+/// `--horizontal-pod-autoscaler-cpu-initialization-period`).
+const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_mins(5);
+/// An unready pod whose readiness last changed within this time of its start counts as never ready
+/// (`--horizontal-pod-autoscaler-initial-readiness-delay`).
+const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
-/// What a metric says.
-pub struct Found {
+/// The result of evaluating one metric.
+pub struct MetricResult {
     pub replicas: i32,
-    /// As events name it.
+    /// The metric's name in events.
     pub name: String,
     pub status: MetricStatus,
 }
 
-/// Why a metric says nothing.
+/// The reason that a metric could not be evaluated.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Unknown {
+pub struct MetricError {
     pub reason: &'static str,
-    /// What was looked for.
+    /// A description of the metric.
     pub what: String,
     pub why: String,
 }
@@ -40,20 +43,20 @@ pub struct Unknown {
 pub struct Measure<'a> {
     pub c: &'a Context<'a>,
     pub target: &'a Target,
-    /// By how much load may be off before anything changes: below and above.
+    /// The tolerance for scaling down and for scaling up.
     pub tolerance: [f64; 2],
 }
 
-/// One resource of all of a pod's containers, or of one.
+/// One resource, for the entire pod or for one container.
 #[derive(Clone, Copy)]
-struct Part<'a> {
+struct ResourceRef<'a> {
     resource: &'a str,
     container: Option<&'a str>,
 }
 
-/// The pods as they count, by their places in the target.
+/// The target's pods by readiness, as indexes into its pod list.
 #[derive(Default)]
-pub struct Groups {
+pub struct PodGroups {
     pub ready: BTreeMap<usize, f64>,
     unready: Vec<usize>,
     missing: Vec<usize>,
@@ -63,11 +66,11 @@ fn average(of: &BTreeMap<usize, f64>) -> f64 {
     of.values().sum::<f64>() / of.len().max(1) as f64
 }
 
-impl Part<'_> {
-    /// In thousandths of cores or bytes, as Kubernetes compares them.
-    fn used(self, pod: &PodUse) -> Option<f64> {
+impl ResourceRef<'_> {
+    /// Usage in millicores or millibytes, as Kubernetes compares it.
+    fn used(self, pod: &PodReport) -> Option<f64> {
         let containers = pod.containers.iter().filter(|(name, _)| self.container.is_none_or(|wanted| wanted == name));
-        let amount = |used: &Used| match self.resource {
+        let amount = |used: &ResourceUsage| match self.resource {
             "cpu" => Some(used.cpu_nano as f64 / 1e6),
             "memory" => Some(used.memory_bytes as f64 * 1e3),
             _ => None,
@@ -76,7 +79,7 @@ impl Part<'_> {
         (!amounts.is_empty()).then(|| amounts.iter().sum())
     }
 
-    /// As an autoscaler's status shows it.
+    /// Builds the entry for the HPA's status.
     fn status(self, current: MetricValueStatus) -> MetricStatus {
         let name = self.resource.to_owned();
         let Some(container) = self.container.map(str::to_owned) else {
@@ -88,8 +91,8 @@ impl Part<'_> {
     }
 
     fn requested(self, pod: &Pod) -> Result<f64, String> {
-        let stays = |one: &&Container| one.restart_policy.as_deref() == Some("Always");
-        let all = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(stays));
+        let is_sidecar = |one: &&Container| one.restart_policy.as_deref() == Some("Always");
+        let all = pod.spec.containers.iter().chain(pod.spec.init_containers.iter().filter(is_sidecar));
         let mut sum = 0.0;
         for container in all.filter(|one| self.container.is_none_or(|wanted| wanted == one.name)) {
             let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
@@ -105,19 +108,19 @@ impl Part<'_> {
 
 impl Measure<'_> {
     /// # Errors
-    /// There are no figures for it.
-    pub fn metric(&self, metric: &MetricSpec) -> Result<Found, Unknown> {
+    /// The metric is unavailable.
+    pub fn metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
         let (part, goal) = match (&metric.resource, &metric.container_resource) {
-            (Some(of), _) => (Part { resource: &of.name, container: None }, &of.target),
-            (_, Some(of)) => (Part { resource: &of.name, container: Some(&of.container) }, &of.target),
-            _ => return self.elsewhere(metric),
+            (Some(of), _) => (ResourceRef { resource: &of.name, container: None }, &of.target),
+            (_, Some(of)) => (ResourceRef { resource: &of.name, container: Some(&of.container) }, &of.target),
+            _ => return self.custom_metric(metric),
         };
         self.resource(part, goal)
     }
 
-    fn resource(&self, part: Part<'_>, goal: &MetricTarget) -> Result<Found, Unknown> {
+    fn resource(&self, part: ResourceRef<'_>, goal: &MetricTarget) -> Result<MetricResult, MetricError> {
         let (resource, of) = (part.resource, if part.container.is_some() { "container resource" } else { "resource" });
-        let unknown = |why: String| Unknown {
+        let unknown = |why: String| MetricError {
             reason: if part.container.is_some() {
                 "FailedGetContainerResourceMetric"
             } else {
@@ -157,19 +160,19 @@ impl Measure<'_> {
                 let each = Quantity::parse(&each.0).map_or(1.0, |each| each.milli_value() as f64).max(1.0);
                 (self.by_average(&groups, each).0, format!("{resource} {of}"))
             }
-            (None, None) => return Err(unknown("neither a utilization nor an average value is asked for".into())),
+            (None, None) => return Err(unknown("the target has neither averageUtilization nor averageValue".into())),
         };
-        Ok(Found { replicas, name, status: part.status(current) })
+        Ok(MetricResult { replicas, name, status: part.status(current) })
     }
 
-    /// How many there should be where each is to have so much, and how much each has.
-    pub fn by_average(&self, groups: &Groups, each: f64) -> (i32, f64) {
+    /// The desired replica count for a per-pod target of `each`, and the current average.
+    pub fn by_average(&self, groups: &PodGroups, each: f64) -> (i32, f64) {
         (self.replicas(groups, |used| average(used) / each, |_| each), average(&groups.ready))
     }
 
-    /// `measured` gives what a pod has, and whether that is of its work; None where it is not known.
-    pub fn groups(&self, mut measured: impl FnMut(&Pod) -> Option<(f64, bool)>) -> Groups {
-        let mut groups = Groups::default();
+    /// `measured` returns a pod's value and whether it is representative, or None if it is missing.
+    pub fn groups(&self, mut measured: impl FnMut(&Pod) -> Option<(f64, bool)>) -> PodGroups {
+        let mut groups = PodGroups::default();
         for (at, pod) in self.target.pods.iter().enumerate() {
             if pod.is_deleting() || &*pod.phase == "Failed" {
                 continue;
@@ -184,13 +187,13 @@ impl Measure<'_> {
         groups
     }
 
-    fn by_use(&self, part: Part<'_>) -> Result<Groups, String> {
+    fn by_use(&self, part: ResourceRef<'_>) -> Result<PodGroups, String> {
         let mut measured = false;
         let groups = self.groups(|pod| {
             let (node, of) = self.c.usage.pod(&pod.identity.key, &pod.identity.uid, self.c.now)?;
             let used = part.used(of)?;
             measured = true;
-            Some((used, part.resource != "cpu" || self.counts(pod, node)))
+            Some((used, part.resource != "cpu" || self.is_cpu_representative(pod, node)))
         });
         if !measured {
             let what = part.resource;
@@ -204,24 +207,25 @@ impl Measure<'_> {
         Ok(groups)
     }
 
-    /// Whether a pod's processor time is that of its work, not of its start.
-    fn counts(&self, pod: &Pod, told: &NodeUse) -> bool {
+    /// Whether a pod's CPU usage reflects its workload and not its startup.
+    fn is_cpu_representative(&self, pod: &Pod, report: &NodeReport) -> bool {
         let (Some(ready), Some(created)) = (&pod.ready, pod.created) else { return false };
         let since = ready.since.unwrap_or(created);
-        if self.c.now < after(created, STARTING) {
-            return ready.holds && told.at >= after(since, told.window);
+        if self.c.now < after(created, CPU_INITIALIZATION_PERIOD) {
+            return ready.holds && report.at >= after(since, report.window);
         }
-        ready.holds || since > after(created, FIRST_READY)
+        ready.holds || since > after(created, INITIAL_READINESS_DELAY)
     }
 
-    pub fn is_as_wanted(&self, load: f64) -> bool {
+    pub fn is_within_tolerance(&self, load: f64) -> bool {
         load >= 1.0 - self.tolerance[0] && load <= 1.0 + self.tolerance[1]
     }
 
-    /// `load` says how large the load of some pods is, where 1 is as wanted; `full` what a pod of which nothing is known is taken to use where there should be fewer.
+    /// `load` returns the usage ratio of a set of pods, where 1 is on target. `full` is the usage assumed for a pod
+    /// without metrics when scaling down.
     fn replicas(
         &self,
-        groups: &Groups,
+        groups: &PodGroups,
         load: impl Fn(&BTreeMap<usize, f64>) -> f64,
         full: impl Fn(usize) -> f64,
     ) -> i32 {
@@ -230,7 +234,7 @@ impl Measure<'_> {
         let first = load(&groups.ready);
         let with_unready = !groups.unready.is_empty() && first > 1.0;
         if !with_unready && groups.missing.is_empty() {
-            return if self.is_as_wanted(first) { current } else { ceil(first, groups.ready.len()) };
+            return if self.is_within_tolerance(first) { current } else { ceil(first, groups.ready.len()) };
         }
         let mut all = groups.ready.clone();
         if first < 1.0 {
@@ -242,11 +246,11 @@ impl Measure<'_> {
             all.extend(groups.unready.iter().map(|at| (*at, 0.0)));
         }
         let then = load(&all);
-        if self.is_as_wanted(then) || first < 1.0 && then > 1.0 || first > 1.0 && then < 1.0 {
+        if self.is_within_tolerance(then) || first < 1.0 && then > 1.0 || first > 1.0 && then < 1.0 {
             return current;
         }
         let wanted = ceil(then, all.len());
-        // What is not known must not turn the direction.
+        // Missing metrics must not reverse the direction.
         if then < 1.0 && wanted > current || then > 1.0 && wanted < current { current } else { wanted }
     }
 }

@@ -1,21 +1,22 @@
-//! HorizontalPodAutoscalers: as many pods as their load asks for.
+//! HorizontalPodAutoscaler (HPA) controller.
 //!
 //! ```text
-//!   target    how large the workload is, and its pods          (the view)
-//!   measure   what its pods use ─► how many they should be     (the figures that nodes tell)
-//!   elsewhere the same by what other servers measure           (what they answer to `questions`)
-//!   pace      how soon and by how much it may change           (the autoscaler's behavior, its memory)
+//!   target          the workload's scale and pods              (the view)
+//!   measure         resource usage ─► desired replicas         (usage reports from nodes)
+//!   custom_metrics  the same for custom and external metrics   (results of `queries`)
+//!   stabilization   how soon and how far to scale              (the HPA's behavior and history)
 //! ```
 //!
-//! Source of the rules: Kubernetes documentation, "Horizontal Pod Autoscaling". Conditions and events are worded as there.
+//! Source of the rules: Kubernetes documentation, "Horizontal Pod Autoscaling". Conditions and events use the same
+//! wording.
 
 mod behavior;
-mod elsewhere;
+mod custom_metrics;
+mod history;
 mod measure;
-mod memory;
-mod pace;
-mod questions;
+mod queries;
 mod report;
+mod stabilization;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -23,22 +24,22 @@ mod tests;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::{Controller, Reads};
-use behavior::Way;
+use behavior::Direction;
+use history::ScaleHistory;
 use jiff::SignedDuration;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec, MetricStatus};
-use measure::{Found, Measure};
-use memory::Memory;
-use pace::{Pace, Settled};
-pub use questions::questions;
+use measure::{Measure, MetricResult};
+pub use queries::queries;
 use report::Report;
 use skiff_view::{Change, Key, View};
+use stabilization::{Recommendation, Stabilizer};
 use target::Target;
 
-/// How often load is looked at (kube-controller-manager's `--horizontal-pod-autoscaler-sync-period`, by its default).
-const EVERY: SignedDuration = SignedDuration::from_secs(15);
+/// The default of kube-controller-manager's `--horizontal-pod-autoscaler-sync-period`.
+const SYNC_PERIOD: SignedDuration = SignedDuration::from_secs(15);
 
-/// How soon it is looked again whether others have answered.
-const ASKED: SignedDuration = SignedDuration::from_millis(500);
+/// Requeue delay while query results are pending.
+const QUERY_POLL: SignedDuration = SignedDuration::from_millis(500);
 
 pub(crate) struct Autoscalers;
 
@@ -51,7 +52,8 @@ impl Controller for Autoscalers {
         Reads::Only(&[("autoscaling", "horizontalpodautoscalers")])
     }
 
-    /// It is looked at when it comes, and then by the clock: what it writes itself must not wake it. What a user changes counts at the next look, as upstream.
+    /// An HPA is reconciled on creation and then periodically, so its own writes do not trigger it. User changes apply
+    /// at the next sync, as upstream.
     fn keys(&self, _: &View, change: &Change) -> Vec<Key> {
         if change.before.is_none() { vec![change.key.clone()] } else { Vec::new() }
     }
@@ -66,38 +68,38 @@ impl Controller for Autoscalers {
         if autoscaler.metadata.deletion_timestamp.is_some() {
             return plan;
         }
-        // What was measured before the last change says nothing of what that led to. Its time is kept in whole seconds.
+        // Metrics from before the last scaling do not reflect its effect. The scale time has one-second resolution.
         let scaled = autoscaler.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
         let since = scaled.map(|time| after(time.0, SignedDuration::from_secs(1)));
-        let mut needed = questions::of(c.view, c.usage, &key.namespace, autoscaler).into_iter();
-        if needed.any(|question| !c.usage.is_answered(&question, since)) {
-            plan.again(after(c.now, ASKED));
+        let mut needed = queries::of(c.view, c.usage, &key.namespace, autoscaler).into_iter();
+        if needed.any(|question| !c.usage.has_query_result(&question, since)) {
+            plan.requeue_at(after(c.now, QUERY_POLL));
             return plan;
         }
-        let mut report = Report::begin(autoscaler, c.now);
+        let mut report = Report::new(autoscaler, c.now);
         match Target::find(c.view, c.usage, &key.namespace, &autoscaler.spec.scale_target_ref) {
             Ok(target) => scale(c, autoscaler, &target, &mut report, &mut plan),
-            Err(why) => report.no_target(&why),
+            Err(cause) => report.no_target(&cause),
         }
-        plan.actions.extend(report.end());
-        plan.again(after(c.now, EVERY));
+        plan.actions.extend(report.into_actions());
+        plan.requeue_at(after(c.now, SYNC_PERIOD));
         plan
     }
 
-    fn hears_of(&self, refused: &Action) -> bool {
+    fn reports_rejection(&self, refused: &Action) -> bool {
         matches!(refused, Action::Update { subresource: Some("scale"), .. })
     }
 
     /// The target cannot be scaled.
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, cause: &str) -> Vec<Action> {
         let Some(autoscaler) = c.view.autoscalers.get(key) else { return Vec::new() };
-        let mut report = Report::begin(autoscaler, c.now);
-        report.cannot_resize(why);
-        report.end()
+        let mut report = Report::new(autoscaler, c.now);
+        report.cannot_resize(cause);
+        report.into_actions()
     }
 }
 
-/// Finds out how many there should be, and asks for them.
+/// Computes the desired replica count and scales the target.
 fn scale(
     c: &Context<'_>,
     autoscaler: &HorizontalPodAutoscaler,
@@ -109,38 +111,39 @@ fn scale(
     let (current, least, most) = (target.replicas, spec.min_replicas.unwrap_or(1), spec.max_replicas);
     report.found_target(current);
     if current == 0 && least != 0 {
-        return report.is_off();
+        return report.set_disabled();
     }
-    let mut memory = Memory::of(&autoscaler.metadata);
+    let mut memory = ScaleHistory::of(&autoscaler.metadata);
     let wanted = if current > most {
         Some((most, "Current number of replicas above Spec.MaxReplicas".to_owned()))
     } else if current < least {
         Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()))
     } else {
-        by_load(c, autoscaler, target, report).map(|(asked, metric)| {
-            let pace = Pace { spec, now: c.now, current, least, most };
-            let Settled { steady, wanted, limit } = pace.settle(asked, &mut memory);
-            report.is_steady(asked, steady, current);
-            report.is_limited(limit);
-            let why =
+        replicas_from_metrics(c, autoscaler, target, report).map(|(proposed, metric)| {
+            let pace = Stabilizer { spec, now: c.now, current, least, most };
+            let Recommendation { steady, wanted, limit } = pace.settle(proposed, &mut memory);
+            report.set_stabilized(proposed, steady, current);
+            report.set_limited(limit);
+            let cause =
                 if wanted > current { format!("{metric} above target") } else { "All metrics below target".into() };
-            (wanted, why)
+            (wanted, cause)
         })
     };
-    if let Some((wanted, why)) = wanted {
+    if let Some((wanted, cause)) = wanted {
         if wanted != current {
             memory.scaled(c.now, wanted - current);
             plan.push(target.resize(wanted));
-            report.resized(wanted, &why);
+            report.resized(wanted, &cause);
         }
-        report.wants(wanted);
+        report.set_desired(wanted);
     }
-    memory.forget(spec, c.now, report.desired());
-    report.remember(&memory);
+    memory.prune(spec, c.now, report.desired());
+    report.save_history(&memory);
 }
 
-/// The most that any metric asks for, and which it is. None where that cannot be said: nothing shrinks on a part of what there is to know.
-fn by_load(
+/// The highest replica count that any metric proposes, and that metric's name. None if it is unknown: incomplete
+/// metrics never scale down.
+fn replicas_from_metrics(
     c: &Context<'_>,
     autoscaler: &HorizontalPodAutoscaler,
     target: &Target,
@@ -149,28 +152,28 @@ fn by_load(
     let own = autoscaler.metadata.name.as_deref().unwrap_or_default();
     let all = target.scaled_by(c.view, c.usage, own);
     if all.len() > 1 {
-        // They would undo what each other does.
-        report.is_ambiguous(&target.selector, &all);
+        // Several HPAs on the same pods would conflict.
+        report.set_ambiguous(&target.selector, &all);
         return None;
     }
     let specs: &[MetricSpec] = autoscaler.spec.metrics.as_deref().unwrap_or_default();
-    let tolerance = [Way::Down, Way::Up].map(|way| behavior::tolerance(&autoscaler.spec, way));
+    let tolerance = [Direction::Down, Direction::Up].map(|direction| behavior::tolerance(&autoscaler.spec, direction));
     let measure = Measure { c, target, tolerance };
     let found: Vec<_> = specs.iter().map(|metric| measure.metric(metric)).collect();
     let failed = found.iter().filter(|one| one.is_err()).count();
     let first = found.iter().find_map(|one| one.as_ref().err());
     let most = found.iter().flatten().max_by_key(|one| one.replicas).map(|one| (one.replicas, one.name.clone()));
     if failed < found.len() {
-        // Each stands in its metric's place.
+        // Statuses are in the same order as the metric specs.
         let unknown = |metric: &MetricSpec| MetricStatus { type_: metric.type_.clone(), ..Default::default() };
-        let status = |(one, metric): (&Result<Found, _>, _)| {
+        let status = |(one, metric): (&Result<MetricResult, _>, _)| {
             one.as_ref().map_or_else(|_| unknown(metric), |found| found.status.clone())
         };
         report.measured(found.iter().zip(specs).map(status).collect());
     }
     match (first, most) {
-        (Some(why), most) if most.as_ref().is_none_or(|(replicas, _)| *replicas < target.replicas) => {
-            report.cannot_measure(why, failed, specs.len());
+        (Some(cause), most) if most.as_ref().is_none_or(|(replicas, _)| *replicas < target.replicas) => {
+            report.cannot_measure(cause, failed, specs.len());
             None
         }
         (_, most) => {

@@ -1,8 +1,8 @@
-//! What an autoscaler's user reads: its status with conditions, and events. Written when it says something else than before.
+//! Builds an HPA's status, conditions and events. The status is written only if it changed.
 
-use super::measure::Unknown;
-use super::memory::{ANNOTATION, Memory};
-use super::pace::Limit;
+use super::history::{ANNOTATION, ScaleHistory};
+use super::measure::MetricError;
+use super::stabilization::Limit;
 use crate::action::{Action, EventNote, time, value};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
@@ -24,13 +24,13 @@ pub struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    pub fn begin(before: &'a HorizontalPodAutoscaler, at: Timestamp) -> Report<'a> {
+    pub fn new(before: &'a HorizontalPodAutoscaler, at: Timestamp) -> Report<'a> {
         let mut status = before.status.clone().unwrap_or_default();
         status.observed_generation = before.metadata.generation;
         Report { before, now: before.clone(), status, at, events: Vec::new() }
     }
 
-    /// True where it says something else than before.
+    /// Sets a condition. Returns true if it changed.
     fn condition(&mut self, kind: &str, holds: bool, reason: &str, message: String) -> bool {
         let conditions = self.status.conditions.get_or_insert_default();
         let status = if holds { "True" } else { "False" };
@@ -84,8 +84,8 @@ impl<'a> Report<'a> {
         self.status.desired_replicas = replicas;
     }
 
-    /// Somebody scaled the target to nothing: that is left so.
-    pub fn is_off(&mut self) {
+    /// The target was scaled to zero, which disables autoscaling.
+    pub fn set_disabled(&mut self) {
         let message = "scaling is disabled since the replica count of the target is zero";
         self.condition("AbleToScale", true, "SucceededGetScale", GOT_SCALE.into());
         self.condition("ScalingActive", false, "ScalingDisabled", message.into());
@@ -100,9 +100,9 @@ impl<'a> Report<'a> {
         self.condition("ScalingActive", true, "ValidMetricFound", message);
     }
 
-    pub fn cannot_measure(&mut self, first: &Unknown, failed: usize, of: usize) {
+    pub fn cannot_measure(&mut self, first: &MetricError, failed: usize, of: usize) {
         self.condition("AbleToScale", true, "SucceededGetScale", GOT_SCALE.into());
-        let Unknown { reason, what, why } = first;
+        let MetricError { reason, what, why } = first;
         let message = format!("the HPA was unable to compute the replica count: {why}");
         if self.condition("ScalingActive", false, reason, message) {
             self.event(true, reason, why.clone());
@@ -112,7 +112,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    pub fn is_ambiguous(&mut self, selector: &LabelSelector, autoscalers: &[&str]) {
+    pub fn set_ambiguous(&mut self, selector: &LabelSelector, autoscalers: &[&str]) {
         let all = autoscalers.join(", ");
         let message = format!("pods by selector {selector} are controlled by multiple HPAs: {all}");
         if self.condition("ScalingActive", false, "AmbiguousSelector", message.clone()) {
@@ -120,10 +120,10 @@ impl<'a> Report<'a> {
         }
     }
 
-    pub fn is_steady(&mut self, asked: i32, steady: i32, current: i32) {
-        let (reason, message) = match asked {
-            _ if asked == steady => ("ReadyForNewScale", "recommended size matches current size"),
-            _ if asked >= current => (
+    pub fn set_stabilized(&mut self, proposed: i32, steady: i32, current: i32) {
+        let (reason, message) = match proposed {
+            _ if proposed == steady => ("ReadyForNewScale", "recommended size matches current size"),
+            _ if proposed >= current => (
                 "ScaleUpStabilized",
                 "recent recommendations were lower than current one, applying the lowest recent recommendation",
             ),
@@ -135,7 +135,7 @@ impl<'a> Report<'a> {
         self.condition("AbleToScale", true, reason, message.into());
     }
 
-    pub fn is_limited(&mut self, limit: Option<Limit>) {
+    pub fn set_limited(&mut self, limit: Option<Limit>) {
         let (reason, message) = match limit {
             None => ("DesiredWithinRange", "the desired count is within the acceptable range"),
             Some(Limit::Up) => {
@@ -144,10 +144,10 @@ impl<'a> Report<'a> {
             Some(Limit::Down) => {
                 ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
             }
-            Some(Limit::Most) => {
+            Some(Limit::MaxReplicas) => {
                 ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
             }
-            Some(Limit::Least) => {
+            Some(Limit::MinReplicas) => {
                 ("TooFewReplicas", "the desired replica count is less than the minimum replica count")
             }
         };
@@ -168,7 +168,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    pub fn wants(&mut self, replicas: i32) {
+    pub fn set_desired(&mut self, replicas: i32) {
         self.status.desired_replicas = replicas;
     }
 
@@ -176,7 +176,7 @@ impl<'a> Report<'a> {
         self.status.desired_replicas
     }
 
-    pub fn remember(&mut self, memory: &Memory) {
+    pub fn save_history(&mut self, memory: &ScaleHistory) {
         let annotations = self.now.metadata.annotations.get_or_insert_default();
         match memory.text() {
             Some(text) => drop(annotations.insert(ANNOTATION.into(), text)),
@@ -184,14 +184,14 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The writes that tell it.
-    pub fn end(self) -> Vec<Action> {
+    /// Returns the status update and events.
+    pub fn into_actions(self) -> Vec<Action> {
         let Report { before, mut now, status, events, .. } = self;
         now.status = Some(status);
         let annotations = |of: &HorizontalPodAutoscaler| of.metadata.annotations.clone().unwrap_or_default();
-        let is_news = now.status != before.status || annotations(&now) != annotations(before);
+        let changed = now.status != before.status || annotations(&now) != annotations(before);
         let write = || Action::Update { resource: resource(), object: value(&now), subresource: Some("status") };
-        is_news.then(write).into_iter().chain(events).collect()
+        changed.then(write).into_iter().chain(events).collect()
     }
 }
 

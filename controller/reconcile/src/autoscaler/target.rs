@@ -1,13 +1,13 @@
-//! What an autoscaler scales: how large it is, and which pods are its.
+//! An HPA's scale target: its replica count and its pods.
 
 use crate::action::Action;
 use crate::owned;
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use serde_json::{Value, json};
-use skiff_api::asked::{About, Answer, Question, Reference};
+use skiff_api::hpa_queries::{HpaQuery, QueryResponse, QueryTarget, Reference};
 use skiff_api::kinds::split_api_version;
 use skiff_api::selector::LabelSelector;
-use skiff_api::usage::Usage;
+use skiff_api::usage::ClusterUsage;
 use skiff_view::{Identity, Key, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -18,15 +18,15 @@ pub struct Target {
     pub pods: Vec<Arc<Pod>>,
 }
 
-/// An object of a kind that the view does not have whole: its `scale` is asked for.
-fn scale_of(namespace: &str, of: &CrossVersionObjectReference) -> Question {
+/// The query for the `scale` subresource of an object that the view does not hold in full.
+fn scale_of(namespace: &str, of: &CrossVersionObjectReference) -> HpaQuery {
     let api_version = of.api_version.clone().unwrap_or_default();
     let of = Reference { api_version, kind: of.kind.clone(), name: of.name.clone() };
-    Question { namespace: namespace.to_owned(), about: About::Scale { of } }
+    HpaQuery { namespace: namespace.to_owned(), target: QueryTarget::Scale { of } }
 }
 
-/// What must be asked to know the size of a target; nothing for kinds of which the view knows it.
-pub fn question(namespace: &str, of: &CrossVersionObjectReference) -> Option<Question> {
+/// The query for a target's scale. None for built-in kinds, which are read from the view.
+pub fn scale_query(namespace: &str, of: &CrossVersionObjectReference) -> Option<HpaQuery> {
     let (group, _) = split_api_version(of.api_version.as_deref().unwrap_or_default());
     let is_known = matches!(
         (group, of.kind.as_str()),
@@ -35,11 +35,16 @@ pub fn question(namespace: &str, of: &CrossVersionObjectReference) -> Option<Que
     (!is_known).then(|| scale_of(namespace, of))
 }
 
-/// An object that can be scaled: its size, and which pods are its.
-type Found = (Arc<Identity>, i32, LabelSelector);
+/// A scalable object with its replica count and pod selector.
+type Scalable = (Arc<Identity>, i32, LabelSelector);
 
-/// Finds what an autoscaler names.
-fn locate(view: &View, usage: &Usage, namespace: &str, of: &CrossVersionObjectReference) -> Result<Found, String> {
+/// Resolves an HPA's `scaleTargetRef`.
+fn locate(
+    view: &View,
+    usage: &ClusterUsage,
+    namespace: &str,
+    of: &CrossVersionObjectReference,
+) -> Result<Scalable, String> {
     let key = Key::new(namespace, &of.name);
     let (group, _) = split_api_version(of.api_version.as_deref().unwrap_or_default());
     let selector = |typed: &Value| LabelSelector::from_json(typed).unwrap_or_else(|_| LabelSelector::nothing());
@@ -62,7 +67,7 @@ fn locate(view: &View, usage: &Usage, namespace: &str, of: &CrossVersionObjectRe
             };
             ("replicationcontrollers", spec.map(|spec| (spec.replicas.unwrap_or(1), labels(spec))))
         }
-        _ => return asked(view, usage, namespace, of),
+        _ => return locate_custom(view, usage, namespace, of),
     };
     let resource = Resource::new(group, "v1", plural);
     let identity = view.identity_at(&resource, &key).cloned();
@@ -73,28 +78,36 @@ fn locate(view: &View, usage: &Usage, namespace: &str, of: &CrossVersionObjectRe
     Ok((identity, replicas, selector))
 }
 
-/// One of a kind that somebody defined.
-fn asked(view: &View, usage: &Usage, namespace: &str, of: &CrossVersionObjectReference) -> Result<Found, String> {
+/// Resolves a custom resource target from its `scale` query result.
+fn locate_custom(
+    view: &View,
+    usage: &ClusterUsage,
+    namespace: &str,
+    of: &CrossVersionObjectReference,
+) -> Result<Scalable, String> {
     let what = || format!("{} {:?}", of.kind, of.name);
-    let Some(Ok(Answer::Scale { replicas, selector, resource })) = usage.answer(&scale_of(namespace, of)) else {
-        let why = usage.answer(&scale_of(namespace, of)).and_then(Result::err).unwrap_or("it has no scale");
-        return Err(format!("the scale of {}: {why}", what()));
+    let Some(Ok(QueryResponse::Scale { replicas, selector, resource })) = usage.query_result(&scale_of(namespace, of))
+    else {
+        let why =
+            usage.query_result(&scale_of(namespace, of)).and_then(Result::err).unwrap_or("it has no scale subresource");
+        return Err(format!("failed to get the scale of {}: {why}", what()));
     };
     let identity = view.identity_at(resource, &Key::new(namespace, &of.name)).cloned();
     let identity = identity.ok_or_else(|| format!("{} not found", what()))?;
     if selector.is_empty() {
         return Err(format!("the HPA target's scale is missing a selector: {}", what()));
     }
-    let selector = LabelSelector::parse(selector).map_err(|error| format!("the selector of {}: {error}", what()))?;
+    let selector =
+        LabelSelector::parse(selector).map_err(|error| format!("invalid selector in {}: {error}", what()))?;
     Ok((identity, *replicas, selector))
 }
 
 impl Target {
     /// # Errors
-    /// Why there is none, as whoever asked for its `scale` would hear it.
+    /// The target cannot be resolved. The message matches that of a `scale` request.
     pub fn find(
         view: &View,
-        usage: &Usage,
+        usage: &ClusterUsage,
         namespace: &str,
         of: &CrossVersionObjectReference,
     ) -> Result<Target, String> {
@@ -104,8 +117,8 @@ impl Target {
         Ok(Target { identity, replicas, selector, pods })
     }
 
-    /// The autoscalers that scale some of its pods, `own` among them.
-    pub fn scaled_by<'v>(&self, view: &'v View, usage: &Usage, own: &str) -> Vec<&'v str> {
+    /// The HPAs that scale any of its pods, including `own`.
+    pub fn scaled_by<'v>(&self, view: &'v View, usage: &ClusterUsage, own: &str) -> Vec<&'v str> {
         let is_here = |of: &CrossVersionObjectReference| {
             locate(view, usage, self.namespace(), of).is_ok_and(|(other, _, selector)| {
                 other.uid == self.identity.uid
@@ -122,7 +135,7 @@ impl Target {
         &self.identity.key.namespace
     }
 
-    /// The write that makes it so large.
+    /// The `scale` update that sets the replica count.
     pub fn resize(&self, replicas: i32) -> Action {
         let Identity { resource, key, uid, resource_version, .. } = &*self.identity;
         let scale = json!({

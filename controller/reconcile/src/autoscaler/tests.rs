@@ -1,11 +1,11 @@
-//! What an autoscaler does, as tables. It is 00:16:40; pods were made at 00:00, and ask for a tenth of a core.
+//! Table tests for the HPA controller. The time is 00:16:40. Pods were created at 00:00 and request 100m CPU.
 
 use super::*;
 use crate::testing::{World, check, merge, object};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_api::asked::{About, Answer, Figure, Outcome, Question, Reference, Series};
-use skiff_api::usage::{NodeUse, PodUse, Usage, Used};
+use skiff_api::hpa_queries::{HpaQuery, MetricSeries, MetricValue, QueryResponse, QueryResult, QueryTarget, Reference};
+use skiff_api::usage::{ClusterUsage, NodeReport, PodReport, ResourceUsage};
 use skiff_view::Resource;
 
 fn autoscaler(rest: Value) -> Value {
@@ -21,7 +21,7 @@ fn autoscaler(rest: Value) -> Value {
     autoscaler
 }
 
-/// A Deployment whose pods use so many thousandths of a core; -1 where nothing is known.
+/// A Deployment whose pods use the given millicores. -1 means no metrics.
 fn world(uses: &[i64], rest: Value) -> World {
     let labels = json!({"app": "web"});
     let spec = json!({"replicas": uses.len(), "selector": {"matchLabels": labels}, "template": {}});
@@ -34,18 +34,18 @@ fn world(uses: &[i64], rest: Value) -> World {
         object("v1", "Pod", &format!("p{n}"), rest)
     };
     let mut world = World::of([autoscaler(rest), web].into_iter().chain((0..uses.len()).map(pod)));
-    let pods = uses.iter().enumerate().filter(|(_, milli)| **milli >= 0).map(|(n, milli)| PodUse {
+    let pods = uses.iter().enumerate().filter(|(_, milli)| **milli >= 0).map(|(n, milli)| PodReport {
         key: Key::new("d", format!("p{n}")),
         uid: format!("p{n}"),
-        containers: vec![("main".into(), Used { cpu_nano: *milli as u64 * 1_000_000, memory_bytes: 1 << 20 })],
+        containers: vec![("main".into(), ResourceUsage { cpu_nano: *milli as u64 * 1_000_000, memory_bytes: 1 << 20 })],
     });
     let (at, window) = (Timestamp::from_second(995).unwrap(), SignedDuration::from_secs(10));
-    world.usage.tell("n1", NodeUse { at, window, used: Used::default(), pods: pods.collect() });
+    world.usage.record("n1", NodeReport { at, window, used: ResourceUsage::default(), pods: pods.collect() });
     world
 }
 
-/// The size that is asked for, and what is remembered; nothing where nothing is written to the Deployment.
-fn asks(what: &str, world: &World, expect: &str) {
+/// Asserts the requested scale and the stored history. Empty means that the Deployment is not written.
+fn assert_scale(what: &str, world: &World, expect: &str) {
     let lines = world.lines(&world.plan(&Autoscalers, "d/web"));
     let sizes = lines.iter().filter_map(|line| line.strip_prefix("update deployments d/web/scale "));
     let found: Vec<_> =
@@ -54,8 +54,8 @@ fn asks(what: &str, world: &World, expect: &str) {
 }
 
 #[test]
-fn pods_follow_their_load() {
-    let is = |what: &str, uses: &[i64], expect: &str| asks(what, &world(uses, json!({})), expect);
+fn scales_with_load() {
+    let is = |what: &str, uses: &[i64], expect: &str| assert_scale(what, &world(uses, json!({})), expect);
     is("as wanted", &[50, 50], "");
     is("a little more", &[54, 54], "");
     is("twice as much", &[100, 100], "4");
@@ -66,99 +66,101 @@ fn pods_follow_their_load() {
     is("too many", &[50; 12], "10");
 }
 
-fn series(name: &str) -> Series {
-    Series { name: name.into(), selector: String::new() }
+fn series(name: &str) -> MetricSeries {
+    MetricSeries { name: name.into(), selector: String::new() }
 }
 
-/// The same world, in which others were asked.
-fn answered(mut world: World, answers: &[(About, Result<Answer, &str>)]) -> World {
-    let question = |about: &About| Question { namespace: "d".into(), about: about.clone() };
-    let told = |answer: &Result<Answer, &str>| Outcome {
+/// The same world with query results.
+fn with_results(mut world: World, answers: &[(QueryTarget, Result<QueryResponse, &str>)]) -> World {
+    let question = |about: &QueryTarget| HpaQuery { namespace: "d".into(), target: about.clone() };
+    let told = |answer: &Result<QueryResponse, &str>| QueryResult {
         at: Timestamp::from_second(990).unwrap(),
-        answer: answer.clone().map_err(str::to_owned),
+        response: answer.clone().map_err(str::to_owned),
     };
     let answers = answers.iter().map(|(about, answer)| (question(about), told(answer))).collect();
-    world.usage = std::mem::take::<Usage>(&mut world.usage).with_answers(answers);
+    world.usage = std::mem::take::<ClusterUsage>(&mut world.usage).with_query_results(answers);
     world
 }
 
-fn figures(all: &[(&str, i64)]) -> Result<Answer, &'static str> {
-    Ok(Answer::Figures(all.iter().map(|(name, milli)| Figure { name: (*name).into(), milli: *milli }).collect()))
+fn samples(all: &[(&str, i64)]) -> Result<QueryResponse, &'static str> {
+    Ok(QueryResponse::Metrics(
+        all.iter().map(|(name, milli)| MetricValue { name: (*name).into(), milli: *milli }).collect(),
+    ))
 }
 
-/// Two pods; by what others measure, how many there should be.
+/// Two pods, scaled by custom and external metrics.
 #[test]
-fn what_others_measure_counts() {
-    let is = |what: &str, metric: Value, about: About, answer: Result<Answer, &str>, expect: &str| {
+fn scales_by_custom_and_external_metrics() {
+    let is = |what: &str, metric: Value, about: QueryTarget, answer: Result<QueryResponse, &str>, expect: &str| {
         let world = world(&[50, 50], json!({"spec": {"metrics": [metric]}}));
-        asks(what, &answered(world, &[(about, answer)]), expect);
+        assert_scale(what, &with_results(world, &[(about, answer)]), expect);
     };
     let average = json!({"type": "AverageValue", "averageValue": "10"});
     let pods = || json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": average}});
-    let of_pods = || About::Pods { selector: "app=web".into(), series: series("hits") };
-    is("each pod as wanted", pods(), of_pods(), figures(&[("p0", 9_500), ("p1", 10_000)]), "");
-    is("each pod twice as much", pods(), of_pods(), figures(&[("p0", 20_000), ("p1", 20_000)]), "4");
-    is("one tells nothing: it may be idle", pods(), of_pods(), figures(&[("p0", 40_000)]), "4");
-    is("none tells anything", pods(), of_pods(), figures(&[("other", 40_000)]), "");
-    is("nobody measures it", pods(), of_pods(), Err("no metrics API"), "");
+    let of_pods = || QueryTarget::Pods { selector: "app=web".into(), series: series("hits") };
+    is("each pod as wanted", pods(), of_pods(), samples(&[("p0", 9_500), ("p1", 10_000)]), "");
+    is("each pod twice as much", pods(), of_pods(), samples(&[("p0", 20_000), ("p1", 20_000)]), "4");
+    is("one pod has no metrics and may be idle", pods(), of_pods(), samples(&[("p0", 40_000)]), "4");
+    is("no pod has metrics", pods(), of_pods(), samples(&[("other", 40_000)]), "");
+    is("no metrics API", pods(), of_pods(), Err("no metrics API"), "");
     let described = json!({"apiVersion": "v1", "kind": "Service", "name": "web"});
     let object = |target: Value| json!({"type": "Object", "object": {"metric": {"name": "hits"}, "describedObject": described, "target": target}});
     let of_object = || {
         let of = Reference { api_version: "v1".into(), kind: "Service".into(), name: "web".into() };
-        About::Object { of, series: series("hits") }
+        QueryTarget::Object { of, series: series("hits") }
     };
     let whole = || object(json!({"type": "Value", "value": "10"}));
-    is("an object as wanted", whole(), of_object(), figures(&[("web", 10_500)]), "");
-    is("an object with half as much again", whole(), of_object(), figures(&[("web", 15_000)]), "3");
-    is("an object, shared among its pods", object(average.clone()), of_object(), figures(&[("web", 45_000)]), "5");
+    is("an object as wanted", whole(), of_object(), samples(&[("web", 10_500)]), "");
+    is("an object with half as much again", whole(), of_object(), samples(&[("web", 15_000)]), "3");
+    is("an object, shared among its pods", object(average.clone()), of_object(), samples(&[("web", 45_000)]), "5");
     let queue = || json!({"type": "External", "external": {"metric": {"name": "queue"}, "target": average}});
-    let of_queue = || About::External { series: series("queue") };
-    is("all series of what is outside", queue(), of_queue(), figures(&[("", 20_000), ("", 15_000)]), "4");
-    is("none of them", queue(), of_queue(), figures(&[]), "");
+    let of_queue = || QueryTarget::External { series: series("queue") };
+    is("all series of an external metric", queue(), of_queue(), samples(&[("", 20_000), ("", 15_000)]), "4");
+    is("no series", queue(), of_queue(), samples(&[]), "");
 }
 
-/// It says nothing before it knows.
+/// Nothing is written until the query results arrive.
 #[test]
-fn it_waits_for_what_is_asked() {
+fn waits_for_query_results() {
     let metric = json!({"type": "External", "external": {"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}}});
     let world = world(&[50], json!({"spec": {"metrics": [metric.clone()]}}));
-    let expect = Question { namespace: "d".into(), about: About::External { series: series("queue") } };
-    assert_eq!(questions(&world.view, &world.usage).collect::<Vec<_>>(), [expect]);
-    check("not asked yet", &world, &Autoscalers, "d/web", &["again +0.5s"]);
+    let expect = HpaQuery { namespace: "d".into(), target: QueryTarget::External { series: series("queue") } };
+    assert_eq!(queries(&world.view, &world.usage).collect::<Vec<_>>(), [expect]);
+    check("not queried yet", &world, &Autoscalers, "d/web", &["again +0.5s"]);
     let scaled = |second: &str| {
         let status = json!({"lastScaleTime": format!("1970-01-01T00:16:{second}Z")});
         let mut rest = json!({"spec": {"metrics": [metric.clone()]}});
         rest["status"] = status;
-        let about = About::External { series: series("queue") };
-        answered(self::world(&[50], rest), &[(about, figures(&[("", 3_000)]))])
+        let about = QueryTarget::External { series: series("queue") };
+        with_results(self::world(&[50], rest), &[(about, samples(&[("", 3_000)]))])
     };
-    check("asked before it was scaled", &scaled("30"), &Autoscalers, "d/web", &["again +0.5s"]);
-    asks("asked since", &scaled("20"), "3");
+    check("queried before scaling", &scaled("30"), &Autoscalers, "d/web", &["again +0.5s"]);
+    assert_scale("queried after scaling", &scaled("20"), "3");
 }
 
-/// A kind that somebody defined: its size is asked for, and then its pods are known.
+/// A custom resource: its scale is queried first, which identifies its pods.
 #[test]
-fn whatever_has_a_scale_is_scaled() {
+fn scales_any_kind_with_scale_subresource() {
     let crew = json!({"apiVersion": "example.com/v1", "kind": "Crew", "name": "deck"});
     let mut world = world(&[100, 100], json!({"spec": {"scaleTargetRef": crew}}));
     let of = Reference { api_version: "example.com/v1".into(), kind: "Crew".into(), name: "deck".into() };
-    let about = About::Scale { of };
-    let expect = Question { namespace: "d".into(), about: about.clone() };
-    assert_eq!(questions(&world.view, &world.usage).collect::<Vec<_>>(), [expect]);
+    let about = QueryTarget::Scale { of };
+    let expect = HpaQuery { namespace: "d".into(), target: about.clone() };
+    assert_eq!(queries(&world.view, &world.usage).collect::<Vec<_>>(), [expect]);
     let resource = Resource::new("example.com", "v1", "crews");
     let object = json!({"metadata": {"name": "deck", "namespace": "d", "uid": "u", "resourceVersion": "7"}});
     world.view.apply(&resource, &Key::new("d", "deck"), Some(object.to_string().as_bytes())).unwrap();
-    let scale = Answer::Scale { replicas: 2, selector: "app=web".into(), resource };
-    let world = answered(world, &[(about, Ok(scale))]);
+    let scale = QueryResponse::Scale { replicas: 2, selector: "app=web".into(), resource };
+    let world = with_results(world, &[(about, Ok(scale))]);
     let lines = world.lines(&world.plan(&Autoscalers, "d/web"));
     assert!(lines[0].starts_with("update crews d/deck/scale ") && lines[0].contains("spec.replicas=4"), "{lines:#?}");
 }
 
-/// One pod uses 50 thousandths of a core and a MiB; by each metric, how many there should be.
+/// Each pod uses 50m CPU and 1 MiB. Checks the replica count for each metric.
 #[test]
-fn every_metric_has_its_say() {
+fn considers_every_metric() {
     let is = |what: &str, metrics: Value, expect: &str| {
-        asks(what, &world(&[50, 50], json!({"spec": {"metrics": metrics}})), expect);
+        assert_scale(what, &world(&[50, 50], json!({"spec": {"metrics": metrics}})), expect);
     };
     let average = |resource: &str, amount: &str| {
         let target = json!({"type": "AverageValue", "averageValue": amount});
@@ -175,55 +177,58 @@ fn every_metric_has_its_say() {
     is("one that is not there", json!([container("other")]), "");
     is("the most of all", json!([average("cpu", "50m"), average("memory", "700Ki")]), "3");
     let nobody = |rest: Value| {
-        answered(world(&[50, 50], rest), &[(About::External { series: series("queue") }, Err("nobody measures it"))])
+        with_results(
+            world(&[50, 50], rest),
+            &[(QueryTarget::External { series: series("queue") }, Err("nobody measures it"))],
+        )
     };
     let more = json!({"spec": {"metrics": [elsewhere, average("memory", "700Ki")]}});
-    asks("one cannot be measured, and there should be more", &nobody(more), "3");
+    assert_scale("one cannot be measured, and there should be more", &nobody(more), "3");
     let at_once = json!({"scaleDown": {"stabilizationWindowSeconds": 0}});
     let fewer = json!({"spec": {"behavior": at_once, "metrics": [average("cpu", "1"), elsewhere]}});
-    asks("one cannot be measured, and there should be fewer", &nobody(fewer), "");
+    assert_scale("one cannot be measured, and there should be fewer", &nobody(fewer), "");
     let patient = json!({"spec": {"behavior": {"scaleUp": {"tolerance": "0.5"}}}});
-    asks("that is not too much", &world(&[70, 70], patient), "");
-    asks("it would be", &world(&[70, 70], json!({})), "3");
+    assert_scale("that is not too much", &world(&[70, 70], patient), "");
+    assert_scale("it would be", &world(&[70, 70], json!({})), "3");
 }
 
-/// What it writes itself does not wake it.
+/// Its own writes do not trigger a reconcile.
 #[test]
-fn it_looks_when_it_comes_and_by_the_clock() {
+fn reconciles_on_creation_and_periodically() {
     let mut world = World::of([]);
     let came = world.put(autoscaler(json!({})));
-    assert_eq!(world.concerned(&Autoscalers, &came), "d/web");
+    assert_eq!(world.affected_keys(&Autoscalers, &came), "d/web");
     let told = world.put(autoscaler(json!({"status": {"desiredReplicas": 1}})));
-    assert_eq!(world.concerned(&Autoscalers, &told), "");
+    assert_eq!(world.affected_keys(&Autoscalers, &told), "");
 }
 
-/// Less load is believed when it has lasted.
+/// It scales down only after the stabilization window.
 #[test]
-fn pods_go_when_the_load_has_stayed_away() {
+fn scales_down_after_stabilization_window() {
     let is = |what: &str, memory: Value, rest: Value, expect: &str| {
         let mut rest = rest;
-        merge(&mut rest, json!({"metadata": {"annotations": {memory::ANNOTATION: memory.to_string()}}}));
-        asks(what, &world(&[10, 10, 10, 10], rest), expect);
+        merge(&mut rest, json!({"metadata": {"annotations": {history::ANNOTATION: memory.to_string()}}}));
+        assert_scale(what, &world(&[10, 10, 10, 10], rest), expect);
     };
-    asks("just now", &world(&[10, 10, 10, 10], json!({})), "");
+    assert_scale("just now", &world(&[10, 10, 10, 10], json!({})), "");
     let recommended = |second: i64| json!({"recommended": [[second, 4], [second + 1, 1]]});
     is("a while ago", recommended(800), json!({}), "");
     is("five minutes ago", recommended(699), json!({}), "1");
     let at_once = json!({"spec": {"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}});
-    is("as its behavior says", json!({}), at_once.clone(), "1");
+    is("follows its behavior", json!({}), at_once.clone(), "1");
     let slowly =
         json!({"stabilizationWindowSeconds": 0, "policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]});
     let slowly = json!({"spec": {"behavior": {"scaleDown": slowly}}});
     is("one a minute", json!({}), slowly.clone(), "3");
-    is("one went half a minute ago", json!({"scaled": [[970, -1]]}), slowly, "");
+    is("one pod was removed 30 s ago", json!({"scaled": [[970, -1]]}), slowly, "");
     let never =
         json!({"spec": {"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0, "selectPolicy": "Disabled"}}}});
     is("never", json!({}), never, "");
-    is("what cannot be read is forgotten", json!("x"), at_once, "1");
+    is("unreadable history is ignored", json!("x"), at_once, "1");
 }
 
 #[test]
-fn its_user_reads_what_it_does() {
+fn writes_status_and_events() {
     let all = [
         "update deployments d/web/scale apiVersion=autoscaling/v1 kind=Scale metadata.creationTimestamp- spec.replicas=2 spec.selector- spec.template-",
         "event HorizontalPodAutoscaler d/web SuccessfulRescale: New size: 2; reason: cpu resource utilization (percentage of request) above target",
@@ -237,7 +242,7 @@ fn its_user_reads_what_it_does() {
 }
 
 #[test]
-fn what_it_cannot_do_it_says_once() {
+fn reports_failures_once() {
     let nobody = World::of([autoscaler(json!({}))]);
     let why =
         "the HPA controller was unable to get the target's current scale: deployments/scale.apps \"web\" not found";
@@ -252,7 +257,7 @@ fn what_it_cannot_do_it_says_once() {
     );
     assert_eq!(lines.len(), 3, "{status}: {lines:#?}");
     let told = json!({"status": {"conditions": condition, "desiredReplicas": 0}});
-    check("it was said", &World::of([autoscaler(told)]), &Autoscalers, "d/web", &["again +15s"]);
+    check("already reported", &World::of([autoscaler(told)]), &Autoscalers, "d/web", &["again +15s"]);
     let mut unasked = world(&[50], json!({}));
     let pod = object(
         "v1",
@@ -273,16 +278,16 @@ fn what_it_cannot_do_it_says_once() {
     assert_eq!(lines[1..3], expect);
 }
 
-/// What it tells and remembers waits for the write of the size, and where that is refused it says so once.
+/// Status and history are written only after the scale update. A rejected update is reported once.
 #[test]
-fn a_size_that_was_refused_is_not_told() {
+fn rejected_scale_is_not_reported_as_success() {
     let world = world(&[100], json!({}));
     let plan = world.plan(&Autoscalers, "d/web");
-    assert_eq!(crate::lines(&plan.actions).len(), 1, "all in one line: {:#?}", world.lines(&plan));
-    assert!(Autoscalers.hears_of(&plan.actions[0]));
+    assert_eq!(crate::chains(&plan.actions).len(), 1, "all in one line: {:#?}", world.lines(&plan));
+    assert!(Autoscalers.reports_rejection(&plan.actions[0]));
     let mut told = self::world(&[100], json!({}));
     let key = Key::new("d", "web");
-    let refused = |world: &World| Autoscalers.refused(&world.context(), &key, "not now");
+    let refused = |world: &World| Autoscalers.on_rejected(&world.context(), &key, "not now");
     let [Action::Update { object, .. }, Action::Event(event)] = &refused(&told)[..] else { panic!() };
     assert_eq!((event.reason, &*event.message), ("FailedRescale", "not now"));
     assert_eq!(object["status"]["conditions"][0]["reason"], "FailedUpdateScale");
@@ -292,7 +297,7 @@ fn a_size_that_was_refused_is_not_told() {
 }
 
 #[test]
-fn two_for_the_same_pods_do_nothing() {
+fn overlapping_autoscalers_do_not_scale() {
     let check = |what: &str, other: Value, expect: &str| {
         let mut world = world(&[100, 100], json!({}));
         let meta = json!({"metadata": {"name": "other", "uid": "other"}});
@@ -301,11 +306,11 @@ fn two_for_the_same_pods_do_nothing() {
         world.put(second);
         let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "db"}}, "template": {}});
         world.put(object("apps/v1", "Deployment", "db", json!({"spec": spec})));
-        asks(what, &world, expect);
+        assert_scale(what, &world, expect);
         world
     };
     check("another scales other pods", json!({"spec": {"scaleTargetRef": {"name": "db"}}}), "4");
-    check("another that goes", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}), "4");
+    check("another HPA that is being deleted", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}), "4");
     let both = check("another scales the same", json!({}), "");
     let lines = both.lines(&both.plan(&Autoscalers, "d/web"));
     let why = "pods by selector app=web are controlled by multiple HPAs: other, web";

@@ -1,4 +1,4 @@
-//! The Jobs that a CronJob has made: which run, which have ended, and which of those are kept.
+//! A CronJob's Jobs: tracks active and finished ones, and enforces the history limits.
 
 use crate::action::{Action, Plan};
 use crate::parent::Parent;
@@ -9,7 +9,7 @@ use skiff_api::meta::parse_time;
 use skiff_view::{Identity, Resource, View};
 use std::sync::Arc;
 
-/// On a Job, the time for which it was made.
+/// Job annotation with its scheduled time.
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 pub(super) fn jobs() -> Resource {
@@ -18,22 +18,22 @@ pub(super) fn jobs() -> Resource {
 
 /// A Job of a CronJob.
 #[derive(Debug)]
-pub struct Child {
+pub struct ChildJob {
     identity: Arc<Identity>,
     started: Option<Timestamp>,
-    /// The time for which it was made.
+    /// Its scheduled time.
     scheduled: Option<Timestamp>,
-    /// When and how; None while it runs.
-    pub ended: Option<(Timestamp, Ending)>,
+    /// The finish time and result, or None while it runs.
+    pub ended: Option<(Timestamp, JobResult)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum JobResult {
     Complete,
     Failed,
 }
 
-fn ending(status: &JobStatus) -> Option<(Timestamp, Ending)> {
+fn job_result(status: &JobStatus) -> Option<(Timestamp, JobResult)> {
     let last = status
         .conditions
         .iter()
@@ -41,27 +41,27 @@ fn ending(status: &JobStatus) -> Option<(Timestamp, Ending)> {
         .find(|one| one.status == "True" && matches!(&*one.type_, "Complete" | "Failed"))?;
     let at =
         status.completion_time.as_ref().or(last.last_transition_time.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
-    Some((at, if last.type_ == "Complete" { Ending::Complete } else { Ending::Failed }))
+    Some((at, if last.type_ == "Complete" { JobResult::Complete } else { JobResult::Failed }))
 }
 
-/// All that are there, the oldest first.
-pub fn children(view: &View, parent: Parent<'_>) -> Vec<Child> {
+/// The CronJob's Jobs, oldest first.
+pub fn children(view: &View, parent: Parent<'_>) -> Vec<ChildJob> {
     let controlled = view.dependents(parent.uid()).filter(|i| i.controller().is_some_and(|o| o.uid == parent.uid()));
     let read = |identity: &Arc<Identity>| {
         let job = view.jobs.get(&identity.key)?.read();
-        let made = job.metadata.creation_timestamp.map(|time| time.0);
+        let created = job.metadata.creation_timestamp.map(|time| time.0);
         let scheduled = job.metadata.annotations.as_ref().and_then(|all| parse_time(all.get(SCHEDULED)?));
         let status = job.status.unwrap_or_default();
-        let started = status.start_time.as_ref().map(|time| time.0).or(made);
-        Some(Child { identity: identity.clone(), started, scheduled, ended: ending(&status) })
+        let started = status.start_time.as_ref().map(|time| time.0).or(created);
+        Some(ChildJob { identity: identity.clone(), started, scheduled, ended: job_result(&status) })
     };
     let mut all: Vec<_> = controlled.filter_map(read).collect();
     all.sort_by(|a, b| (a.started, &a.identity.key).cmp(&(b.started, &b.identity.key)));
     all
 }
 
-/// Brings the status's list of running Jobs up to date; the events tell which have ended.
-pub fn follow(parent: Parent<'_>, children: &[Child], status: &mut CronJobStatus) -> Vec<Action> {
+/// Updates the status from the Jobs. Returns events for those that finished or went missing.
+pub fn update_status(parent: Parent<'_>, children: &[ChildJob], status: &mut CronJobStatus) -> Vec<Action> {
     let mut events = Vec::new();
     let listed = status.active.take().unwrap_or_default();
     for one in &listed {
@@ -82,7 +82,7 @@ pub fn follow(parent: Parent<'_>, children: &[Child], status: &mut CronJobStatus
     if scheduled > status.last_schedule_time.as_ref().map(|time| time.0) {
         status.last_schedule_time = scheduled.map(crate::action::time);
     }
-    let successes = children.iter().filter_map(|child| child.ended.filter(|(_, how)| *how == Ending::Complete));
+    let successes = children.iter().filter_map(|child| child.ended.filter(|(_, how)| *how == JobResult::Complete));
     let last = successes.map(|(at, _)| at).max();
     if last > status.last_successful_time.as_ref().map(|time| time.0) {
         status.last_successful_time = last.map(crate::action::time);
@@ -90,7 +90,7 @@ pub fn follow(parent: Parent<'_>, children: &[Child], status: &mut CronJobStatus
     events
 }
 
-/// What stands there already stays: its version is that of when it was first seen.
+/// Reuses an existing reference, which has the resourceVersion from when the Job was first seen.
 fn reference(job: &Identity, listed: &[ObjectReference]) -> ObjectReference {
     let known = listed.iter().find(|one| one.uid.as_deref() == Some(&job.uid));
     known.cloned().unwrap_or_else(|| ObjectReference {
@@ -104,11 +104,11 @@ fn reference(job: &Identity, listed: &[ObjectReference]) -> ObjectReference {
     })
 }
 
-/// Of those that have ended, as many are kept as are asked for, the newest.
-pub fn forget(parent: Parent<'_>, spec: &CronJobSpec, children: &[Child], plan: &mut Plan) {
+/// Deletes the oldest finished Jobs beyond the history limits.
+pub fn prune(parent: Parent<'_>, spec: &CronJobSpec, children: &[ChildJob], plan: &mut Plan) {
     let limits = [
-        (Ending::Complete, spec.successful_jobs_history_limit.unwrap_or(3)),
-        (Ending::Failed, spec.failed_jobs_history_limit.unwrap_or(1)),
+        (JobResult::Complete, spec.successful_jobs_history_limit.unwrap_or(3)),
+        (JobResult::Failed, spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
     for (how, keep) in limits {
         let ended = children.iter().filter(|child| child.ended.is_some_and(|(_, ended)| ended == how));
@@ -118,8 +118,8 @@ pub fn forget(parent: Parent<'_>, spec: &CronJobSpec, children: &[Child], plan: 
     }
 }
 
-/// Deletes a Job with its pods, and tells it.
-pub fn delete(parent: Parent<'_>, child: &Child, plan: &mut Plan) {
+/// Deletes a Job with its pods and records an event.
+pub fn delete(parent: Parent<'_>, child: &ChildJob, plan: &mut Plan) {
     plan.push(Action::Delete {
         resource: jobs(),
         key: (*child.identity.key).clone(),

@@ -1,6 +1,7 @@
-//! CronJobs: Jobs by the clock.
+//! CronJob controller.
 //!
-//! Source of the rules: Kubernetes documentation, "CronJob". A run is named by its minute, so two servers that lead one after the other never start it twice.
+//! Source of the rules: Kubernetes documentation, "CronJob". A Job is named after its scheduled minute, so successive
+//! leaders never start it twice.
 
 mod history;
 #[cfg(test)]
@@ -10,7 +11,7 @@ use crate::action::{Action, Context, Plan, value};
 use crate::clock::after;
 use crate::parent::{Parent, Workload};
 use crate::{Controller, Reads};
-use history::Child;
+use history::ChildJob;
 use history::{SCHEDULED, jobs};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -25,11 +26,11 @@ pub(crate) struct CronJobs;
 
 const CRON: Workload = Workload { group: "batch", plural: "cronjobs", kind: "CronJob" };
 
-/// More missed runs than this are worth a warning. The last of them starts all the same.
+/// More missed runs than this cause a warning. The most recent one still starts.
 const MISSED_MAX: usize = 100;
 
-/// A run that must wait is told when its time comes, not whenever somebody looks.
-const TOLD_WITHIN: SignedDuration = SignedDuration::from_secs(1);
+/// A blocked run is reported only this soon after its scheduled time, not on every reconcile.
+const REPORT_WITHIN: SignedDuration = SignedDuration::from_secs(1);
 
 impl Controller for CronJobs {
     fn name(&self) -> &'static str {
@@ -43,7 +44,7 @@ impl Controller for CronJobs {
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         match change.resource.plural.as_str() {
             "cronjobs" => vec![change.key.clone()],
-            _ => CRON.concerned(view, change, |_| Vec::new()),
+            _ => CRON.affected_keys(view, change, |_| Vec::new()),
         }
     }
 
@@ -60,10 +61,10 @@ impl Controller for CronJobs {
         }
         let children = history::children(c.view, parent);
         let mut status = cron.status.clone().unwrap_or_default();
-        let seen = history::follow(parent, &children, &mut status);
-        history::forget(parent, &cron.spec, &children, &mut plan);
+        let seen = history::update_status(parent, &children, &mut status);
+        history::prune(parent, &cron.spec, &children, &mut plan);
         if cron.spec.suspend != Some(true) {
-            Clock { c, parent, cron }.run(&children, &status, &mut plan);
+            Scheduler { c, parent, cron }.run(&children, &status, &mut plan);
         }
         if status != cron.status.clone().unwrap_or_default() {
             let object = CronJob { status: Some(status), ..(**cron).clone() };
@@ -77,23 +78,23 @@ impl Controller for CronJobs {
         plan
     }
 
-    /// Nothing of a CronJob's status says that a run was refused.
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    /// A CronJob's status has no condition for a rejected Job, so only an event is recorded.
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(cron) = c.view.cron_jobs.get(key) else { return Vec::new() };
         let parent = Parent { workload: &CRON, meta: &cron.metadata };
-        parent.standing(c.view, "FailedCreate", format!("Error creating job: {why}")).into_iter().collect()
+        parent.warning_once(c.view, "FailedCreate", format!("Error creating job: {why}")).into_iter().collect()
     }
 }
 
-struct Clock<'a> {
+struct Scheduler<'a> {
     c: &'a Context<'a>,
     parent: Parent<'a>,
     cron: &'a CronJob,
 }
 
-impl Clock<'_> {
-    /// Starts the run that is due, and comes back at the next.
-    fn run(&self, children: &[Child], status: &CronJobStatus, plan: &mut Plan) {
+impl Scheduler<'_> {
+    /// Starts the run that is due, and requeues for the next one.
+    fn run(&self, children: &[ChildJob], status: &CronJobStatus, plan: &mut Plan) {
         let (spec, now) = (&self.cron.spec, self.c.now);
         let schedule = match Schedule::read(&spec.schedule) {
             Ok(schedule) => schedule,
@@ -105,19 +106,19 @@ impl Clock<'_> {
             let message = format!("invalid timeZone: {}", spec.time_zone.as_deref().unwrap_or_default());
             return self.warn("UnknownTimeZone", message, plan);
         };
-        let made = self.cron.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
-        let last = status.last_schedule_time.as_ref().map_or(made, |time| time.0);
+        let created = self.cron.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+        let last = status.last_schedule_time.as_ref().map_or(created, |time| time.0);
         let due = schedule.last(last, now, &zone);
-        // `@every` counts from one run to the next, whenever somebody looks.
+        // `@every` counts from the previous run, independent of reconcile times.
         if let Some(next) = schedule.next(due.unwrap_or(last), &zone) {
-            plan.again(next);
+            plan.requeue_at(next);
         }
         let Some(due) = due.filter(|due| self.may_start(&schedule, &zone, last, *due, plan)) else { return };
         let is_running = children.iter().any(|job| job.ended.is_none());
         match spec.concurrency_policy.as_deref() {
-            // It starts when the one that runs has ended.
+            // The run starts when the active Job finishes.
             Some("Forbid") if is_running && !bug!("concurrency_ignored") => {
-                if now.duration_since(due) < TOLD_WITHIN {
+                if now.duration_since(due) < REPORT_WITHIN {
                     let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
                     plan.push(self.parent.event("JobAlreadyActive", why.into()));
                 }
@@ -132,15 +133,15 @@ impl Clock<'_> {
             _ => {}
         }
         let announce = Some(self.parent.note("SuccessfulCreate", "Created job *".into()));
-        // That it has started is said once it is there.
+        // The status is updated once the Job exists.
         plan.push(Action::Create { resource: jobs(), object: self.job(due, &zone), announce });
     }
 
     fn warn(&self, reason: &'static str, message: String, plan: &mut Plan) {
-        plan.actions.extend(self.parent.standing(self.c.view, reason, message));
+        plan.actions.extend(self.parent.warning_once(self.c.view, reason, message));
     }
 
-    /// Whether a run that is due is not too late, and says which runs were left out.
+    /// Whether a due run is within its starting deadline. Warns about missed runs.
     fn may_start(
         &self,
         schedule: &Schedule,
@@ -163,7 +164,7 @@ impl Clock<'_> {
         true
     }
 
-    /// Its name is its minute: whoever makes it again finds that it is there.
+    /// The name is derived from the scheduled minute, so a repeated creation fails with a conflict.
     fn job(&self, due: Timestamp, zone: &TimeZone) -> Value {
         let template = &self.cron.spec.job_template;
         let meta = template.metadata.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a CronJob does about its Jobs, as tables. It is 00:16:40.
+//! Table tests for the CronJob controller. The time is 00:16:40.
 
 use super::*;
 use crate::testing::{World, check, merge, object, owned_by};
@@ -14,7 +14,7 @@ fn cron(schedule: &str, rest: Value) -> Value {
     cron
 }
 
-/// A Job made for a minute of the first hour; `ended` as it ended, or nothing.
+/// A Job scheduled for a minute of the first hour. `ended` is its terminal condition, or empty.
 fn job(minute: i64, ended: &str) -> Value {
     let at = format!("1970-01-01T00:{minute:02}:00Z");
     let mut job = object(
@@ -40,7 +40,7 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
 }
 
 #[test]
-fn a_job_starts_when_its_time_has_come() {
+fn starts_job_on_schedule() {
     is("not yet", vec![cron("20 * * * *", json!({}))], &["again +200s"]);
     is("now, and again in a minute", vec![cron("* * * * *", last(15))], &["create jobs d/c-16", "again +20s"]);
     is("it has started", vec![cron("* * * * *", last(16))], &["again +20s"]);
@@ -49,21 +49,25 @@ fn a_job_starts_when_its_time_has_come() {
     let missed =
         "warning CronJob d/c MissSchedule: Missed scheduled time to start a job: Thu, 01 Jan 1970 00:15:00 +0000";
     is("that is too late", vec![cron("*/5 * * * *", soon)], &[missed, "again +200s"]);
-    is("an hour after the last, whoever looks in between", vec![cron("@every 1h", last(10))], &["again +3200s"]);
+    is(
+        "an hour after the last run, regardless of reconciles in between",
+        vec![cron("@every 1h", last(10))],
+        &["again +3200s"],
+    );
     is("a quarter after the last", vec![cron("@every 15m", last(1))], &["create jobs d/c-16", "again +860s"]);
     is("suspended", vec![cron("* * * * *", json!({"spec": {"suspend": true}}))], &[]);
     let zone = json!({"spec": {"timeZone": "Asia/Tokyo"}});
     is("by another clock", vec![cron("16 9 * * *", zone)], &["create jobs d/c-16", "again +86360s"]);
     let unknown = json!({"spec": {"timeZone": "Mars/Base"}});
     is(
-        "by none",
+        "unknown time zone",
         vec![cron("* * * * *", unknown)],
         &["warning CronJob d/c UnknownTimeZone: invalid timeZone: Mars/Base"],
     );
 }
 
 #[test]
-fn one_that_runs_is_let_run_waited_for_or_replaced() {
+fn applies_concurrency_policy() {
     let policy = |policy: &str| {
         let mut cron = cron("* * * * *", last(15));
         let active = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "c-15", "namespace": "d", "resourceVersion": "7", "uid": "c-15"}]);
@@ -81,19 +85,19 @@ fn one_that_runs_is_let_run_waited_for_or_replaced() {
     is("in its place", policy("Replace"), &replaced);
 }
 
-/// It is tried again every few seconds.
+/// The creation is retried every few seconds.
 #[test]
-fn a_run_that_is_refused_is_told_once() {
+fn reports_rejected_job_once() {
     let mut world = World::of([cron("* * * * *", last(15))]);
-    let refused = |world: &World| CronJobs.refused(&world.context(), &Key::new("d", "c"), "no room");
-    let [Action::Standing(told)] = &refused(&world)[..] else { panic!() };
+    let refused = |world: &World| CronJobs.on_rejected(&world.context(), &Key::new("d", "c"), "no room");
+    let [Action::UniqueEvent(told)] = &refused(&world)[..] else { panic!() };
     assert_eq!((told.reason, &*told.message, told.warning), ("FailedCreate", "Error creating job: no room", true));
-    world.put(object("v1", "Event", &told.standing_name(), json!({})));
+    world.put(object("v1", "Event", &told.unique_name(), json!({})));
     assert_eq!(refused(&world), []);
 }
 
 #[test]
-fn the_status_follows_and_old_jobs_go() {
+fn updates_status_and_prunes_old_jobs() {
     let mut quiet = cron("0 0 1 1 *", last(4));
     merge(
         &mut quiet,
@@ -101,7 +105,7 @@ fn the_status_follows_and_old_jobs_go() {
     );
     let jobs = || vec![job(2, "Complete"), job(3, "Failed"), job(4, "Complete")];
     let gone = ["delete jobs d/c-2 Background", "event CronJob d/c SuccessfulDelete: Deleted job c-2"];
-    is("the newest is kept", [vec![quiet.clone()], jobs()].concat(), &gone);
+    is("the newest is retained", [vec![quiet.clone()], jobs()].concat(), &gone);
     let mut running = quiet.clone();
     running["status"] = json!({"active": [{"name": "c-4", "uid": "c-4"}], "lastScheduleTime": "1970-01-01T00:04:00Z"});
     let seen = [

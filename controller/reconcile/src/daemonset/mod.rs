@@ -1,11 +1,11 @@
-//! DaemonSets: a pod on each node that takes it.
+//! DaemonSet controller: runs one pod on each eligible node.
 //!
 //! Source of the rules: Kubernetes documentation, "DaemonSet" and "Perform a Rolling Update on a DaemonSet".
 
-mod fit;
+mod eligibility;
+mod node_slot;
 mod pod;
-mod post;
-mod roll;
+mod rolling;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -14,10 +14,10 @@ use crate::action::{Action, Context, Plan};
 use crate::owned::{self, matches};
 use crate::parent::{Parent, Workload, create_burst};
 use crate::revisions::Revisions;
-use crate::{Controller, Reads, refusal};
-use fit::Demand;
+use crate::{Controller, Reads, replica_failure};
+use eligibility::NodeConstraints;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
-use post::Post;
+use node_slot::NodeSlot;
 use skiff_view::{Change, Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct DaemonSets;
 
 const DAEMONS: Workload = Workload { group: "apps", plural: "daemonsets", kind: "DaemonSet" };
 
-/// On a revision and on its pods, its hash.
+/// The label with the template hash, on a revision and its pods.
 const HASH: &str = "controller-revision-hash";
 
 impl Controller for DaemonSets {
@@ -42,7 +42,7 @@ impl Controller for DaemonSets {
         match change.resource.plural.as_str() {
             "daemonsets" => vec![change.key.clone()],
             "nodes" => self.all(view),
-            _ => DAEMONS.concerned(view, change, |labels| {
+            _ => DAEMONS.affected_keys(view, change, |labels| {
                 let sets = view.daemon_sets.namespace(&change.key.namespace);
                 let fits = |set: &DaemonSet| {
                     set.spec.as_ref().is_some_and(|s| matches(&owned::selector(&s.selector), Some(labels)))
@@ -67,37 +67,37 @@ impl Controller for DaemonSets {
             return plan;
         }
         let mut revisions = Revisions::read(c.view, parent, &selector, &mut plan);
-        let wanted = revisions.wanted(c.view, &spec.template, HASH, &mut plan);
+        let wanted = revisions.ensure_current(c.view, &spec.template, HASH, &mut plan);
         let in_use: BTreeSet<_> =
             pods.iter().filter_map(|pod| pod.labels.get(HASH)).map(|h| format!("{}-{h}", parent.name())).collect();
         let in_use = in_use.iter().map(String::as_str).chain([&*wanted.name]).collect();
-        revisions.forget(c.view, &in_use, spec.revision_history_limit, &mut plan);
-        let fleet = Fleet::gather(c, parent, set, spec, wanted.hash(), &pods);
-        fleet.man(c, &mut plan);
-        fleet.roll(c, &mut plan);
-        status::status(c, &fleet, &mut plan);
+        revisions.prune(c.view, &in_use, spec.revision_history_limit, &mut plan);
+        let state = DaemonState::gather(c, parent, set, spec, wanted.hash(), &pods);
+        state.sync_nodes(c, &mut plan);
+        state.roll(c, &mut plan);
+        status::status(c, &state, &mut plan);
         plan
     }
 
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(set) = c.view.daemon_sets.get(key) else { return Vec::new() };
-        refusal::tell(Parent { workload: &DAEMONS, meta: &set.metadata }, &**set, c.now, why)
+        replica_failure::report(Parent { workload: &DAEMONS, meta: &set.metadata }, &**set, c.now, why)
     }
 }
 
-/// A set with what stands at each node.
-struct Fleet<'a> {
+/// A DaemonSet with its pods grouped by node.
+struct DaemonState<'a> {
     parent: Parent<'a>,
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
-    /// Of the wanted template.
+    /// The hash of the current template.
     hash: String,
-    posts: Vec<Post<'a>>,
-    /// Pods that are for nodes that are not there.
+    slots: Vec<NodeSlot<'a>>,
+    /// Pods assigned to nodes that do not exist.
     lost: Vec<Arc<Pod>>,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> DaemonState<'a> {
     fn gather(
         c: &Context<'a>,
         parent: Parent<'a>,
@@ -106,29 +106,29 @@ impl<'a> Fleet<'a> {
         hash: &str,
         pods: &[Arc<Pod>],
     ) -> Self {
-        let demand = Demand::of(&spec.template);
+        let demand = NodeConstraints::of(&spec.template);
         let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in pods {
-            by_node.entry(fit::node_of(pod).unwrap_or_default()).or_default().push(pod.clone());
+            by_node.entry(eligibility::node_of(pod).unwrap_or_default()).or_default().push(pod.clone());
         }
-        let posts = c.view.nodes.iter().map(|(key, node)| {
-            Post::new(&key.name, demand.place(node), by_node.remove(&key.name).unwrap_or_default(), hash)
+        let slots = c.view.nodes.iter().map(|(key, node)| {
+            NodeSlot::new(&key.name, demand.eligibility(node), by_node.remove(&key.name).unwrap_or_default(), hash)
         });
-        let posts = posts.collect();
+        let slots = slots.collect();
         let lost = by_node.into_values().flatten().collect();
-        Fleet { parent, set, spec, hash: hash.to_owned(), posts, lost }
+        DaemonState { parent, set, spec, hash: hash.to_owned(), slots, lost }
     }
 
-    /// Each node gets its pod, and no other keeps one.
-    fn man(&self, c: &Context<'_>, plan: &mut Plan) {
-        let mut room = create_burst(&self.spec.template);
-        for post in &self.posts {
-            if room == 0 {
+    /// Creates missing pods on eligible nodes and deletes pods from ineligible ones.
+    fn sync_nodes(&self, c: &Context<'_>, plan: &mut Plan) {
+        let mut budget = create_burst(&self.spec.template);
+        for post in &self.slots {
+            if budget == 0 {
                 return;
             }
-            room -= usize::from(self.keep(c, post, plan));
+            budget -= usize::from(self.sync_node(c, post, plan));
         }
-        // What runs on a node that is gone, others remove: it may be about to register.
+        // Pods bound to a missing node are left to pod GC, because the node may be about to register.
         for pod in self.lost.iter().filter(|pod| pod.node.is_none() && !pod.is_deleting()) {
             self.parent.delete(pod, plan);
         }

@@ -1,43 +1,43 @@
-//! A pod of a DaemonSet: its template, for one node, which it does not leave for the troubles that a node may have.
+//! Builds a DaemonSet pod: the template, pinned to one node, with tolerations for node conditions.
 
-use super::{Fleet, HASH};
+use super::{DaemonState, HASH};
 use crate::action::Plan;
 use crate::backoff;
 use k8s_openapi::api::core::v1::{PodSpec, Toleration};
 use serde_json::json;
 
-/// A template's tolerations, and those that every daemon has.
+/// The template's tolerations plus the default DaemonSet tolerations.
 ///
 /// Source: Kubernetes documentation, "DaemonSet", "Taints and tolerations".
 pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    const BORNE: [(&str, &str); 7] = [
+    const DEFAULT_TOLERATIONS: [(&str, &str); 7] = [
         ("not-ready", "NoExecute"),
         ("unreachable", "NoExecute"),
         ("disk-pressure", "NoSchedule"),
         ("memory-pressure", "NoSchedule"),
         ("pid-pressure", "NoSchedule"),
         ("unschedulable", "NoSchedule"),
-        // For pods on the network of their node only.
+        // Only for `hostNetwork` pods.
         ("network-unavailable", "NoSchedule"),
     ];
-    let count = BORNE.len() - usize::from(spec.host_network != Some(true));
+    let count = DEFAULT_TOLERATIONS.len() - usize::from(spec.host_network != Some(true));
     let mut all = spec.tolerations.clone().unwrap_or_default();
-    for (trouble, effect) in &BORNE[..count] {
+    for (condition, effect) in &DEFAULT_TOLERATIONS[..count] {
         let own = Toleration {
-            key: Some(format!("node.kubernetes.io/{trouble}")),
+            key: Some(format!("node.kubernetes.io/{condition}")),
             operator: Some("Exists".into()),
             effect: Some((*effect).into()),
             ..Default::default()
         };
-        // The template's own word of how long it bears the same does not count.
+        // This overrides the template's `tolerationSeconds` for the same taint.
         all.retain(|t| (&t.key, &t.operator, &t.effect) != (&own.key, &own.operator, &own.effect));
         all.push(own);
     }
     all
 }
 
-impl Fleet<'_> {
-    /// Makes the pod of a node, in whose place so many have failed before.
+impl DaemonState<'_> {
+    /// Creates the pod for a node. `failures` is the number of its failed predecessors.
     pub fn create(&self, node: &str, failures: i32, plan: &mut Plan) {
         let mut pod = self.parent.pod(&self.spec.template);
         pod["metadata"]["labels"][HASH] = json!(self.hash);
@@ -46,10 +46,10 @@ impl Fleet<'_> {
         if let Some(generation) = generation {
             pod["metadata"]["labels"]["pod-template-generation"] = json!(generation);
         }
-        backoff::note(&mut pod, failures);
+        backoff::annotate(&mut pod, failures);
         let spec = self.spec.template.spec.clone().unwrap_or_default();
         pod["spec"]["tolerations"] = json!(tolerations(&spec));
-        // It stands for whatever the template asked of nodes: this one has it.
+        // This replaces the template's required node affinity, which the node already satisfies.
         pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = json!({
             "nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}],
         });

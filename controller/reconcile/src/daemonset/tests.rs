@@ -1,4 +1,4 @@
-//! What a DaemonSet does about nodes and pods, as tables.
+//! Table tests for the DaemonSet controller.
 
 use super::*;
 use crate::testing::{World, merge, object, owned_by};
@@ -22,7 +22,7 @@ fn node(name: &str, rest: Value) -> Value {
     node
 }
 
-/// The revision of the set's template, as its plan makes it.
+/// The revision that the plan creates for the set's template.
 fn revision() -> Value {
     let world = World::of([set(json!({}))]);
     let made = world.plan(&DaemonSets, "d/s").actions.into_iter().find_map(|action| match action {
@@ -34,7 +34,7 @@ fn revision() -> Value {
     made
 }
 
-/// A pod of the set on a node; `is_new`: of the wanted template.
+/// A pod of the set on a node. `is_new` selects the current template.
 fn pod(name: &str, node: &str, is_new: bool, rest: Value) -> Value {
     let hash = if is_new { revision()["metadata"]["labels"][HASH].clone() } else { json!("old") };
     let meta = json!({"labels": {"a": "b", HASH: hash}, "ownerReferences": owned_by("apps/v1", "DaemonSet", "s")});
@@ -51,7 +51,7 @@ fn deleting() -> Value {
     json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}})
 }
 
-/// What is written, but for statuses and news; a pod that is made with its node.
+/// Asserts the writes other than statuses and events. Created pods are shown with their node.
 fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
     let world = World::of(objects.into_iter().chain([revision()]));
     let plan = world.plan(&DaemonSets, "d/s");
@@ -72,7 +72,7 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
 }
 
 #[test]
-fn a_pod_on_each_node_that_takes_it() {
+fn creates_a_pod_on_each_eligible_node() {
     let (a, b) = (|| node("a", json!({})), || node("b", json!({})));
     is("each", vec![set(json!({})), a(), b()], &["create on a", "create on b"]);
     is("but those that have one", vec![set(json!({})), a(), b(), pod("p", "a", true, ready())], &["create on b"]);
@@ -90,11 +90,11 @@ fn a_pod_on_each_node_that_takes_it() {
         vec![set(json!({})), a(), pod("p", "a", true, ready()), pod("q", "a", true, ready())],
         &["delete q"],
     );
-    is("a set that is being deleted makes none", vec![set(deleting()), a()], &[]);
+    is("a set that is being deleted creates no pods", vec![set(deleting()), a()], &[]);
 }
 
 #[test]
-fn a_pod_that_fails_is_made_again_later_and_later() {
+fn recreates_failed_pod_with_backoff() {
     let failed = |made_seconds_ago: i64, failures: i32| {
         let made = crate::testing::now() - jiff::SignedDuration::from_secs(made_seconds_ago);
         let noted = json!({"creationTimestamp": skiff_api::meta::format_time(made),
@@ -109,7 +109,7 @@ fn a_pod_that_fails_is_made_again_later_and_later() {
 }
 
 #[test]
-fn a_new_template_takes_one_node_after_the_other() {
+fn rolls_out_one_node_at_a_time() {
     let nodes = || ["a", "b", "c"].map(|name| node(name, json!({}))).to_vec();
     let rolling =
         |fields: Value| set(json!({"spec": {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": fields}}}));
@@ -126,7 +126,7 @@ fn a_new_template_takes_one_node_after_the_other() {
     is("beside the old one", with(surge(), all()), &["create on a"]);
     let both = |new: Value| [vec![pod("n", "a", true, new)], all()].concat();
     is("which stays until it serves", with(surge(), both(json!({}))), &[]);
-    is("and then goes", with(surge(), both(ready())), &["delete a", "create on b"]);
+    is("and is then deleted", with(surge(), both(ready())), &["delete a", "create on b"]);
 }
 
 #[test]

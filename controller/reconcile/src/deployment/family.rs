@@ -16,21 +16,21 @@ pub fn resource() -> Resource {
     Resource::new("apps", "v1", "deployments")
 }
 
-/// A Deployment with its ReplicaSets, the one for its template apart from the others.
-pub(crate) struct Family<'a> {
+/// A Deployment with its current and old ReplicaSets.
+pub(crate) struct DeploymentState<'a> {
     pub deployment: &'a Deployment,
     pub spec: &'a DeploymentSpec,
     pub new: Option<Arc<ReplicaSet>>,
     /// Oldest first.
     pub old: Vec<Arc<ReplicaSet>>,
-    /// Names of the namespace's sets that are somebody else's.
+    /// Names of ReplicaSets in the namespace that it does not own.
     pub taken: BTreeSet<String>,
-    /// The revision that the Deployment should show: that of its newest ReplicaSet.
-    pub shown: Option<i64>,
+    /// The revision annotation for the Deployment: that of its newest ReplicaSet.
+    pub revision: Option<i64>,
 }
 
-impl Family<'_> {
-    pub fn wanted(&self) -> i32 {
+impl DeploymentState<'_> {
+    pub fn desired_replicas(&self) -> i32 {
         self.spec.replicas.unwrap_or(1)
     }
     pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {

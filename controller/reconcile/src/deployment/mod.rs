@@ -1,12 +1,12 @@
-//! Deployments: one ReplicaSet for each template that was ever asked for, and pods moved from the old ones to the newest.
+//! Deployment controller: maintains one ReplicaSet per template and moves pods from the old ones to the newest.
 //!
-//! The rules (revisions, annotations, how far each step may go, the words of conditions) are those of Kubernetes' deployment controller, which
-//! `kubectl rollout` reads.
+//! Revisions, annotations, step sizes and condition messages follow Kubernetes' deployment controller, because `kubectl
+//! rollout` reads them.
 
 mod conditions;
 mod family;
+mod replica_sets;
 mod rolling;
-mod sets;
 #[cfg(test)]
 mod tests;
 
@@ -14,9 +14,9 @@ use crate::action::{Context, Plan};
 use crate::owned::{self, Claim, claim, matches, owner_reference};
 use crate::{Controller, Reads};
 pub use family::{DESIRED, MAX, REVISION, resource};
-pub(crate) use family::{Family, event, replicas};
+pub(crate) use family::{DeploymentState, event, replicas};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
-pub(crate) use sets::scale_to;
+pub(crate) use replica_sets::scale_to;
 use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Controller for Deployments {
                 }
                 keys
             }
-            // Recreate waits for the old pods to be gone altogether.
+            // Recreate waits until all old pods are gone.
             ("", "pods") if change.gone => {
                 let recreate = |d: &Deployment| {
                     d.spec.as_ref().and_then(|s| s.strategy.as_ref()).and_then(|s| s.type_.as_deref())
@@ -65,30 +65,35 @@ impl Controller for Deployments {
         let mut plan = Plan::default();
         let Some(deployment) = c.view.deployments.get(key) else { return plan };
         let Some(spec) = &deployment.spec else { return plan };
-        let mut family = gather(c.view, deployment, spec, &mut plan);
+        let mut state = gather(c.view, deployment, spec, &mut plan);
         if deployment.metadata.deletion_timestamp.is_none() {
-            if spec.paused == Some(true) || sets::is_scaling(&family) {
-                sets::revise(&mut family, false, &mut plan);
-                rolling::scale(&mut family, &mut plan);
-            } else if family.is_recreate() {
-                recreate(c, &mut family, &mut plan);
+            if spec.paused == Some(true) || replica_sets::is_scaling(&state) {
+                replica_sets::sync_revision(&mut state, false, &mut plan);
+                rolling::scale(&mut state, &mut plan);
+            } else if state.is_recreate() {
+                recreate(c, &mut state, &mut plan);
             } else {
-                sets::revise(&mut family, true, &mut plan);
-                rolling::step(&mut family, &mut plan);
+                replica_sets::sync_revision(&mut state, true, &mut plan);
+                rolling::step(&mut state, &mut plan);
             }
-            sets::clean_up(&family, &mut plan);
+            replica_sets::clean_up(&state, &mut plan);
         }
-        conditions::status(c, &family, &mut plan);
+        conditions::status(c, &state, &mut plan);
         plan
     }
 }
 
-fn gather<'a>(view: &View, deployment: &'a Deployment, spec: &'a DeploymentSpec, plan: &mut Plan) -> Family<'a> {
+fn gather<'a>(
+    view: &View,
+    deployment: &'a Deployment,
+    spec: &'a DeploymentSpec,
+    plan: &mut Plan,
+) -> DeploymentState<'a> {
     let meta = &deployment.metadata;
     let (uid, selector) = (meta.uid.as_deref().unwrap_or_default(), owned::selector(&spec.selector));
     let (mut sets, mut taken) = (Vec::new(), BTreeSet::new());
     for (_, set) in view.replica_sets.namespace(meta.namespace.as_deref().unwrap_or_default()) {
-        let (set, identity) = (&set.whole, &set.whole.identity);
+        let (set, identity) = (&set.packed, &set.packed.identity);
         let fits = matches(&selector, Some(&set.labels));
         match claim(uid, meta.deletion_timestamp.is_some(), identity, fits) {
             Claim::Ours => sets.push(Arc::new(set.read())),
@@ -102,31 +107,31 @@ fn gather<'a>(view: &View, deployment: &'a Deployment, spec: &'a DeploymentSpec,
         }
     }
     sets.sort_by_key(|s| (s.metadata.creation_timestamp.as_ref().map(|t| t.0), s.metadata.name.clone()));
-    // Of several that fit (two controllers once disagreed), the oldest: deterministic, and the one with pods.
-    let new = sets.iter().find(|s| sets::same_template(spec, s)).cloned();
+    // If several match, after a race between controllers, use the oldest. That is deterministic, and it has the pods.
+    let new = sets.iter().find(|s| replica_sets::same_template(spec, s)).cloned();
     let old = sets.into_iter().filter(|s| new.as_ref().is_none_or(|n| n.metadata.uid != s.metadata.uid)).collect();
-    Family { deployment, spec, new, old, taken, shown: None }
+    DeploymentState { deployment, spec, new, old, taken, revision: None }
 }
 
-/// Recreate: all old pods go first, to the last, then the new ones come.
-fn recreate(c: &Context<'_>, family: &mut Family<'_>, plan: &mut Plan) {
-    sets::revise(family, false, plan);
+/// The Recreate strategy: all old pods terminate before new ones are created.
+fn recreate(c: &Context<'_>, state: &mut DeploymentState<'_>, plan: &mut Plan) {
+    replica_sets::sync_revision(state, false, plan);
     let mut scaled = false;
-    for set in family.old.clone() {
+    for set in state.old.clone() {
         if replicas(&set) > 0 {
-            scale_to(family, &set, 0, plan);
+            scale_to(state, &set, 0, plan);
             scaled = true;
         }
     }
-    let old_pods = family.old.iter().filter_map(|s| s.metadata.uid.as_deref()).flat_map(|uid| c.view.dependents(uid));
+    let old_pods = state.old.iter().filter_map(|s| s.metadata.uid.as_deref()).flat_map(|uid| c.view.dependents(uid));
     let running = old_pods.filter_map(|i| c.view.pods.get(&i.key)).any(|p| !p.is_finished());
     if scaled || running && !skiff_api::bug!("recreate_does_not_wait") {
         return;
     }
-    sets::revise(family, true, plan);
-    if let Some(new) = family.new.clone()
-        && replicas(&new) != family.wanted()
+    replica_sets::sync_revision(state, true, plan);
+    if let Some(new) = state.new.clone()
+        && replicas(&new) != state.desired_replicas()
     {
-        scale_to(family, &new, family.wanted(), plan);
+        scale_to(state, &new, state.desired_replicas(), plan);
     }
 }

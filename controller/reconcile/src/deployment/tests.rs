@@ -1,11 +1,11 @@
-//! How a Deployment moves its pods from one template to the next, as tables.
+//! Table tests for Deployment rollouts.
 
 use super::*;
 use crate::action::Action;
 use crate::testing::{World, check, merge, object, owned_by};
 use serde_json::{Value, json};
 
-/// A Deployment `web` of this size and this image, at most one more and none less than that.
+/// A Deployment `web` with `maxSurge` 1 and `maxUnavailable` 0.
 fn deployment(replicas: i32, image: &str, rest: Value) -> Value {
     let mut deployment = object(
         "apps/v1",
@@ -22,7 +22,7 @@ fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
 }
 
-/// Its ReplicaSet for an image: its size, how many of its pods are available, and the size that the Deployment had in mind when it was sized.
+/// Its ReplicaSet for an image, with replicas, available replicas and the desired-replicas annotation.
 fn set(image: &str, revision: i32, (replicas, available): (i32, i32), desired: i32) -> Value {
     let name = format!("web-{image}");
     object(
@@ -37,7 +37,7 @@ fn set(image: &str, revision: i32, (replicas, available): (i32, i32), desired: i
     )
 }
 
-/// The plan but for what it says in the Deployment's status.
+/// The plan without the Deployment's status update.
 fn steps(world: &World) -> Vec<String> {
     let lines = world.lines(&world.plan(&Deployments, "d/web"));
     let mine = |line: &String| !line.starts_with("update deployments d/web/status") && !line.starts_with("again");
@@ -53,7 +53,7 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
     assert_eq!(steps(&World::of(objects)), expect, "{what}");
 }
 
-/// What a set's size becomes, as the plan says it.
+/// The plan lines for scaling a set.
 fn scaled(image: &str, from: i32, to: i32) -> [String; 2] {
     let direction = if to > from { "up" } else { "down" };
     [
@@ -70,7 +70,7 @@ fn rolls(what: &str, objects: Vec<Value>, expect: &[(&str, i32, i32)]) {
 }
 
 #[test]
-fn a_new_deployment_makes_its_set_at_its_full_size() {
+fn new_deployment_creates_full_size_replica_set() {
     let world = World::of([deployment(3, "a", json!({"metadata": {"annotations": null}}))]);
     let plan = world.plan(&Deployments, "d/web");
     let [Action::Create { object, .. }, Action::Event(note), ..] = plan.actions.as_slice() else { panic!("{plan:?}") };
@@ -80,12 +80,12 @@ fn a_new_deployment_makes_its_set_at_its_full_size() {
     assert_eq!(object["spec"]["selector"]["matchLabels"]["pod-template-hash"], hash);
     assert_eq!(object["spec"]["template"]["metadata"]["labels"]["pod-template-hash"], hash);
     assert_eq!(note.message, format!("Scaled up replica set web-{hash} from 0 to 3"));
-    // The name follows from the template alone: whoever makes it twice makes the same.
+    // The name depends only on the template, so creation is idempotent.
     let again = world.plan(&Deployments, "d/web");
     assert_eq!(again, plan);
 }
 
-/// From `a` to `b`, three pods, one more and none less: each step follows from what the sets' status shows.
+/// Rolls three pods from `a` to `b` with a surge of one. Each step follows from the sets' status.
 #[test]
 fn a_rolling_update_step_by_step() {
     let with = |a: (i32, i32), b: (i32, i32)| vec![deployment(3, "b", json!({})), set("a", 1, a, 3), set("b", 2, b, 3)];
@@ -94,7 +94,7 @@ fn a_rolling_update_step_by_step() {
     assert_eq!(steps(&new)[0], made);
     rolls("the new one is not available yet", with((3, 3), (1, 0)), &[]);
     rolls("it is: an old one may go", with((3, 3), (1, 1)), &[("a", 3, 2)]);
-    rolls("there is room for the next", with((2, 2), (1, 1)), &[("b", 1, 2)]);
+    rolls("capacity for the next pod", with((2, 2), (1, 1)), &[("b", 1, 2)]);
     rolls("and so on", with((2, 2), (2, 2)), &[("a", 2, 1)]);
     rolls("the last", with((1, 1), (3, 3)), &[("a", 1, 0)]);
     rolls("done", with((0, 0), (3, 3)), &[]);
@@ -103,9 +103,9 @@ fn a_rolling_update_step_by_step() {
     rolls("of the old ones that are broken", with((3, 2), (1, 1)), &[("a", 3, 2)]);
 }
 
-/// Found by the simulation of the control plane: the Deployment had no pods for ever.
+/// Otherwise the Deployment would never get pods.
 #[test]
-fn a_set_whose_name_is_somebody_elses_gets_another() {
+fn picks_another_name_on_collision() {
     let name = |world: &World| match world.plan(&Deployments, "d/web").actions.first() {
         Some(Action::Create { object, .. }) => object["metadata"]["name"].as_str().unwrap().to_owned(),
         other => panic!("{other:?}"),
@@ -117,9 +117,9 @@ fn a_set_whose_name_is_somebody_elses_gets_another() {
     assert_ne!(name(&World::of([deployment(3, "a", json!({})), adopted])), first);
 }
 
-/// A set was just made smaller: its status still counts pods that are about to go. Found by the simulation of the control plane.
+/// A set was just scaled down, and its status still counts pods that are about to be deleted.
 #[test]
-fn pods_that_are_about_to_go_stand_in_for_nobody() {
+fn surplus_pods_do_not_count_as_available() {
     let two_more = json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": 2}}}});
     let sized = |image, revision, counts| {
         let mut set = set(image, revision, counts, 4);
@@ -128,12 +128,12 @@ fn pods_that_are_about_to_go_stand_in_for_nobody() {
     };
     let with = |a, b| vec![deployment(4, "b", two_more.clone()), sized("a", 1, a), sized("b", 2, b)];
     rolls("two of four still have to go, three new ones are there", with((2, 4), (4, 3)), &[("a", 2, 1)]);
-    rolls("they went", with((2, 2), (4, 3)), &[("a", 2, 1)]);
+    rolls("the pods were removed", with((2, 2), (4, 3)), &[("a", 2, 1)]);
     rolls("the new ones are all there", with((2, 4), (4, 4)), &[("a", 2, 0)]);
 }
 
 #[test]
-fn bounds_as_numbers_and_shares() {
+fn bounds_as_counts_and_percentages() {
     let with = |wanted: i32, surge: Value, unavailable: Value| {
         let rolling =
             json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}}}});
@@ -155,7 +155,7 @@ fn bounds_as_numbers_and_shares() {
 }
 
 #[test]
-fn recreate_ends_the_old_pods_before_it_makes_new_ones() {
+fn recreate_waits_for_old_pods_to_terminate() {
     let recreate = || deployment(2, "b", json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}));
     let pod = |phase: &str| {
         object(
@@ -191,7 +191,7 @@ fn scaling_and_pausing() {
     let shrunk = size("a", 3, 0, 0);
     let none = with(0, vec![set("a", 1, (3, 3), 3)]);
     is("to nothing", none, &[&shrunk[0], &shrunk[1]]);
-    // In the middle of a roll from b to a: 8 of 11 and 3 of 11 of ten more.
+    // During a rollout from b to a, ten more replicas are split 8:3.
     let both = with(20, vec![set("b", 1, (8, 8), 10), set("a", 2, (3, 1), 10)]);
     let (b, a) = (size("b", 8, 15, 20), size("a", 3, 6, 20));
     is("two share the change by their sizes", both, &[&b[0], &b[1], &a[0], &a[1]]);
@@ -210,27 +210,27 @@ fn rolling_back_renames_the_revision_and_keeps_the_history() {
 }
 
 #[test]
-fn old_sets_beyond_the_history_go() {
+fn deletes_sets_beyond_history_limit() {
     let with = |limit: i32| {
         let spec = json!({"spec": {"revisionHistoryLimit": limit}});
         let old = ["a", "b", "c"].iter().zip(1..).map(|(image, revision)| set(image, revision, (0, 0), 1));
         old.chain([deployment(1, "d", spec), set("d", 4, (1, 1), 1)]).collect::<Vec<_>>()
     };
-    is("room for all", with(3), &[]);
-    is("the oldest goes", with(2), &["delete replicasets d/web-a Background"]);
+    is("all within the history limit", with(3), &[]);
+    is("the oldest is deleted", with(2), &["delete replicasets d/web-a Background"]);
     is(
-        "none are kept",
+        "no history is retained",
         with(0),
         &["a", "b", "c"].map(|i| format!("delete replicasets d/web-{i} Background")).each_ref().map(|s| s.as_str()),
     );
     let mut rolling = with(0);
     rolling.pop();
     rolling.push(set("d", 4, (1, 0), 1));
-    is("not before the new one is whole", rolling, &[]);
+    is("not before the rollout is complete", rolling, &[]);
 }
 
 #[test]
-fn sets_are_adopted_and_let_go() {
+fn adopts_and_releases_replica_sets() {
     let mut orphan = set("a", 1, (1, 1), 1);
     orphan["metadata"]["ownerReferences"] = json!([]);
     let reference = owned_by("apps/v1", "Deployment", "web").to_string();
@@ -247,9 +247,9 @@ fn sets_are_adopted_and_let_go() {
     is("one that is being deleted does nothing more", vec![deployment(3, "b", going), set("a", 1, (1, 1), 1)], &[]);
 }
 
-/// The conditions by which `kubectl rollout status` judges: type, status, reason.
+/// The conditions that `kubectl rollout status` reads: type, status, reason.
 #[test]
-fn conditions_say_how_the_rollout_goes() {
+fn conditions_report_rollout_progress() {
     let check = |what: &str, objects: Vec<Value>, expect: &str| {
         let world = World::of(objects);
         let plan = world.plan(&Deployments, "d/web");
@@ -292,28 +292,28 @@ fn conditions_say_how_the_rollout_goes() {
     check("not for so long yet", with(late("1970-01-01T00:06:41Z"), (1, 0)), &still);
     let mut refused = set("a", 1, (0, 0), 1);
     refused["spec"]["replicas"] = 1.into();
-    refused["status"]["conditions"] = json!([{"type": crate::refusal::FAILURE, "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}]);
+    refused["status"]["conditions"] = json!([{"type": crate::replica_failure::FAILURE, "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}]);
     let told = format!("Progressing=True ReplicaSetUpdated; {not}; ReplicaFailure=True FailedCreate");
-    check("its pods are refused", vec![deployment(1, "a", deadline(json!({}))), refused], &told);
+    check("its pods are rejected", vec![deployment(1, "a", deadline(json!({}))), refused], &told);
 }
 
 #[test]
-fn whatever_a_plan_rests_on_wakes_it() {
+fn relevant_changes_enqueue_the_deployment() {
     let recreate = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
     let mut world = World::of([deployment(1, "a", json!({}))]);
     let change = world.put(set("a", 1, (1, 1), 1));
-    assert_eq!(world.concerned(&Deployments, &change), "d/web");
+    assert_eq!(world.affected_keys(&Deployments, &change), "d/web");
     let mut orphan = set("b", 1, (1, 1), 1);
     orphan["metadata"]["ownerReferences"] = json!([]);
     let change = world.put(orphan);
-    assert_eq!(world.concerned(&Deployments, &change), "d/web", "it may fit");
+    assert_eq!(world.affected_keys(&Deployments, &change), "d/web", "it may fit");
     let pod = object("v1", "Pod", "p", json!({"spec": {"containers": []}}));
     world.put(pod.clone());
     let change = world.remove(&pod);
-    assert_eq!(world.concerned(&Deployments, &change), "");
+    assert_eq!(world.affected_keys(&Deployments, &change), "");
     world.put(deployment(1, "a", recreate));
     world.put(pod.clone());
     let change = world.remove(&pod);
-    assert_eq!(world.concerned(&Deployments, &change), "d/web", "it waits for the last pod to be gone");
+    assert_eq!(world.affected_keys(&Deployments, &change), "d/web", "it waits for the last pod to be gone");
     check("gone", &World::of([]), &Deployments, "d/web", &[]);
 }

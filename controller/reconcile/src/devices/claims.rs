@@ -1,10 +1,10 @@
-//! A claim is protected from when a pod wants it, and loses its devices with its last pod. Every write is for the version that was read: the scheduler may be
-//! reserving it for another pod at this moment.
+//! ResourceClaim lifecycle: adds the finalizer once a pod needs the claim, and deallocates it when its last pod is
+//! gone. Every write has a resourceVersion precondition, because the scheduler may be reserving the claim concurrently.
 
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
 use serde_json::{Value, json};
-use skiff_api::devices::{PROTECTION, USERS_MAX, is_reserved, reaches, user, users};
+use skiff_api::devices::{PROTECTION, USERS_MAX, is_reserved, matches_node, user, users};
 use skiff_api::meta;
 use skiff_view::{Change, Document, Key, Labels, Pod, Resource, View};
 
@@ -28,14 +28,14 @@ impl Controller for Claims {
             return Vec::new();
         }
         if let Some(gone) = change.before.as_ref().filter(|_| change.gone) {
-            // It says no longer what it had, or waited for.
-            let may_be_its = |claim: &Document| {
+            // A deleted pod no longer lists the claims that it held or waited for.
+            let may_be_affected = |claim: &Document| {
                 is_reserved(&claim.json, &gone.uid) || users(&claim.json).is_empty() && is_protected(claim)
             };
             return view
                 .resource_claims
                 .namespace(namespace)
-                .filter(|(_, claim)| may_be_its(claim))
+                .filter(|(_, claim)| may_be_affected(claim))
                 .map(|(key, _)| key.clone())
                 .collect();
         }
@@ -49,8 +49,8 @@ impl Controller for Claims {
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let next = c.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
-            Value::Null => without_devices(c.view, claim),
-            _ => with_devices(c.view, claim),
+            Value::Null => sync_unallocated(c.view, claim),
+            _ => sync_allocated(c.view, claim),
         });
         Plan { actions: next.into_iter().collect(), again_at: None }
     }
@@ -60,8 +60,8 @@ fn is_protected(claim: &Document) -> bool {
     claim.identity.finalizers.iter().any(|one| one == PROTECTION)
 }
 
-/// It runs, or may come to.
-fn lives(pod: &Pod) -> bool {
+/// Whether the pod is running or may still start.
+fn may_run(pod: &Pod) -> bool {
     !pod.is_finished() && (pod.node.is_some() || !pod.is_deleting())
 }
 
@@ -69,24 +69,25 @@ fn pod_of<'a>(view: &'a View, uid: &str) -> Option<&'a Pod> {
     view.pods.get(&view.identity(uid)?.key).filter(|pod| pod.identity.uid == uid).map(|pod| &**pod)
 }
 
-fn with_devices(view: &View, claim: &Document) -> Option<Action> {
+fn sync_allocated(view: &View, claim: &Document) -> Option<Action> {
     let (object, key) = (&claim.json, &*claim.identity.key);
     let stays =
-        |user: &&Value| user["resource"] != "pods" || pod_of(view, meta::str_at(user, &["uid"])).is_some_and(lives);
+        |user: &&Value| user["resource"] != "pods" || pod_of(view, meta::str_at(user, &["uid"])).is_some_and(may_run);
     let mut all: Vec<_> = users(object).iter().filter(stays).cloned().collect();
-    // Pods that name their node have met no scheduler.
+    // Pods with a preset `nodeName` bypass the scheduler.
     let joins = |pod: &Pod| {
-        let Some(name) = pod.node.as_deref().filter(|_| lives(pod) && !is_reserved(object, &pod.identity.uid)) else {
+        let Some(name) = pod.node.as_deref().filter(|_| may_run(pod) && !is_reserved(object, &pod.identity.uid)) else {
             return false;
         };
         let labels = view.nodes.get(&Key::new("", name)).and_then(|node| node.metadata.labels.as_ref());
-        !claim.identity.deleting && reaches(&object["status"]["allocation"], name, labels.unwrap_or(&Labels::new()))
+        !claim.identity.deleting
+            && matches_node(&object["status"]["allocation"], name, labels.unwrap_or(&Labels::new()))
     };
     all.extend(
         view.pods_with_devices(key).filter(|(_, pod)| joins(pod)).map(|(key, pod)| user(&key.name, &pod.identity.uid)),
     );
     all.truncate(USERS_MAX);
-    // What somebody allocated by hand has no finalizer, and stays.
+    // A manually allocated claim has no finalizer and stays allocated.
     let status = match all.is_empty() && is_protected(claim) {
         true => json!({"allocation": null, "devices": null, "reservedFor": null}),
         false if all == users(object) => return None,
@@ -101,17 +102,17 @@ fn with_devices(view: &View, claim: &Document) -> Option<Action> {
     })
 }
 
-fn without_devices(view: &View, claim: &Document) -> Option<Action> {
+fn sync_unallocated(view: &View, claim: &Document) -> Option<Action> {
     let id = &claim.identity;
     let owner = id.controller().and_then(|owner| pod_of(view, &owner.uid));
     let is_wanted =
-        !id.deleting && (owner.is_some_and(lives) || view.pods_with_devices(&id.key).any(|(_, pod)| lives(pod)));
+        !id.deleting && (owner.is_some_and(may_run) || view.pods_with_devices(&id.key).any(|(_, pod)| may_run(pod)));
     if is_wanted != is_protected(claim) {
         let others = id.finalizers.iter().map(String::as_str).filter(|one| *one != PROTECTION);
         let all: Vec<_> = others.chain(is_wanted.then_some(PROTECTION)).collect();
         return Some(Action::Change { object: id.clone(), patch: json!({"metadata": {"finalizers": all}}) });
     }
-    // A pod that has ended may stay for long.
+    // A terminated pod may remain for a long time.
     (owner.is_some() && !is_wanted && !id.deleting).then(|| Action::Delete {
         resource: Resource::clone(&id.resource),
         key: Key::clone(&id.key),

@@ -1,4 +1,5 @@
-//! Claims of devices before and after the scheduler has its say. Source of the rules: Kubernetes documentation, "Dynamic Resource Allocation".
+//! ResourceClaim controllers, for the steps before and after scheduling. Source of the rules: Kubernetes documentation,
+//! "Dynamic Resource Allocation".
 
 mod claims;
 mod templates;

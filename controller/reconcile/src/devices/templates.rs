@@ -1,4 +1,4 @@
-//! A pod gets a claim of its own for each template that it names, and its status says which.
+//! Creates a ResourceClaim for each ResourceClaimTemplate that a pod references, and records it in the pod's status.
 
 use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
@@ -9,7 +9,7 @@ use skiff_view::{Change, DeviceClaim, Key, Pod, Resource, View};
 
 pub(crate) struct Templates;
 
-/// On a claim: for which entry of its pod it was made.
+/// Claim annotation that names the pod's `resourceClaims` entry.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 
 impl Controller for Templates {
@@ -28,36 +28,36 @@ impl Controller for Templates {
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let namespace = &change.key.namespace;
         match change.resource.plural.as_str() {
-            "pods" => view.pods.get(&change.key).and_then(|pod| concerned(pod)).into_iter().collect(),
+            "pods" => view.pods.get(&change.key).and_then(|pod| key_if_relevant(pod)).into_iter().collect(),
             "resourceclaims" => {
                 let owner = change.after.as_ref().or(change.before.as_ref()).and_then(|claim| claim.controller());
                 owner.map(|owner| Key::new(namespace, &owner.name)).into_iter().collect()
             }
-            _ => view.pods.namespace(namespace).filter_map(|(_, pod)| concerned(pod)).collect(),
+            _ => view.pods.namespace(namespace).filter_map(|(_, pod)| key_if_relevant(pod)).collect(),
         }
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.pods.values().filter_map(|pod| concerned(pod)).collect()
+        view.pods.values().filter_map(|pod| key_if_relevant(pod)).collect()
     }
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = c.view.pods.get(key).filter(|pod| concerned(pod).is_some()) else { return plan };
-        let (mut statuses, mut is_news) = (Vec::new(), false);
+        let Some(pod) = c.view.pods.get(key).filter(|pod| key_if_relevant(pod).is_some()) else { return plan };
+        let (mut statuses, mut changed) = (Vec::new(), false);
         for entry in &pod.devices {
             let Some(template) = &entry.template else { continue };
-            if let Some(claim) = made(c.view, pod, entry) {
-                is_news |= entry.claim.as_deref() != Some(claim);
+            if let Some(claim) = existing_claim(c.view, pod, entry) {
+                changed |= entry.claim.as_deref() != Some(claim);
                 statuses.push(json!({"name": entry.name, "resourceClaimName": claim}));
             } else if let Some(template) = c.view.resource_claim_templates.get(&Key::new(&key.namespace, template)) {
-                plan.push(make(pod, &entry.name, &template.json["spec"]));
+                plan.push(create_claim(pod, &entry.name, &template.json["spec"]));
             } else {
                 let why = format!("PodResourceClaim {}: resource claim template {template:?} not found", entry.name);
-                plan.actions.extend(self.refused(c, key, &why));
+                plan.actions.extend(self.on_rejected(c, key, &why));
             }
         }
-        if is_news {
+        if changed {
             let patch = json!({"metadata": {"uid": pod.identity.uid}, "status": {"resourceClaimStatuses": statuses}});
             plan.push(Action::Patch {
                 resource: Resource::clone(&pod.identity.resource),
@@ -69,7 +69,7 @@ impl Controller for Templates {
         plan
     }
 
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let note = c.view.pods.get(key).map(|pod| EventNote {
             resource: Resource::clone(&pod.identity.resource),
             kind: "Pod".into(),
@@ -83,13 +83,13 @@ impl Controller for Templates {
     }
 }
 
-fn concerned(pod: &Pod) -> Option<Key> {
+fn key_if_relevant(pod: &Pod) -> Option<Key> {
     let wants = pod.devices.iter().any(|entry| entry.template.is_some());
     (wants && !pod.is_deleting() && !pod.is_finished()).then(|| Key::clone(&pod.identity.key))
 }
 
-/// The claim that is there for an entry: the one that the status names before any other.
-fn made<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str> {
+/// The existing claim for an entry, preferring the one named in the pod's status.
+fn existing_claim<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str> {
     let own = || {
         let all = view.dependents(&pod.identity.uid).filter(|one| one.resource.plural == "resourceclaims");
         all.filter(|one| one.key.namespace == pod.identity.key.namespace)
@@ -100,14 +100,14 @@ fn made<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str
     Some(&found.identity.key.name)
 }
 
-fn make(pod: &Pod, entry: &str, template: &Value) -> Action {
-    let (key, said) = (&pod.identity.key, &template["metadata"]);
+fn create_claim(pod: &Pod, entry: &str, template: &Value) -> Action {
+    let (key, template_meta) = (&pod.identity.key, &template["metadata"]);
     let owner =
         json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": pod.identity.uid, "controller": true});
     let stem = format!("{:.36}-{entry:.20}", key.name).replace(".-", "-");
-    let mut annotations = said["annotations"].as_object().cloned().unwrap_or_default();
+    let mut annotations = template_meta["annotations"].as_object().cloned().unwrap_or_default();
     annotations.insert(ENTRY.into(), entry.into());
-    let metadata = json!({"generateName": stem + "-", "namespace": key.namespace, "labels": said["labels"],
+    let metadata = json!({"generateName": stem + "-", "namespace": key.namespace, "labels": template_meta["labels"],
         "annotations": annotations, "ownerReferences": [owner], "finalizers": [PROTECTION]});
     let object = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": metadata, "spec": template["spec"]});
     Action::Create { resource: Resource::new("resource.k8s.io", "v1", "resourceclaims"), object, announce: None }

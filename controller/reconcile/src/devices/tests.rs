@@ -1,4 +1,4 @@
-//! A claim from its template to its end.
+//! Tests of the ResourceClaim lifecycle, from template to deletion.
 
 use super::{Claims, Templates};
 use crate::testing::{World, check, merge, object, owned_by};
@@ -15,7 +15,7 @@ fn claim(rest: Value) -> Value {
 }
 
 #[test]
-fn a_claim_is_made_once() {
+fn creates_claim_once() {
     let check = |what: &str, objects: &[Value], expect: &[&str]| {
         check(what, &World::of(objects.to_vec()), &Templates, "d/p", expect)
     };

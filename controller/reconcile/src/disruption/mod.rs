@@ -1,7 +1,7 @@
-//! Disruption budgets: how many of their pods may be evicted now.
+//! PodDisruptionBudget (PDB) controller: computes how many pods may be evicted.
 //!
-//! Evictions take from the number that stands in the status; here it is counted anew whenever a pod changes. A pod whose eviction
-//! was granted a moment ago counts as gone, also before its deletion is seen.
+//! Each eviction decrements the number in the status, and this controller recomputes it whenever a pod changes. A pod
+//! whose eviction was just granted counts as gone before its deletion is observed.
 
 mod scale;
 #[cfg(test)]
@@ -15,8 +15,8 @@ use jiff::SignedDuration;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use scale::Unknown;
-use skiff_api::asked::Question;
+use scale::ScaleError;
+use skiff_api::hpa_queries::HpaQuery;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,14 +59,14 @@ impl Controller for Disruption {
         let is_healthy = |p: &Pod| !p.is_deleting() && (p.is_ready() || skiff_api::bug!("unready_pods_are_healthy"));
         let healthy = pods.iter().filter(|p| is_healthy(p) && !granted.contains_key(&p.identity.key.name));
         let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
-        let (expected, desired) = match wanted(c, budget, &pods) {
+        let (expected, desired) = match expected_and_desired(c, budget, &pods) {
             Ok(both) => both,
-            Err(Unknown::NotYet) => {
-                plan.again(after(c.now, ASKED));
+            Err(ScaleError::Pending) => {
+                plan.requeue_at(after(c.now, QUERY_POLL));
                 return plan;
             }
-            Err(Unknown::Never(why)) => {
-                // Then nobody may go.
+            Err(ScaleError::Unavailable(why)) => {
+                // Fail safe: allow no disruptions.
                 let mut status = PodDisruptionBudgetStatus { disruptions_allowed: Some(0), ..old.clone() };
                 set_condition(c, budget, &mut status, ("False", "SyncFailed", why));
                 plan.actions.extend(write(budget, old, status));
@@ -90,7 +90,7 @@ impl Controller for Disruption {
     }
 }
 
-/// The write of a status; None where it stands there.
+/// The status update, or None if nothing changed.
 fn write(
     budget: &PodDisruptionBudget,
     old: PodDisruptionBudgetStatus,
@@ -102,17 +102,17 @@ fn write(
     })
 }
 
-/// How soon it is looked again whether others have answered.
-const ASKED: SignedDuration = SignedDuration::from_millis(500);
+/// Requeue delay while query results are pending.
+const QUERY_POLL: SignedDuration = SignedDuration::from_millis(500);
 
-/// How long a granted eviction may take to show; then it is taken to have failed.
-const GRANTED_FOR: SignedDuration = SignedDuration::from_mins(2);
+/// A granted eviction that is not observed within this time is considered failed.
+const EVICTION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
 fn resource() -> Resource {
     Resource::new("policy", "v1", "poddisruptionbudgets")
 }
 
-/// The pods that a budget is about: none without a selector.
+/// The pods that a budget selects. Without a selector it selects none.
 fn selected(view: &View, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
     let Some(typed) = budget.spec.as_ref().and_then(|s| s.selector.as_ref()) else { return Vec::new() };
     let selector = owned::selector(typed);
@@ -126,23 +126,27 @@ fn selected(view: &View, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
 
 type Granted = BTreeMap<String, k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>;
 
-/// Evictions that were granted and have not shown yet.
+/// Granted evictions that have not been observed yet.
 fn still_granted(c: &Context<'_>, old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], plan: &mut Plan) -> Granted {
     let mut granted = old.disrupted_pods.clone().unwrap_or_default();
     granted.retain(|name, since| {
         let pod = pods.iter().find(|p| p.identity.key.name == *name);
-        let until = after(since.0, GRANTED_FOR);
+        let until = after(since.0, EVICTION_TIMEOUT);
         let waits = pod.is_some_and(|p| !p.is_deleting()) && c.now < until;
         if waits {
-            plan.again(until);
+            plan.requeue_at(until);
         }
         waits
     });
     granted
 }
 
-/// How many pods there should be, and how many of them must be healthy.
-fn wanted(c: &Context<'_>, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32), Unknown> {
+/// The expected number of pods and the desired number of healthy ones.
+fn expected_and_desired(
+    c: &Context<'_>,
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+) -> Result<(i32, i32), ScaleError> {
     let spec = budget.spec.as_ref();
     let count = i32::try_from(pods.len()).unwrap_or(i32::MAX);
     let share = |percent: &str, of: i32| {
@@ -167,33 +171,33 @@ fn wanted(c: &Context<'_>, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> R
     })
 }
 
-/// Whether a budget goes by how many pods their owners want.
-fn goes_by_scale(budget: &PodDisruptionBudget) -> bool {
+/// Whether the budget depends on the scale of the pods' owners.
+fn depends_on_scale(budget: &PodDisruptionBudget) -> bool {
     let Some(spec) = &budget.spec else { return false };
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// What must be asked of others to know the sizes of all pods' owners.
-pub fn questions(view: &View) -> impl Iterator<Item = Question> {
-    let budgets = view.disruption_budgets.iter().filter(|(_, budget)| goes_by_scale(budget));
+/// The scale queries for the owners of all selected pods.
+pub fn queries(view: &View) -> impl Iterator<Item = HpaQuery> {
+    let budgets = view.disruption_budgets.iter().filter(|(_, budget)| depends_on_scale(budget));
     budgets
         .flat_map(|(_, budget)| selected(view, budget))
-        .filter_map(|pod| scale::question(pod.identity.controller()?, &pod))
+        .filter_map(|pod| scale::query(pod.identity.controller()?, &pod))
 }
 
-/// Says whether some may go: the condition's status, reason and message.
+/// Sets the `DisruptionAllowed` condition from a status, reason and message.
 fn set_condition(
     c: &Context<'_>,
     budget: &PodDisruptionBudget,
     status: &mut PodDisruptionBudgetStatus,
-    (word, reason, message): (&str, &str, String),
+    (status_value, reason, message): (&str, &str, String),
 ) {
     let conditions = status.conditions.get_or_insert_default();
     let old = conditions.iter_mut().find(|o| o.type_ == "DisruptionAllowed");
-    let since = old.as_ref().filter(|o| o.status == word).map(|o| o.last_transition_time.clone());
+    let since = old.as_ref().filter(|o| o.status == status_value).map(|o| o.last_transition_time.clone());
     let new = Condition {
         type_: "DisruptionAllowed".into(),
-        status: word.into(),
+        status: status_value.into(),
         reason: reason.into(),
         message,
         observed_generation: budget.metadata.generation,

@@ -1,10 +1,10 @@
-//! What budgets allow, as tables.
+//! Table tests for the PDB controller.
 
 use super::*;
 use crate::testing::{World, check, object, owned_by};
 use serde_json::{Value, json};
-use skiff_api::asked::{About, Answer, Outcome, Reference};
-use skiff_api::usage::Usage;
+use skiff_api::hpa_queries::{QueryResponse, QueryResult, QueryTarget, Reference};
+use skiff_api::usage::ClusterUsage;
 
 fn budget(spec: Value) -> Value {
     object("policy/v1", "PodDisruptionBudget", "b", json!({"metadata": {"generation": 1}, "spec": spec}))
@@ -21,7 +21,7 @@ fn pod(n: usize, ready: bool) -> Value {
     )
 }
 
-/// What the status says: allowed, desired, healthy, expected.
+/// The status counts: allowed, desired, healthy, expected.
 fn status(world: &World) -> String {
     let plan = world.plan(&Disruption, "d/b");
     let [Action::Update { object, .. }] = plan.actions.as_slice() else { panic!("{plan:?}") };
@@ -30,7 +30,7 @@ fn status(world: &World) -> String {
 }
 
 #[test]
-fn allowances() {
+fn computes_allowed_disruptions() {
     let check = |spec: Value, ready: usize, all: usize, expect: &str| {
         let pods = (0..all).map(|n| pod(n, n < ready));
         assert_eq!(status(&World::of(pods.chain([budget(spec.clone())]))), expect, "{spec}: {ready} of {all}");
@@ -43,7 +43,7 @@ fn allowances() {
     check(json!({"minAvailable": "50%", "selector": selector}), 3, 3, "1 2 3 3");
     check(json!({"minAvailable": 5, "selector": selector}), 3, 3, "0 5 3 3");
     check(json!({"minAvailable": 0, "selector": selector}), 0, 0, "0 0 0 0");
-    // Without a selector none are meant; an empty one means all.
+    // A missing selector matches no pods, and an empty one matches all.
     check(json!({"minAvailable": 1}), 2, 2, "0 1 0 0");
     check(json!({"minAvailable": 1, "selector": {}}), 2, 2, "1 1 2 2");
     let has = |operator: &str| json!({"matchExpressions": [{"key": "a", "operator": operator}]});
@@ -53,9 +53,9 @@ fn allowances() {
     check(json!({"minAvailable": 1, "selector": both}), 2, 2, "0 1 0 0");
 }
 
-/// A share is of what the owners want, not of what there is.
+/// A percentage refers to the owners' desired replicas, not to the existing pods.
 #[test]
-fn a_share_is_of_the_owners_sizes() {
+fn percentage_uses_owner_scale() {
     let owned = |n: usize, set: &str| {
         let mut pod = pod(n, true);
         pod["metadata"]["ownerReferences"] = owned_by("apps/v1", "ReplicaSet", set);
@@ -90,7 +90,7 @@ fn a_share_is_of_the_owners_sizes() {
 }
 
 #[test]
-fn a_granted_eviction_counts_until_it_shows_or_two_minutes_have_passed() {
+fn granted_eviction_counts_until_observed_or_timed_out() {
     let with = |since: &str| {
         let mut budget = budget(json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}}));
         budget["status"] = json!({"disruptedPods": {"p0": since}, "disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
@@ -102,7 +102,7 @@ fn a_granted_eviction_counts_until_it_shows_or_two_minutes_have_passed() {
     assert_eq!(status(&with("1970-01-01T00:14:40Z")), "1 1 2 2");
 }
 
-/// Two pods of an owner that wants three, of a kind that somebody defined.
+/// Two pods of a custom resource that wants three.
 #[test]
 fn any_kind_with_a_scale_counts() {
     let owned = |n: usize| {
@@ -112,17 +112,20 @@ fn any_kind_with_a_scale_counts() {
     };
     let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}});
     let mut world = World::of([budget(spec), owned(0), owned(1)]);
-    let all: Vec<_> = questions(&world.view).collect();
+    let all: Vec<_> = queries(&world.view).collect();
     let of = Reference { api_version: "example.com/v1".into(), kind: "Crew".into(), name: "deck".into() };
-    assert!(all.iter().all(|question| question.about == About::Scale { of: of.clone() }) && all.len() == 2, "{all:?}");
+    assert!(
+        all.iter().all(|question| question.target == QueryTarget::Scale { of: of.clone() }) && all.len() == 2,
+        "{all:?}"
+    );
     check("it is not known yet", &world, &Disruption, "d/b", &["again +0.5s"]);
-    let mut told = |answer: Result<Answer, String>| {
-        let outcome = Outcome { at: crate::testing::now(), answer };
-        world.usage = Usage::default().with_answers([(all[0].clone(), outcome)].into_iter().collect());
+    let mut told = |answer: Result<QueryResponse, String>| {
+        let outcome = QueryResult { at: crate::testing::now(), response: answer };
+        world.usage = ClusterUsage::default().with_query_results([(all[0].clone(), outcome)].into_iter().collect());
         world.plan(&Disruption, "d/b").actions
     };
     let resource = Resource::new("example.com", "v1", "crews");
-    let scale = Answer::Scale { replicas: 3, selector: String::new(), resource };
+    let scale = QueryResponse::Scale { replicas: 3, selector: String::new(), resource };
     let said = |actions: Vec<Action>| {
         let [Action::Update { object, .. }] = actions.as_slice() else { panic!("{actions:?}") };
         let condition = &object["status"]["conditions"][0];

@@ -15,7 +15,7 @@ pub(super) const HEADLESS: &str = "service.kubernetes.io/headless";
 
 pub(super) const LEGACY_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 
-/// When what led to the last change happened: those who measure how long rules take to follow read it.
+/// The time of the change that triggered the last update. It is used to measure network programming latency.
 pub(super) const TRIGGER: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 pub(super) fn slices() -> Resource {
@@ -37,7 +37,7 @@ pub(super) fn delete(resource: Resource, meta: &ObjectMeta) -> Action {
     }
 }
 
-/// When the earliest of the changes that are written now happened; with none known, the annotation goes.
+/// Sets the trigger time to the earliest change in this write, or removes the annotation if that is unknown.
 pub(super) fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
     let mut annotations = meta.annotations.take().unwrap_or_default();
     match at {

@@ -1,6 +1,6 @@
-//! The older Endpoints, which hold all of a Service's addresses in one object.
+//! The legacy Endpoints object, which holds all of a Service's addresses.
 
-use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
+use super::backends::{Backend, Ports, changed_at, created_at, families, hostname, ports_of, reference};
 use super::{HEADLESS, LEGACY_MANAGED_BY, legacy, set_trigger};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
@@ -12,11 +12,11 @@ pub(super) fn is_ours(endpoints: &Packed<Endpoints>) -> bool {
     endpoints.labels.contains_key(LEGACY_MANAGED_BY)
 }
 
-/// All addresses, those with equal ports together.
-fn subsets_for(service: &Service, chosen: &[Chosen]) -> Option<Vec<EndpointSubset>> {
+/// All addresses, grouped by ports.
+fn subsets_for(service: &Service, backends: &[Backend]) -> Option<Vec<EndpointSubset>> {
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let first = families(service)[0];
-    for one in chosen.iter().filter(|o| !o.terminating) {
+    for one in backends.iter().filter(|o| !o.terminating) {
         let Some(ip) = one.pod.ip_of(first) else { continue };
         let address = EndpointAddress {
             ip: ip.to_owned(),
@@ -38,31 +38,31 @@ fn subsets_for(service: &Service, chosen: &[Chosen]) -> Option<Vec<EndpointSubse
     Some(subsets.collect::<Vec<_>>()).filter(|subsets| !subsets.is_empty())
 }
 
-/// Whether a pod is listed as it is to be now.
-fn is_listed(endpoints: &Endpoints, one: &Chosen) -> bool {
+/// Whether the pod is already listed with its current readiness.
+fn is_listed(endpoints: &Endpoints, one: &Backend) -> bool {
     let subsets = endpoints.subsets.iter().flatten();
     let addresses = subsets.flat_map(|s| if one.ready { &s.addresses } else { &s.not_ready_addresses }).flatten();
     let uid = Some(one.pod.identity.uid.as_str());
     addresses.into_iter().any(|a| a.target_ref.as_ref().is_some_and(|target| target.uid.as_deref() == uid))
 }
 
-pub(super) fn legacy_for(c: &Context<'_>, key: &Key, service: &Service, chosen: &[Chosen], plan: &mut Plan) {
-    let there = c.view.endpoints.get(key);
-    // Somebody keeps them by hand.
-    if there.is_some_and(|there| !is_ours(there)) {
+pub(super) fn legacy_for(c: &Context<'_>, key: &Key, service: &Service, backends: &[Backend], plan: &mut Plan) {
+    let existing = c.view.endpoints.get(key);
+    // The Endpoints are managed manually.
+    if existing.is_some_and(|existing| !is_ours(existing)) {
         return;
     }
-    let old = there.map(|there| there.read());
-    let subsets = subsets_for(service, chosen);
+    let old = existing.map(|existing| existing.read());
+    let subsets = subsets_for(service, backends);
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(LEGACY_MANAGED_BY.into(), "endpoint-controller".into());
     if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.into(), String::new());
     }
-    let is_known = |one: &Chosen| old.as_ref().is_some_and(|old| is_listed(old, one));
-    let news = chosen.iter().filter(|one| !one.terminating && !is_known(one));
-    let is_new = old.is_none().then(|| made_at(service)).flatten();
-    let trigger = news.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
+    let is_known = |one: &Backend| old.as_ref().is_some_and(|old| is_listed(old, one));
+    let changed_pods = backends.iter().filter(|one| !one.terminating && !is_known(one));
+    let is_new = old.is_none().then(|| created_at(service)).flatten();
+    let trigger = changed_pods.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
     match old {
         Some(old) if old.subsets == subsets && old.metadata.labels.as_ref() == Some(&labels) => {}
         Some(old) => {

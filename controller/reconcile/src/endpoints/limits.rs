@@ -6,7 +6,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, endpoints_per_port, excess};
 use skiff_view::{Key, Resource, View};
 
-/// The API takes no more endpoints in one slice.
+/// The API's limit on endpoints per slice.
 const SLICE_ENDPOINTS_MAX: usize = 1000;
 
 pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action> {
@@ -24,7 +24,7 @@ pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action
     // Most Services are too small to be worth decoding their slices.
     let may_exceed = ports * slices.len() * SLICE_ENDPOINTS_MAX > ENDPOINT_ENTRIES_MAX;
     let message = match excess(ports, count(&spec.external_ips), count(&spec.load_balancer_source_ranges)) {
-        Some(why) => format!("nodes do not serve the list that is over its limit: {why}"),
+        Some(why) => format!("nodes ignore the list that exceeds its limit: {why}"),
         None if may_exceed && has_too_many_endpoints() => {
             format!(
                 "there are too many endpoints for {ports} ports, so each port uses only some of them; split the Service"

@@ -1,8 +1,8 @@
-//! Endpoints that somebody keeps by hand, for a Service without a selector: who routes reads EndpointSlices, so each is told there again.
+//! Mirrors the manually managed Endpoints of a Service without a selector into EndpointSlices, which proxies read.
 //!
 //! Source: Kubernetes documentation, "EndpointSlices", "EndpointSlice mirroring".
 
-use super::slices::{Content, Family};
+use super::slices::{SliceContent, SliceSet};
 use super::{MANAGED_BY, SERVICE_LABEL, delete, is_ours};
 use crate::action::{Context, Plan};
 use crate::owned::owner_reference;
@@ -14,9 +14,9 @@ use std::net::IpAddr;
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIPPED: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Old programs elect their leader by one of these.
+/// Marks Endpoints that older programs use for leader election.
 const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Of one subset so many addresses are told, and no more.
+/// Maximum addresses mirrored per subset.
 const SUBSET_MAX: usize = 1000;
 
 pub(crate) struct Mirrors;
@@ -48,18 +48,18 @@ impl Controller for Mirrors {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let slices = c.view.slices_of(key).into_iter();
-        let made_here = slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
-        let existing: Vec<EndpointSlice> = made_here.map(|slice| slice.read()).collect();
-        match by_hand(c.view, key) {
-            Some(endpoints) => family(&endpoints, key).bring(contents(&endpoints), &existing, &mut plan),
+        let managed = slices.filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
+        let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
+        match endpoints_to_mirror(c.view, key) {
+            Some(endpoints) => slice_set(&endpoints, key).reconcile(contents(&endpoints), &existing, &mut plan),
             None => existing.iter().for_each(|slice| plan.push(delete(super::slices(), &slice.metadata))),
         }
         plan
     }
 }
 
-/// Endpoints that are to be told again.
-fn by_hand(view: &View, key: &Key) -> Option<Endpoints> {
+/// The Endpoints to mirror, if any.
+fn endpoints_to_mirror(view: &View, key: &Key) -> Option<Endpoints> {
     let spec = view.services.get(key)?.spec.as_ref()?;
     let packed = view.endpoints.get(key).filter(|endpoints| !is_ours(endpoints) && !endpoints.identity.deleting)?;
     if spec.selector.is_some() || packed.labels.get(SKIPPED).is_some_and(|value| value == "true") {
@@ -70,12 +70,12 @@ fn by_hand(view: &View, key: &Key) -> Option<Endpoints> {
     (!elects).then_some(endpoints)
 }
 
-fn family(endpoints: &Endpoints, key: &Key) -> Family {
+fn slice_set(endpoints: &Endpoints, key: &Key) -> SliceSet {
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), key.name.clone());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     let owner = owner_reference("v1", "Endpoints", &endpoints.metadata);
-    Family { owner, namespace: endpoints.metadata.namespace.clone(), labels, trigger: None }
+    SliceSet { owner, namespace: endpoints.metadata.namespace.clone(), labels, trigger: None }
 }
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
@@ -89,12 +89,12 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     }
 }
 
-/// A slice for each subset and family of addresses.
-fn contents(endpoints: &Endpoints) -> Vec<Content> {
+/// One slice per subset and IP family.
+fn contents(endpoints: &Endpoints) -> Vec<SliceContent> {
     endpoints.subsets.iter().flatten().flat_map(of_subset).collect()
 }
 
-fn of_subset(subset: &EndpointSubset) -> Vec<Content> {
+fn of_subset(subset: &EndpointSubset) -> Vec<SliceContent> {
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
     let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
     let (mut four, mut six) = (Vec::new(), Vec::new());
@@ -112,7 +112,7 @@ fn of_subset(subset: &EndpointSubset) -> Vec<Content> {
         app_protocol: port.app_protocol.clone(),
     });
     let ports: Vec<_> = ports.collect();
-    let content = |(address_type, endpoints): (&'static str, Vec<Endpoint>)| Content {
+    let content = |(address_type, endpoints): (&'static str, Vec<Endpoint>)| SliceContent {
         address_type,
         ports: Some(ports.clone()),
         endpoints: Some(endpoints),
@@ -139,8 +139,8 @@ mod tests {
         endpoints
     }
 
-    /// Each slice that is written: its family, its port, its addresses.
-    fn told(world: &World) -> Vec<String> {
+    /// Each written slice: its IP family, port and addresses.
+    fn written_slices(world: &World) -> Vec<String> {
         let plan = world.plan(&Mirrors, "d/db");
         let line = |word: &str, slice: &Value| {
             let one = |one: &Value| format!("{}:{}", one["addresses"][0].as_str().unwrap(), one["conditions"]["ready"]);
@@ -157,9 +157,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_by_hand_is_told_again() {
+    fn mirrors_manually_managed_endpoints() {
         let is = |what: &str, objects: Vec<Value>, expect: &[&str]| {
-            assert_eq!(told(&World::of(objects)), expect, "{what}");
+            assert_eq!(written_slices(&World::of(objects)), expect, "{what}");
         };
         let none = || json!({});
         let both = ["create IPv4 5432 192.0.2.7:true", "create IPv6 5432 2001:db8::7:false"];
@@ -168,9 +168,9 @@ mod tests {
         let selects = json!({"spec": {"selector": {"app": "db"}}});
         is("a Service with one", vec![service(selects), endpoints(none())], &[]);
         let skipped = json!({"metadata": {"labels": {SKIPPED: "true"}}});
-        is("who does not want it", vec![service(none()), endpoints(skipped)], &[]);
+        is("opted out of mirroring", vec![service(none()), endpoints(skipped)], &[]);
         let elects = json!({"metadata": {"annotations": {ELECTION: "{}"}}});
-        is("who only elects", vec![service(none()), endpoints(elects)], &[]);
+        is("used only for leader election", vec![service(none()), endpoints(elects)], &[]);
         let slice = |by: &str| {
             let labels = json!({SERVICE_LABEL: "db", MANAGED_BY: by});
             let rest = json!({"metadata": {"labels": labels}, "addressType": "IPv4", "endpoints": [], "ports": [{"name": "", "port": 5432, "protocol": "TCP"}]});

@@ -1,6 +1,6 @@
-//! Endpoints of Services: which pods answer for a name, in EndpointSlices and in the older Endpoints.
+//! Endpoints controller: maintains the EndpointSlices and legacy Endpoints of Services.
 
-mod chosen;
+mod backends;
 mod labels;
 mod legacy;
 mod limits;
@@ -12,7 +12,7 @@ mod tests;
 use crate::action::{Context, Plan};
 use crate::pods::selects;
 use crate::{Controller, Reads};
-use chosen::choose;
+use backends::select_backends;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use labels::{HEADLESS, LEGACY_MANAGED_BY, MANAGED_BY, MANAGER, SERVICE_LABEL, delete, legacy, set_trigger, slices};
@@ -21,9 +21,9 @@ pub(crate) use mirror::Mirrors;
 use skiff_view::{Change, Key, View};
 use slices::slices_for;
 
-pub(crate) struct EndpointsOfServices;
+pub(crate) struct ServiceEndpoints;
 
-impl Controller for EndpointsOfServices {
+impl Controller for ServiceEndpoints {
     fn name(&self) -> &'static str {
         "endpoints"
     }
@@ -77,8 +77,8 @@ impl Controller for EndpointsOfServices {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let slices_of = c.view.slices_of(key).into_iter();
-        let made_here = slices_of.filter(|s| s.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
-        let existing: Vec<EndpointSlice> = made_here.map(|slice| slice.read()).collect();
+        let managed = slices_of.filter(|s| s.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER));
+        let existing: Vec<EndpointSlice> = managed.map(|slice| slice.read()).collect();
         let service = c.view.services.get(key).filter(|s| s.metadata.deletion_timestamp.is_none());
         let Some(service) = service else {
             for slice in &existing {
@@ -95,7 +95,7 @@ impl Controller for EndpointsOfServices {
         if !has_selector || spec.type_.as_deref() == Some("ExternalName") {
             return plan;
         }
-        let chosen = choose(c, service);
+        let chosen = select_backends(c, service);
         slices_for(service, &chosen, &existing, &mut plan);
         legacy_for(c, key, service, &chosen, &mut plan);
         plan

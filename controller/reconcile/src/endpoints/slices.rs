@@ -1,6 +1,6 @@
-//! EndpointSlices: pods with equal ports, a hundred to a slice.
+//! Builds EndpointSlices: pods grouped by ports, at most 100 per slice.
 
-use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
+use super::backends::{Backend, Ports, changed_at, created_at, families, hostname, ports_of, reference};
 use super::{HEADLESS, MANAGED_BY, MANAGER, SERVICE_LABEL, delete, set_trigger, slices};
 use crate::action::{Action, Plan, value};
 use crate::owned::owner_reference;
@@ -12,45 +12,45 @@ use std::collections::BTreeMap;
 
 const SLICE_MAX: usize = 100;
 
-fn endpoint(service: &Service, chosen: &Chosen, family: &str) -> Endpoint {
+fn endpoint(service: &Service, backends: &Backend, family: &str) -> Endpoint {
     Endpoint {
-        addresses: chosen.pod.ip_of(family).map(str::to_owned).into_iter().collect(),
-        zone: chosen.zone.clone(),
+        addresses: backends.pod.ip_of(family).map(str::to_owned).into_iter().collect(),
+        zone: backends.zone.clone(),
         conditions: Some(EndpointConditions {
-            ready: Some(chosen.ready),
-            serving: Some(chosen.serving),
-            terminating: Some(chosen.terminating),
+            ready: Some(backends.ready),
+            serving: Some(backends.serving),
+            terminating: Some(backends.terminating),
         }),
-        hostname: hostname(service, &chosen.pod),
-        node_name: chosen.pod.node.as_deref().map(str::to_owned),
-        target_ref: Some(reference(&chosen.pod)),
+        hostname: hostname(service, &backends.pod),
+        node_name: backends.pod.node.as_deref().map(str::to_owned),
+        target_ref: Some(reference(&backends.pod)),
         ..Default::default()
     }
 }
 
-/// What a slice says; neither ports nor endpoints in the one slice of a Service without pods.
-pub(super) struct Content {
+/// The content of one slice. The placeholder slice of a Service without pods has no ports or endpoints.
+pub(super) struct SliceContent {
     pub address_type: &'static str,
     pub ports: Option<Vec<EndpointPort>>,
     pub endpoints: Option<Vec<Endpoint>>,
 }
 
-/// What the slices of one owner have in common.
-pub(super) struct Family {
+/// The metadata shared by all slices of one owner.
+pub(super) struct SliceSet {
     pub owner: OwnerReference,
     pub namespace: Option<String>,
     pub labels: BTreeMap<String, String>,
-    /// When the earliest of the changes happened that are written now.
+    /// The time of the earliest change in this write.
     pub trigger: Option<Timestamp>,
 }
 
-/// What the slices of one family of addresses say.
-fn contents(service: &Service, chosen: &[Chosen], address_type: &'static str) -> Vec<Content> {
-    let mut groups: BTreeMap<Ports, Vec<&Chosen>> = BTreeMap::new();
-    for one in chosen.iter().filter(|one| one.pod.ip_of(address_type).is_some()) {
+/// The slice contents for one IP family.
+fn contents(service: &Service, backends: &[Backend], address_type: &'static str) -> Vec<SliceContent> {
+    let mut groups: BTreeMap<Ports, Vec<&Backend>> = BTreeMap::new();
+    for one in backends.iter().filter(|one| one.pod.ip_of(address_type).is_some()) {
         groups.entry(ports_of(service, &one.pod)).or_default().push(one);
     }
-    let mut wanted: Vec<Content> = Vec::new();
+    let mut wanted: Vec<SliceContent> = Vec::new();
     for (ports, members) in groups {
         let ports: Vec<_> = ports
             .into_iter()
@@ -63,18 +63,18 @@ fn contents(service: &Service, chosen: &[Chosen], address_type: &'static str) ->
             .collect();
         for part in members.chunks(SLICE_MAX) {
             let endpoints = Some(part.iter().map(|one| endpoint(service, one, address_type)).collect());
-            wanted.push(Content { address_type, ports: Some(ports.clone()), endpoints });
+            wanted.push(SliceContent { address_type, ports: Some(ports.clone()), endpoints });
         }
     }
     if wanted.is_empty() {
-        wanted.push(Content { address_type, ports: None, endpoints: None });
+        wanted.push(SliceContent { address_type, ports: None, endpoints: None });
     }
     wanted
 }
 
-pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[EndpointSlice], plan: &mut Plan) {
+pub(super) fn slices_for(service: &Service, backends: &[Backend], existing: &[EndpointSlice], plan: &mut Plan) {
     let families = families(service);
-    let wanted = families.iter().flat_map(|family| contents(service, chosen, family)).collect();
+    let wanted = families.iter().flat_map(|family| contents(service, backends, family)).collect();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
@@ -82,16 +82,17 @@ pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[Endpo
         labels.insert(HEADLESS.into(), String::new());
     }
     let known: Vec<&Endpoint> = existing.iter().flat_map(|s| s.endpoints.iter().flatten()).collect();
-    let news = chosen.iter().filter(|one| !known.contains(&&endpoint(service, one, families[0])));
-    let is_new = existing.is_empty().then(|| made_at(service)).flatten();
-    let trigger = news.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
+    let changed_pods = backends.iter().filter(|one| !known.contains(&&endpoint(service, one, families[0])));
+    let is_new = existing.is_empty().then(|| created_at(service)).flatten();
+    let trigger = changed_pods.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
     let owner = owner_reference("v1", "Service", &service.metadata);
-    Family { owner, namespace: service.metadata.namespace.clone(), labels, trigger }.bring(wanted, existing, plan);
+    SliceSet { owner, namespace: service.metadata.namespace.clone(), labels, trigger }
+        .reconcile(wanted, existing, plan);
 }
 
-impl Family {
-    /// Makes the slices say this. One that already has the right ports is changed rather than replaced.
-    pub fn bring(&self, wanted: Vec<Content>, existing: &[EndpointSlice], plan: &mut Plan) {
+impl SliceSet {
+    /// Reconciles the existing slices to `wanted`. A slice with matching ports is updated in place.
+    pub fn reconcile(&self, wanted: Vec<SliceContent>, existing: &[EndpointSlice], plan: &mut Plan) {
         let mut free: Vec<_> = existing.iter().collect();
         let mut rest = Vec::new();
         for content in wanted {
@@ -111,8 +112,8 @@ impl Family {
         }
     }
 
-    fn update(&self, slice: &EndpointSlice, content: Content, plan: &mut Plan) {
-        let Content { ports, endpoints, .. } = content;
+    fn update(&self, slice: &EndpointSlice, content: SliceContent, plan: &mut Plan) {
+        let SliceContent { ports, endpoints, .. } = content;
         if slice.ports == ports && slice.endpoints == endpoints && slice.metadata.labels.as_ref() == Some(&self.labels)
         {
             return;
@@ -125,7 +126,7 @@ impl Family {
         plan.push(Action::Update { resource: slices(), object: value(&changed), subresource: None });
     }
 
-    fn create(&self, content: Content) -> Action {
+    fn create(&self, content: SliceContent) -> Action {
         let mut slice = EndpointSlice {
             metadata: ObjectMeta {
                 generate_name: Some(format!("{}-", self.owner.name)),

@@ -1,4 +1,4 @@
-//! Who is said to answer for a Service, as tables.
+//! Table tests for the endpoints controller.
 
 use super::*;
 use crate::action::Action;
@@ -53,7 +53,7 @@ fn ports(list: &Value) -> String {
 
 /// The slices that are written, each with its ports and endpoints.
 fn slices_of(world: &World) -> Vec<String> {
-    let plan = world.plan(&EndpointsOfServices, "d/web");
+    let plan = world.plan(&ServiceEndpoints, "d/web");
     let line = |word: &str, object: &Value| {
         format!("{word} [{}] {}", ports(&object["ports"]), endpoints(&object["endpoints"])).trim_end().to_owned()
     };
@@ -78,7 +78,7 @@ fn cluster(objects: Vec<Value>) -> World {
 }
 
 #[test]
-fn who_answers() {
+fn selects_endpoints() {
     let none = || json!({});
     let with = |pods: Vec<Value>| cluster([vec![service(none())], pods].concat());
     check("nobody", with(vec![]), &["create []"]);
@@ -97,18 +97,27 @@ fn who_answers() {
     elsewhere["metadata"]["namespace"] = "e".into();
     check("of another namespace", with(vec![elsewhere]), &["create []"]);
     let all = service(json!({"spec": {"publishNotReadyAddresses": true}}));
-    check("who wants all", cluster(vec![all, pod(1, "n", false, none())]), &["create [http=8080/TCP] 1:r"]);
     check(
-        "a Service without a selector is somebody else's",
+        "publishes not-ready addresses",
+        cluster(vec![all, pod(1, "n", false, none())]),
+        &["create [http=8080/TCP] 1:r"],
+    );
+    check(
+        "a Service without a selector is managed externally",
         cluster(vec![service(json!({"spec": {"selector": null}}))]),
         &[],
     );
-    check("an external name has none", cluster(vec![service(json!({"spec": {"type": "ExternalName"}}))]), &[]);
+    check(
+        "an ExternalName Service has no endpoints",
+        cluster(vec![service(json!({"spec": {"type": "ExternalName"}}))]),
+        &[],
+    );
 }
 
 #[test]
-fn a_silent_node_serves_nobody_unless_all_are_silent() {
-    let with = |pods: Vec<Value>, silent: &[&str]| cluster([vec![service(json!({}))], pods].concat()).silent(silent);
+fn lost_node_endpoints_are_removed_unless_all_are_lost() {
+    let with =
+        |pods: Vec<Value>, silent: &[&str]| cluster([vec![service(json!({}))], pods].concat()).with_lost_nodes(silent);
     let two = || vec![pod(1, "n", true, json!({})), pod(2, "m", true, json!({}))];
     check("one of two", with(two(), &["n"]), &["create [http=8080/TCP] 1: 2:rs"]);
     check("both", with(two(), &["n", "m"]), &["create [http=8080/TCP] 1:rs 2:rs"]);
@@ -117,13 +126,17 @@ fn a_silent_node_serves_nobody_unless_all_are_silent() {
         pod["status"]["conditions"][0]["reason"] = crate::nodes::NODE_LOST.into();
         pod
     };
-    check("what silence made unready stays too", with(vec![lost(1, "n")], &["n"]), &["create [http=8080/TCP] 1:rs"]);
     check(
-        "but not what was unready itself",
+        "a pod marked unready by missing heartbeats also stays",
+        with(vec![lost(1, "n")], &["n"]),
+        &["create [http=8080/TCP] 1:rs"],
+    );
+    check(
+        "but not a pod that was already unready",
         with(vec![pod(1, "n", false, json!({}))], &["n"]),
         &["create [http=8080/TCP] 1:"],
     );
-    check("it is heard of again", with(vec![lost(1, "n")], &[]), &["create [http=8080/TCP] 1:"]);
+    check("heartbeats resume", with(vec![lost(1, "n")], &[]), &["create [http=8080/TCP] 1:"]);
 }
 
 #[test]
@@ -145,7 +158,7 @@ fn ports_by_number_and_by_name() {
 }
 
 #[test]
-fn slices_are_changed_rather_than_made_anew() {
+fn updates_slices_in_place() {
     let slice = |name: &str, port: i32, addresses: &[u8], managed_by: &str| {
         let endpoints: Vec<_> = addresses
             .iter()
@@ -175,7 +188,11 @@ fn slices_are_changed_rather_than_made_anew() {
         with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], MANAGER)], &[1]),
         &["delete t"],
     );
-    check("somebody else's stays", with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")], &[1]), &[]);
+    check(
+        "another manager's slice stays",
+        with(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")], &[1]),
+        &[],
+    );
     let gone = cluster(vec![slice("s", 8080, &[1], MANAGER), slice("t", 70, &[1], "me")]);
     check("the Service is gone", gone, &["delete s"]);
     let many: Vec<u8> = (1..=150).collect();
@@ -185,9 +202,9 @@ fn slices_are_changed_rather_than_made_anew() {
 }
 
 #[test]
-fn the_older_endpoints_say_the_same_but_for_who_ends() {
+fn legacy_endpoints_omit_terminating_pods() {
     let legacy_of = |world: World| -> Vec<String> {
-        let plan = world.plan(&EndpointsOfServices, "d/web");
+        let plan = world.plan(&ServiceEndpoints, "d/web");
         let addresses = |list: &Value| -> String {
             let one = |a: &Value| a["ip"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
             list.as_array().into_iter().flatten().map(one).collect::<Vec<_>>().join(",")
@@ -215,17 +232,17 @@ fn the_older_endpoints_say_the_same_but_for_who_ends() {
     let old = |rest: Value| object("v1", "Endpoints", "web", rest);
     assert_eq!(legacy_of(with(vec![])), ["create 1 not 2"]);
     assert_eq!(legacy_of(with(vec![old(ours.clone())])), ["update 1 not 2"]);
-    assert_eq!(legacy_of(with(vec![old(json!({}))])), [""; 0], "somebody keeps them by hand");
+    assert_eq!(legacy_of(with(vec![old(json!({}))])), [""; 0], "managed manually");
     assert_eq!(legacy_of(cluster(vec![old(ours)])), ["delete"]);
     assert_eq!(legacy_of(cluster(vec![old(json!({}))])), [""; 0]);
 }
 
 #[test]
-fn whatever_a_plan_rests_on_wakes_it() {
+fn relevant_changes_enqueue_the_service() {
     let mut world = cluster(vec![service(json!({})), pod(1, "n", true, json!({}))]);
     let mut told = |object: Value| {
         let change = world.put(object);
-        world.concerned(&EndpointsOfServices, &change)
+        world.affected_keys(&ServiceEndpoints, &change)
     };
     assert_eq!(told(service(json!({}))), "d/web");
     assert_eq!(told(pod(1, "n", false, json!({}))), "d/web");
@@ -240,7 +257,7 @@ fn whatever_a_plan_rests_on_wakes_it() {
 
 #[test]
 fn endpoints_of_a_headless_service_are_labelled() {
-    let plan = World::of([service(json!({"spec": {"clusterIP": "None"}}))]).plan(&EndpointsOfServices, "d/web");
+    let plan = World::of([service(json!({"spec": {"clusterIP": "None"}}))]).plan(&ServiceEndpoints, "d/web");
     let is_labelled = |action: &Action| matches!(action, Action::Create { object, .. } if object["metadata"]["labels"][HEADLESS] == "");
     assert_eq!(plan.actions.iter().map(is_labelled).collect::<Vec<_>>(), [true, true]);
 }
@@ -254,7 +271,7 @@ fn service_over_a_limit_gets_an_event() {
         let spec = json!({"selector": null, "ports": ports, "externalIPs": vec!["192.0.2.1"; ips]});
         let world =
             World::of([service(json!({"spec": spec})), object("discovery.k8s.io/v1", "EndpointSlice", "s", slice)]);
-        assert_eq!(world.lines(&world.plan(&EndpointsOfServices, "d/web")).concat().contains("TooLarge"), expect);
+        assert_eq!(world.lines(&world.plan(&ServiceEndpoints, "d/web")).concat().contains("TooLarge"), expect);
     };
     check(200, 81, 500, false);
     check(200, 82, 1, true);

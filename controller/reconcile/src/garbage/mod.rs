@@ -1,16 +1,17 @@
-//! Owner references: what an owner's end means for its dependents. The one controller that destroys what nobody asked to be destroyed, so it
-//! acts only on what it knows: an owner of a kind that is not served is unknown, not absent, and its dependents stay.
+//! Garbage collector: cascading deletion by owner reference. It is the only controller that deletes objects without a
+//! request, so it acts only on certain knowledge. An owner of an unserved kind is unknown, not absent, and its
+//! dependents stay.
 //!
-//! - A dependent none of whose owners is there any more is deleted. One that has another owner only loses the reference to the one that went.
-//! - An owner with the finalizer `foregroundDeletion` waits until the dependents that block it are gone. Its dependents look at it as they would at an
-//!   owner that is gone: they go too, in the foreground where they have dependents themselves, unless somebody else owns them as well.
-//! - Two that wait for each other: the one that is found to own something that waits blocks nobody any longer.
-//! - An owner with the finalizer `orphan` goes alone: its dependents lose the reference.
+//! - A dependent with no remaining owner is deleted. If it has another owner, it only loses the dangling reference.
+//! - An owner with the `foregroundDeletion` finalizer waits for its blocking dependents. They treat it as gone and are
+//!   deleted, in the foreground if they have dependents, unless they have another owner.
+//! - In a cycle of waiting owners, the object that owns a waiting object stops blocking its owners.
+//! - An owner with the `orphan` finalizer is deleted alone, and its dependents lose the reference.
 //!
-//! Every write names the version that it was decided from, so that an owner or a finalizer that is added meanwhile is never lost.
+//! Every write has a resourceVersion precondition, so a concurrently added owner or finalizer is never lost.
 //!
-//! Source of the rules: Kubernetes documentation, "Garbage Collection", "Owners and Dependents" and "Use Cascading Deletion in a Cluster".
-//! Keys here are uids (in `name`, with an empty namespace): owners may be of any kind.
+//! Source of the rules: Kubernetes documentation, "Garbage Collection", "Owners and Dependents" and "Use Cascading
+//! Deletion in a Cluster". Keys are UIDs (in `name`, with an empty namespace), because owners can be of any kind.
 
 mod owners;
 #[cfg(test)]
@@ -21,15 +22,15 @@ use crate::clock::after;
 use crate::{Controller, Reads};
 use jiff::SignedDuration;
 use owners::{FOREGROUND, waits_for_dependents};
-use owners::{Standing, standing};
+use owners::{OwnerState, owner_state};
 use serde_json::{Value, json};
 use skiff_api::bug;
 use skiff_view::{Change, Identity, Key, Owner, Resource, View};
 use std::collections::BTreeSet;
 
-pub(crate) struct Garbage;
+pub(crate) struct GarbageCollector;
 
-impl Controller for Garbage {
+impl Controller for GarbageCollector {
     fn name(&self) -> &'static str {
         "garbage"
     }
@@ -54,7 +55,8 @@ impl Controller for Garbage {
             if replaced && !bug!("dependents_forgotten") {
                 keys.extend(view.dependents(&before.uid).map(|d| uid_key(&d.uid)));
             }
-            // Owners that wait for their last dependent: it went, is theirs no longer, or holds them no longer.
+            // Enqueue owners that may be waiting for this dependent: it was deleted, or no longer references or blocks
+            // them.
             let now = change.after.iter().filter(|_| !replaced).flat_map(|a| a.owners.iter());
             let as_before = |o: &Owner| now.clone().any(|n| n.uid == o.uid && n.blocks_deletion >= o.blocks_deletion);
             keys.extend(before.owners.iter().filter(|o| !as_before(o)).map(|o| uid_key(&o.uid)));
@@ -76,7 +78,7 @@ impl Controller for Garbage {
                 && (bug!("foreground_does_not_wait") || !c.view.dependents(&object.uid).any(|d| blocks(d, object)))
             {
                 plan.push(without_finalizer(object, FOREGROUND));
-            } else if waits_for_dependents(object) && waits_in_a_circle(c.view, object) {
+            } else if waits_for_dependents(object) && is_in_deletion_cycle(c.view, object) {
                 plan.push(unblock(object));
             }
             return plan;
@@ -87,29 +89,29 @@ impl Controller for Garbage {
 }
 
 const ORPHAN: &str = "orphan";
-/// An owner of a kind that is not served is looked for again this much later: its kind may come to be served.
-const UNKNOWN_AGAIN: SignedDuration = SignedDuration::from_secs(30);
+/// Requeue delay for an owner of an unserved kind, which may be served later.
+const UNKNOWN_OWNER_RETRY: SignedDuration = SignedDuration::from_secs(30);
 
 fn uid_key(uid: &str) -> Key {
     Key::new("", uid)
 }
 
-/// What becomes of an object that is not being deleted, by what its owners are.
+/// Decides from its owners' states what to do with an object that is not being deleted.
 fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     if object.owners.is_empty() {
         return;
     }
-    let standings: Vec<_> = object.owners.iter().map(|o| (o, standing(c.view, object, o))).collect();
-    let are = |wanted: Standing| standings.iter().filter(move |(_, s)| *s == wanted).map(|(o, _)| *o);
-    if are(Standing::Unknown).next().is_some() {
-        plan.again(after(c.now, UNKNOWN_AGAIN));
+    let states: Vec<_> = object.owners.iter().map(|o| (o, owner_state(c.view, object, o))).collect();
+    let are = |wanted: OwnerState| states.iter().filter(move |(_, s)| *s == wanted).map(|(o, _)| *o);
+    if are(OwnerState::Unknown).next().is_some() {
+        plan.requeue_at(after(c.now, UNKNOWN_OWNER_RETRY));
         return;
     }
-    if are(Standing::Elsewhere).next().is_some() {
+    if are(OwnerState::OtherNamespace).next().is_some() {
         plan.push(Action::Event(wrong_namespace(c.view, object)));
     }
-    let solid: Vec<_> = are(Standing::Solid).map(reference).collect();
-    let waiting = are(Standing::Waiting).next().is_some();
+    let solid: Vec<_> = are(OwnerState::Present).map(reference).collect();
+    let waiting = are(OwnerState::Waiting).next().is_some();
     if !solid.is_empty() && !bug!("other_owners_forgotten") {
         if solid.len() < object.owners.len() {
             plan.push(set_owners(object, solid));
@@ -118,7 +120,7 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     }
     let mut dependents = c.view.dependents(&object.uid).peekable();
     let propagation = if waiting && dependents.peek().is_some() {
-        // One of its own waits in turn, perhaps for this one: then this one must hold nobody.
+        // One of its dependents is also waiting, possibly for this object. Stop blocking, to break the cycle.
         if dependents.any(|d| waits_for_dependents(d)) && object.owners.iter().any(|o| o.blocks_deletion) {
             plan.push(unblock(object));
             return;
@@ -134,13 +136,13 @@ fn collect(c: &Context<'_>, object: &Identity, plan: &mut Plan) {
     plan.push(delete(object, propagation));
 }
 
-/// Whether `dependent` holds `owner` until it is gone.
+/// Whether `dependent` blocks the deletion of `owner`.
 fn blocks(dependent: &Identity, owner: &Identity) -> bool {
     dependent.owners.iter().any(|o| o.uid == owner.uid && o.blocks_deletion)
 }
 
-/// Whether an object that waits for its dependents is itself what one of them, or one of theirs, waits for.
-fn waits_in_a_circle(view: &View, object: &Identity) -> bool {
+/// Whether an object in foreground deletion transitively waits for itself.
+fn is_in_deletion_cycle(view: &View, object: &Identity) -> bool {
     let mut seen = BTreeSet::new();
     let mut next = vec![object];
     while let Some(owner) = next.pop() {
@@ -167,7 +169,7 @@ fn reference(o: &Owner) -> Value {
     reference
 }
 
-/// A merge patch of metadata that holds only for the object as it was read.
+/// A metadata merge patch with UID and resourceVersion preconditions.
 fn patch(object: &Identity, field: &str, new: Value) -> Action {
     let patch = json!({"metadata": {"uid": object.uid, "resourceVersion": object.resource_version, field: new}});
     Action::Patch {
@@ -183,7 +185,7 @@ fn set_owners(object: &Identity, owners: Vec<Value>) -> Action {
     patch(object, "ownerReferences", owners)
 }
 
-/// The object goes on having its owners, but holds none of them any longer.
+/// Clears `blockOwnerDeletion` on all of the object's owner references.
 fn unblock(object: &Identity) -> Action {
     let free = object.owners.iter().map(|o| reference(&Owner { blocks_deletion: false, ..o.clone() }));
     set_owners(object, free.collect())
@@ -215,7 +217,7 @@ fn orphan(view: &View, owner: &Identity, plan: &mut Plan) {
     }
 }
 
-/// An owner must live in its dependent's namespace, or in none.
+/// An owner must be in its dependent's namespace or be cluster-scoped.
 fn wrong_namespace(view: &View, object: &Identity) -> EventNote {
     EventNote {
         resource: Resource::clone(&object.resource),
@@ -225,7 +227,7 @@ fn wrong_namespace(view: &View, object: &Identity) -> EventNote {
         warning: true,
         reason: "OwnerRefInvalidNamespace",
         message: format!(
-            "an owner of {} is in another namespace: such a reference counts as absent. Owners must be in namespace {:?}, or be of a kind without namespaces",
+            "an owner of {} is in another namespace, so it is treated as absent. Owners must be in namespace {:?} or be cluster-scoped",
             object.key, object.key.namespace
         ),
     }

@@ -1,52 +1,53 @@
-//! What an owner reference leads to. A reference names a place (kind, namespace, name) and a uid: only the object in that place, with that
-//! uid, is the owner.
+//! Resolves owner references. The owner is the object with the referenced kind, namespace, name and UID.
 
 use skiff_api::kinds::split_api_version;
 use skiff_view::{Identity, Key, Owner, Resource, View};
 
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
 
-/// Whether an object is being deleted and waits for its dependents.
+/// Whether an object is in foreground deletion.
 pub(super) fn waits_for_dependents(object: &Identity) -> bool {
     object.deleting && object.finalizers.iter().any(|f| f == FOREGROUND)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// There, and staying.
-    Solid,
-    /// There, being deleted, and waiting for its dependents to go first.
+pub enum OwnerState {
+    /// The owner exists and is not waiting for its dependents.
+    Present,
+    /// The owner is in foreground deletion.
     Waiting,
-    /// Not there: no such object, or another one by that name.
+    /// No object has that name, or it has another UID.
     Absent,
-    /// Absent where a dependent's owner may be: the object with that uid is in another namespace.
-    Elsewhere,
-    /// Nobody can say: the kind is not served, or a namespaced owner is named by an object that has no namespace.
+    /// The object with that UID is in another namespace, so it counts as absent.
+    OtherNamespace,
+    /// The kind is not served, or a cluster-scoped object references a namespaced owner.
     Unknown,
 }
 
-/// How the owner that `reference` in `dependent` names stands.
-pub fn standing(view: &View, dependent: &Identity, reference: &Owner) -> Standing {
+/// The state of the owner that `reference` in `dependent` names.
+pub fn owner_state(view: &View, dependent: &Identity, reference: &Owner) -> OwnerState {
     let (group, version) = split_api_version(&reference.api_version);
     let kinds = view.kinds();
     let Some(kind) = kinds.by_kind(group, version, &reference.kind).filter(|k| k.is_stored()) else {
-        return Standing::Unknown;
+        return OwnerState::Unknown;
     };
     if kind.namespaced && dependent.key.namespace.is_empty() {
-        return Standing::Unknown;
+        return OwnerState::Unknown;
     }
     let namespace = if kind.namespaced { dependent.key.namespace.as_str() } else { "" };
     let (group, plural) = kind.store_resource();
-    let Some(stored) = kinds.stored(group, plural) else { return Standing::Unknown };
-    let place = Resource::new(group, &stored.version, plural);
-    match view.identity_at(&place, &Key::new(namespace, &reference.name)) {
-        // What stands there cannot be read, so it may well be the owner.
-        Some(owner) if owner.uid.is_empty() => Standing::Unknown,
-        Some(owner) if owner.uid == reference.uid && waits_for_dependents(owner) => Standing::Waiting,
-        Some(owner) if owner.uid == reference.uid => Standing::Solid,
+    let Some(stored) = kinds.stored(group, plural) else { return OwnerState::Unknown };
+    let resource = Resource::new(group, &stored.version, plural);
+    match view.identity_at(&resource, &Key::new(namespace, &reference.name)) {
+        // The stored object cannot be decoded, so it may be the owner.
+        Some(owner) if owner.uid.is_empty() => OwnerState::Unknown,
+        Some(owner) if owner.uid == reference.uid && waits_for_dependents(owner) => OwnerState::Waiting,
+        Some(owner) if owner.uid == reference.uid => OwnerState::Present,
         _ => match view.identity(&reference.uid) {
-            Some(other) if *other.resource == place && other.key.namespace != namespace => Standing::Elsewhere,
-            _ => Standing::Absent,
+            Some(other) if *other.resource == resource && other.key.namespace != namespace => {
+                OwnerState::OtherNamespace
+            }
+            _ => OwnerState::Absent,
         },
     }
 }

@@ -1,36 +1,36 @@
-//! Every case that the documentation of garbage collection names, as a row: who is there, and what becomes of the one that is asked about.
+//! Table tests for every garbage collection case in the Kubernetes documentation.
 
 use super::*;
 use crate::action::{Liveness, Settings};
 use jiff::Timestamp;
 use skiff_view::Resource;
 
-/// An object of the little world of a test. Maps live in namespace `d` unless they say otherwise.
-struct Thing {
+/// A test object. ConfigMaps default to namespace `d`.
+struct TestObject {
     resource: Resource,
     namespace: &'static str,
     uid: &'static str,
     meta: Value,
 }
 
-fn map(uid: &'static str) -> Thing {
-    Thing { resource: Resource::new("", "v1", "configmaps"), namespace: "d", uid, meta: json!({}) }
+fn map(uid: &'static str) -> TestObject {
+    TestObject { resource: Resource::new("", "v1", "configmaps"), namespace: "d", uid, meta: json!({}) }
 }
 
-fn role(uid: &'static str) -> Thing {
+fn role(uid: &'static str) -> TestObject {
     let resource = Resource::new("rbac.authorization.k8s.io", "v1", "clusterroles");
-    Thing { resource, namespace: "", uid, meta: json!({}) }
+    TestObject { resource, namespace: "", uid, meta: json!({}) }
 }
 
-impl Thing {
+impl TestObject {
     fn within(self, namespace: &'static str) -> Self {
-        Thing { namespace, ..self }
+        TestObject { namespace, ..self }
     }
     fn deleting(mut self, finalizers: &[&str]) -> Self {
         self.meta["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        self.held(finalizers)
+        self.with_finalizers(finalizers)
     }
-    fn held(mut self, finalizers: &[&str]) -> Self {
+    fn with_finalizers(mut self, finalizers: &[&str]) -> Self {
         self.meta["finalizers"] = json!(finalizers);
         self
     }
@@ -49,7 +49,7 @@ impl Thing {
     }
 }
 
-fn world(things: Vec<Thing>) -> View {
+fn world(things: Vec<TestObject>) -> View {
     let mut view = View::default();
     for thing in things {
         put(&mut view, thing);
@@ -57,7 +57,7 @@ fn world(things: Vec<Thing>) -> View {
     view
 }
 
-fn put(view: &mut View, thing: Thing) -> Change {
+fn put(view: &mut View, thing: TestObject) -> Change {
     let mut meta = thing.meta;
     for (field, text) in
         [("name", thing.uid), ("namespace", thing.namespace), ("uid", thing.uid), ("resourceVersion", "7")]
@@ -85,21 +85,21 @@ fn planned(view: &View, uid: &str) -> Plan {
         reached: &|_| true,
         usage: &Default::default(),
     };
-    Garbage.plan(&context, &uid_key(uid))
+    GarbageCollector.plan(&context, &uid_key(uid))
 }
 
-/// A plan in short: what is deleted how, which owners or finalizers are left, what is told, and whether it is looked at again.
+/// A plan summary: deletions with their propagation, remaining owners or finalizers, events, and requeues.
 fn short(plan: &Plan) -> String {
     let mut said: Vec<String> = plan
         .actions
         .iter()
         .map(|action| match action {
             Action::Delete { uid, propagation, resource_version, .. } => {
-                assert_eq!(resource_version.as_deref(), Some("7"), "a deletion holds for what was read");
+                assert_eq!(resource_version.as_deref(), Some("7"), "a deletion is conditional on the version read");
                 format!("delete {uid} {}", propagation.unwrap_or("-"))
             }
             Action::Patch { key, patch, .. } => {
-                assert_eq!(patch["metadata"]["resourceVersion"], "7", "a patch holds for what was read");
+                assert_eq!(patch["metadata"]["resourceVersion"], "7", "a patch is conditional on the version read");
                 let owners = patch["metadata"].get("ownerReferences").map(|owners| {
                     let one = |o: &Value| {
                         format!(
@@ -126,14 +126,14 @@ fn short(plan: &Plan) -> String {
     said.join("; ")
 }
 
-fn check(what: &str, things: Vec<Thing>, uid: &str, expect: &str) {
+fn check(what: &str, things: Vec<TestObject>, uid: &str, expect: &str) {
     assert_eq!(short(&planned(&world(things), uid)), expect, "{what}");
 }
 
 #[test]
-fn dependents_by_what_their_owners_are() {
+fn collects_dependents_by_owner_state() {
     check("no owner", vec![map("x")], "x", "");
-    check("its owner is there", vec![map("o"), map("x").of_map("o")], "x", "");
+    check("its owner exists", vec![map("o"), map("x").of_map("o")], "x", "");
     check("its owner is gone", vec![map("x").of_map("o")], "x", "delete x Background");
     check(
         "a namesake with another uid",
@@ -150,8 +150,8 @@ fn dependents_by_what_their_owners_are() {
     check("one of two is gone", vec![map("o"), map("x").of_map("o").of_map("p")], "x", "x owners[o!]");
     check("both are gone", vec![map("x").of_map("o").of_map("p")], "x", "delete x Background");
     check("already being deleted", vec![map("x").of_map("o").deleting(&["a.example/b"])], "x", "");
-    check("it wanted to orphan", vec![map("x").of_map("o").held(&[ORPHAN])], "x", "delete x Orphan");
-    check("it wanted to wait", vec![map("x").of_map("o").held(&[FOREGROUND])], "x", "delete x Foreground");
+    check("it wanted to orphan", vec![map("x").of_map("o").with_finalizers(&[ORPHAN])], "x", "delete x Orphan");
+    check("it wanted to wait", vec![map("x").of_map("o").with_finalizers(&[FOREGROUND])], "x", "delete x Foreground");
     check(
         "an owner that is being deleted by itself still owns",
         vec![map("o").deleting(&["a.example/b"]), map("x").of_map("o")],
@@ -163,14 +163,14 @@ fn dependents_by_what_their_owners_are() {
 
 #[test]
 fn unknown_is_not_absent() {
-    let certificate = |x: Thing| x.of("cert-manager.io/v1", "Certificate", "c", "c", true);
+    let certificate = |x: TestObject| x.of("cert-manager.io/v1", "Certificate", "c", "c", true);
     check("a kind that is not served", vec![certificate(map("x"))], "x", "again");
     check("beside one that is gone", vec![certificate(map("x").of_map("o"))], "x", "again");
-    check("beside one that is there", vec![map("o"), certificate(map("x").of_map("o"))], "x", "again");
+    check("alongside an existing owner", vec![map("o"), certificate(map("x").of_map("o"))], "x", "again");
     let old = map("x").of("extensions/v1beta1", "Deployment", "d", "d", true);
     check("a version that is not served", vec![old], "x", "again");
-    check("a namespaced owner of what has no namespace", vec![role("x").of_map("o")], "x", "again");
-    // It may be the owner, or another that stands in its place: nobody can tell.
+    check("a namespaced owner of a cluster-scoped object", vec![role("x").of_map("o")], "x", "again");
+    // It may be the owner or another object with the same name.
     let mut view = world(vec![map("x").of_map("o")]);
     let unreadable: &[u8] = b"7";
     assert!(view.apply(&map("o").resource, &Key::new("d", "o"), Some(unreadable)).is_err());
@@ -184,18 +184,18 @@ fn unknown_is_not_absent() {
 }
 
 #[test]
-fn owners_live_in_the_same_namespace_or_in_none() {
+fn owners_must_share_namespace_or_be_cluster_scoped() {
     check(
         "an owner in another namespace",
         vec![map("o").within("e"), map("x").of_map("o")],
         "x",
         "event OwnerRefInvalidNamespace; delete x Background",
     );
-    let of_role = |x: Thing| x.of("rbac.authorization.k8s.io/v1", "ClusterRole", "r", "r", true);
+    let of_role = |x: TestObject| x.of("rbac.authorization.k8s.io/v1", "ClusterRole", "r", "r", true);
     check("an owner without a namespace", vec![role("r"), of_role(map("x"))], "x", "");
     check("the same, gone", vec![of_role(map("x"))], "x", "delete x Background");
-    check("of what has no namespace either", vec![role("r"), of_role(role("x"))], "x", "");
-    let scaler = Thing { resource: Resource::new("autoscaling", "v2", "horizontalpodautoscalers"), ..map("h") };
+    check("the owner is also cluster-scoped", vec![role("r"), of_role(role("x"))], "x", "");
+    let scaler = TestObject { resource: Resource::new("autoscaling", "v2", "horizontalpodautoscalers"), ..map("h") };
     let owned = map("x").of("autoscaling/v2", "HorizontalPodAutoscaler", "h", "h", true);
     check("a kind without a version v1", vec![scaler, owned], "x", "");
 }
@@ -203,8 +203,8 @@ fn owners_live_in_the_same_namespace_or_in_none() {
 #[test]
 fn foreground() {
     let waiting = || map("o").deleting(&[FOREGROUND]);
-    check("the owner waits for who blocks it", vec![waiting(), map("x").of_map("o")], "o", "");
-    check("the dependent goes", vec![waiting(), map("x").of_map("o")], "x", "delete x Background");
+    check("the owner waits for blocking dependents", vec![waiting(), map("x").of_map("o")], "o", "");
+    check("the dependent is deleted", vec![waiting(), map("x").of_map("o")], "x", "delete x Background");
     check(
         "in the foreground where it has its own",
         vec![waiting(), map("x").of_map("o"), map("y").of_map("x")],
@@ -212,24 +212,29 @@ fn foreground() {
         "delete x Foreground",
     );
     check(
-        "not if somebody else owns it, too",
+        "not if it has another owner",
         vec![waiting(), map("p"), map("x").of_map("o").of_map("p")],
         "x",
         "x owners[p!]",
     );
     check(
-        "unless that one goes as well",
+        "unless that owner is also being deleted",
         vec![waiting(), map("p").deleting(&[FOREGROUND]), map("x").of_map("o").of_map("p")],
         "x",
         "delete x Background",
     );
     let free = map("x").of("v1", "ConfigMap", "o", "o", false);
-    check("who does not block is not waited for", vec![waiting(), free], "o", "o finalizers[]");
+    check("a non-blocking dependent is not waited for", vec![waiting(), free], "o", "o finalizers[]");
     let free = map("x").of("v1", "ConfigMap", "o", "o", false);
-    check("and goes all the same", vec![waiting(), free], "x", "delete x Background");
-    check("nobody left", vec![map("o").deleting(&["a.example/b", FOREGROUND])], "o", "o finalizers[\"a.example/b\"]");
+    check("but is still deleted", vec![waiting(), free], "x", "delete x Background");
     check(
-        "orphaning comes first",
+        "no dependents left",
+        vec![map("o").deleting(&["a.example/b", FOREGROUND])],
+        "o",
+        "o finalizers[\"a.example/b\"]",
+    );
+    check(
+        "orphaning takes precedence",
         vec![map("o").deleting(&[FOREGROUND, ORPHAN]), map("x").of_map("o")],
         "o",
         "x owners[]",
@@ -237,19 +242,19 @@ fn foreground() {
 }
 
 #[test]
-fn circles() {
+fn breaks_ownership_cycles() {
     let pair = || vec![map("a").of_map("b").deleting(&[FOREGROUND]), map("b").of_map("a")];
     check("the first waits for the second", pair(), "a", "");
     check("the second must not hold the first", pair(), "b", "b owners[a]");
     let both = || vec![map("a").of_map("b").deleting(&[FOREGROUND]), map("b").of_map("a").deleting(&[FOREGROUND])];
-    check("both were asked to wait", both(), "a", "a owners[b]");
+    check("both are in foreground deletion", both(), "a", "a owners[b]");
     let three = || {
-        let waits = |x: Thing| x.deleting(&[FOREGROUND]);
+        let waits = |x: TestObject| x.deleting(&[FOREGROUND]);
         vec![waits(map("a").of_map("c")), waits(map("b").of_map("a")), waits(map("c").of_map("b"))]
     };
     check("three in a ring", three(), "b", "b owners[a]");
     check("one that owns itself", vec![map("a").of_map("a").deleting(&[FOREGROUND])], "a", "a owners[a]");
-    check("a ring in the background: nothing was asked", vec![map("a").of_map("b"), map("b").of_map("a")], "a", "");
+    check("an ownership cycle with no deletion requested", vec![map("a").of_map("b"), map("b").of_map("a")], "a", "");
 }
 
 #[test]
@@ -261,18 +266,18 @@ fn orphans() {
         "o",
         "x owners[]; y owners[p!]",
     );
-    check("then the owner goes", vec![owner()], "o", "o finalizers[]");
+    check("then the owner is deleted", vec![owner()], "o", "o finalizers[]");
 }
 
-/// Whatever a plan rests on, a change of it makes that plan be made anew.
+/// Any change to a plan's inputs enqueues its key.
 #[test]
-fn who_is_looked_at_after_a_change() {
+fn changes_enqueue_affected_objects() {
     let mut view = world(vec![map("o"), map("x").of_map("o")]);
-    let mut told = |thing: Thing| {
+    let mut told = |thing: TestObject| {
         let change = put(&mut view, thing);
-        Garbage.keys(&view, &change).into_iter().map(|k| k.name).collect::<Vec<_>>()
+        GarbageCollector.keys(&view, &change).into_iter().map(|k| k.name).collect::<Vec<_>>()
     };
-    assert_eq!(told(map("o").deleting(&[FOREGROUND])), ["o", "x"], "an owner begins to wait");
+    assert_eq!(told(map("o").deleting(&[FOREGROUND])), ["o", "x"], "an owner enters foreground deletion");
     assert_eq!(told(map("o").deleting(&[FOREGROUND, "a.example/b"])), ["o"], "it waits already");
     assert_eq!(told(map("x").of("v1", "ConfigMap", "o", "o", false)), ["x", "o"], "a dependent holds it no longer");
     assert_eq!(told(map("x").of_map("o")), ["x"], "and holds it again");

@@ -1,15 +1,17 @@
-//! Counting the pods that have ended.
+//! Exactly-once counting of a Job's terminated pods.
 //!
-//! A pod is held by a finalizer until it stands in the status. The writes come in this order, and after each of them everything may crash:
+//! A finalizer retains each pod until it is recorded in the status. The writes happen in this order, and a crash after
+//! any of them is safe:
 //!
-//! 1. The pod has ended: its uid goes into `status.uncountedTerminatedPods`; of an Indexed Job, the index of a success into `completedIndexes`.
-//! 2. That is seen in the store: the finalizer goes.
-//! 3. The pod is without it, or gone: in one write its uid goes out of the list and the counter goes up.
+//! 1. The pod terminates. Its UID is added to `status.uncountedTerminatedPods`, or for a success in an Indexed Job its
+//!    index is added to `completedIndexes`.
+//! 2. Once that is stored, the finalizer is removed.
+//! 3. Once the finalizer or the pod is gone, one write removes the UID from the list and increments the counter.
 
-use super::conditions::is_reached;
+use super::conditions::is_decided;
 use super::indexes::Indexes;
-use super::policy::{Meaning, meaning};
-use super::{TRACKING, Work, index_of};
+use super::policy::{FailureAction, failure_action};
+use super::{JobState, TRACKING, index_of};
 use crate::action::{Action, Plan};
 use crate::parent::BURST;
 use k8s_openapi::api::batch::v1::UncountedTerminatedPods;
@@ -19,32 +21,32 @@ use skiff_view::{Key, Pod, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What has come of a Job's pods.
+/// The counts of a Job's terminated pods.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// Those whose finalizer is gone.
+    /// Pods whose finalizer has been removed.
     pub succeeded: i32,
     pub failed: i32,
-    /// Those that stand in the lists.
+    /// Pods that are listed but not yet counted.
     pub uncounted: UncountedTerminatedPods,
     pub completed: Indexes,
-    /// Of a Job whose indexes fail one by one.
+    /// Used with `backoffLimitPerIndex`.
     pub failed_indexes: Indexes,
-    /// Failed pods that are not counted before their successors are there, by their indexes.
+    /// Failed pods by index that are not counted until their replacements exist.
     pub held: BTreeMap<i32, Arc<Pod>>,
-    /// Why the Job is to fail because of one pod.
+    /// Set if one pod's failure fails the Job, with the message.
     pub fatal: Option<String>,
-    /// More have ended than are written down at once.
+    /// More pods have terminated than one plan records.
     pub is_partial: bool,
 }
 
-/// Lets go of a pod; nothing where nothing holds it for its Job.
+/// Removes the tracking finalizer, or returns None if the pod has none.
 pub fn release(pod: &Pod) -> Option<Action> {
     let identity = &pod.identity;
     let others: Vec<_> = identity.finalizers.iter().filter(|one| *one != TRACKING).collect();
-    let is_held = others.len() < identity.finalizers.len();
+    let is_tracked = others.len() < identity.finalizers.len();
     let meta = json!({"uid": identity.uid, "resourceVersion": identity.resource_version, "finalizers": others});
-    is_held.then(|| Action::Patch {
+    is_tracked.then(|| Action::Patch {
         resource: Resource::clone(&identity.resource),
         key: Key::clone(&identity.key),
         subresource: None,
@@ -52,27 +54,27 @@ pub fn release(pod: &Pod) -> Option<Action> {
     })
 }
 
-fn is_held(pod: &Pod) -> bool {
+fn is_tracked(pod: &Pod) -> bool {
     pod.identity.finalizers.iter().any(|one| one == TRACKING)
 }
 
-/// Whether a pod is deleted and may still run. One that never had a node does not, nor one that its node has let go before it ran: nobody tells how that ended.
-/// (A deletion without grace says nothing of one that runs.)
-pub fn is_ending(pod: &Pod) -> bool {
+/// Whether a deleted pod may still be running. That excludes unscheduled pods and pods that their node released before
+/// they started, which never get a final status. A zero grace period alone does not prove that a pod has stopped.
+pub fn is_terminating(pod: &Pod) -> bool {
     let never_ran = pod.node.is_none() || pod.deletion_grace_seconds == Some(0) && &*pod.phase == "Pending";
     pod.is_deleting() && !pod.is_finished() && !never_ran
 }
 
-/// How often pods of a pod's index have failed, itself included.
-pub fn failures(work: &Work<'_>, pod: &Pod) -> i32 {
-    pod.failures_before.saturating_add(i32::from(!matches!(meaning(work, pod), Meaning::Ignored)))
+/// The failure count of a pod's index, including this pod.
+pub fn failures(job: &JobState<'_>, pod: &Pod) -> i32 {
+    pod.failures_before.saturating_add(i32::from(!matches!(failure_action(job, pod), FailureAction::Ignored)))
 }
 
 impl Tally {
-    /// Counts, and lets go of the pods that stand in the status.
-    pub fn of(work: &Work<'_>, plan: &mut Plan) -> Tally {
-        let status = &work.status;
-        let read = |text: &Option<String>| Indexes::read(text.as_deref().unwrap_or_default(), work.completions());
+    /// Counts the pods, and releases those already recorded in the status.
+    pub fn of(job: &JobState<'_>, plan: &mut Plan) -> Tally {
+        let status = &job.status;
+        let read = |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), job.completions());
         let mut tally = Tally {
             succeeded: status.succeeded.unwrap_or(0),
             failed: status.failed.unwrap_or(0),
@@ -82,7 +84,7 @@ impl Tally {
         };
         let listed = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let held: BTreeMap<&str, &Arc<Pod>> =
-            work.pods.iter().filter(|pod| is_held(pod)).map(|pod| (pod.identity.uid.as_str(), pod)).collect();
+            job.pods.iter().filter(|pod| is_tracked(pod)).map(|pod| (pod.identity.uid.as_str(), pod)).collect();
         let mut settle = |uids: &Option<Vec<String>>, counter: &mut i32| {
             let (waiting, counted): (Vec<_>, Vec<_>) =
                 uids.iter().flatten().cloned().partition(|uid| held.contains_key(&**uid));
@@ -94,30 +96,30 @@ impl Tally {
         tally.uncounted.failed = settle(&listed.failed, &mut tally.failed);
         let known: BTreeSet<&String> = listed.succeeded.iter().chain(&listed.failed).flatten().collect();
         let is_new = |pod: &&Arc<Pod>| !known.contains(&pod.identity.uid) || bug!("pods_counted_twice");
-        let mut room = BURST;
+        let mut budget = BURST;
         for pod in held.into_values().filter(is_new) {
-            tally.is_partial = room == 0;
+            tally.is_partial = budget == 0;
             if tally.is_partial {
                 break;
             }
-            room -= usize::from(tally.take_in(work, pod, plan));
+            budget -= usize::from(tally.record(job, pod, plan));
         }
-        if work.is_indexed() {
+        if job.is_indexed() {
             tally.succeeded = tally.completed.len();
         }
         tally
     }
 
-    /// A pod that stands nowhere yet. True: something is written of it.
-    fn take_in(&mut self, work: &Work<'_>, pod: &Arc<Pod>, plan: &mut Plan) -> bool {
-        let index = index_of(pod).filter(|index| (0..work.completions()).contains(index));
-        if work.is_indexed() && index.is_none() && (pod.is_finished() || pod.is_deleting()) {
-            // It is beyond what is wanted now.
+    /// Records a pod that is not in the status yet. Returns true if that causes a write.
+    fn record(&mut self, job: &JobState<'_>, pod: &Arc<Pod>, plan: &mut Plan) -> bool {
+        let index = index_of(pod).filter(|index| (0..job.completions()).contains(index));
+        if job.is_indexed() && index.is_none() && (pod.is_finished() || pod.is_deleting()) {
+            // Its index is beyond the current completions.
             plan.actions.extend(release(pod));
             return true;
         }
         if &*pod.phase == "Succeeded" {
-            match index.filter(|_| work.is_indexed()) {
+            match index.filter(|_| job.is_indexed()) {
                 Some(index) if self.completed.contains(index) => plan.actions.extend(release(pod)),
                 Some(index) => self.completed.insert(index),
                 None => self.uncounted.succeeded.get_or_insert_default().push(pod.identity.uid.clone()),
@@ -127,42 +129,42 @@ impl Tally {
             }
             true
         } else if &*pod.phase == "Failed" {
-            self.take_in_failure(work, pod, index, plan)
-        } else if pod.is_deleting() && work.is_suspended() {
-            // That was the Job's own will, and no failure.
+            self.record_failure(job, pod, index, plan)
+        } else if pod.is_deleting() && job.is_suspended() {
+            // The Job's suspension deleted it, so it is not a failure.
             plan.actions.extend(release(pod));
             true
         } else {
             pod.is_deleting()
-                && (!work.waits_for_ends() || !is_ending(pod))
-                && self.take_in_failure(work, pod, index, plan)
+                && (!job.waits_for_termination() || !is_terminating(pod))
+                && self.record_failure(job, pod, index, plan)
         }
     }
 
-    fn take_in_failure(&mut self, work: &Work<'_>, pod: &Arc<Pod>, index: Option<i32>, plan: &mut Plan) -> bool {
-        let meaning = meaning(work, pod);
-        if let (Some(limit), Some(index)) = (work.spec.backoff_limit_per_index, index)
+    fn record_failure(&mut self, job: &JobState<'_>, pod: &Arc<Pod>, index: Option<i32>, plan: &mut Plan) -> bool {
+        let meaning = failure_action(job, pod);
+        if let (Some(limit), Some(index)) = (job.spec.backoff_limit_per_index, index)
             && !self.failed_indexes.contains(index)
             && !self.completed.contains(index)
         {
-            let succeeded_by = |other: &Arc<Pod>| {
+            let is_replacement = |other: &Arc<Pod>| {
                 index_of(other) == Some(index) && other.identity.uid != pod.identity.uid && other.created >= pod.created
             };
-            if matches!(meaning, Meaning::FailsIndex) || failures(work, pod) > limit {
+            if matches!(meaning, FailureAction::FailsIndex) || failures(job, pod) > limit {
                 self.failed_indexes.insert(index);
-            } else if !work.pods.iter().any(succeeded_by) && !work.is_suspended() && !is_reached(&work.status) {
-                // It alone knows how often its index has failed, as long as another is to follow.
+            } else if !job.pods.iter().any(is_replacement) && !job.is_suspended() && !is_decided(&job.status) {
+                // This pod holds its index's failure count until a replacement exists.
                 self.held.insert(index, pod.clone());
                 return false;
             }
         }
         match meaning {
-            Meaning::Ignored => {
+            FailureAction::Ignored => {
                 plan.actions.extend(release(pod));
                 return true;
             }
-            Meaning::FailsJob(why) => drop(self.fatal.get_or_insert(why)),
-            Meaning::FailsIndex | Meaning::Counts => {}
+            FailureAction::FailsJob(why) => drop(self.fatal.get_or_insert(why)),
+            FailureAction::FailsIndex | FailureAction::Counts => {}
         }
         self.uncounted.failed.get_or_insert_default().push(pod.identity.uid.clone());
         true
@@ -172,7 +174,7 @@ impl Tally {
         list.as_ref().map_or(0, |list| i32::try_from(list.len()).unwrap_or(i32::MAX))
     }
 
-    /// Successes, counted or about to be.
+    /// Succeeded pods, including uncounted ones.
     pub fn all_succeeded(&self) -> i32 {
         self.succeeded.saturating_add(Self::listed(&self.uncounted.succeeded))
     }
@@ -181,7 +183,7 @@ impl Tally {
         self.failed.saturating_add(Self::listed(&self.uncounted.failed))
     }
 
-    /// Nothing is left to be counted.
+    /// Whether no uncounted pods remain.
     pub fn is_settled(&self) -> bool {
         self.uncounted == UncountedTerminatedPods::default()
     }

@@ -1,14 +1,14 @@
-//! Sets of completion indexes, as a Job's status writes them: `0-2,5`.
+//! Sets of completion indexes in the format of a Job's status, such as `0-2,5`.
 
 use std::fmt::{self, Display};
 
-/// Ranges with both ends, apart from each other and in order.
+/// Sorted, disjoint, inclusive ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Of what is written, the part below `end`. What cannot be read is left out: the API took it long ago.
-    pub fn read(text: &str, end: i32) -> Indexes {
+    /// Parses the indexes below `end`. Invalid parts are skipped, because the API has already validated the text.
+    pub fn parse(text: &str, end: i32) -> Indexes {
         let range = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let (first, last) = (first.trim().parse().ok()?, last.trim().parse::<i32>().ok()?);
@@ -19,14 +19,14 @@ impl Indexes {
         all
     }
 
-    /// The range in which an index lies.
-    fn around(&self, index: i32) -> Option<(i32, i32)> {
-        let place = self.0.partition_point(|(first, _)| *first <= index).checked_sub(1)?;
-        self.0.get(place).copied().filter(|(_, last)| index <= *last)
+    /// The range that contains `index`.
+    fn range_of(&self, index: i32) -> Option<(i32, i32)> {
+        let position = self.0.partition_point(|(first, _)| *first <= index).checked_sub(1)?;
+        self.0.get(position).copied().filter(|(_, last)| index <= *last)
     }
 
     pub fn contains(&self, index: i32) -> bool {
-        self.around(index).is_some()
+        self.range_of(index).is_some()
     }
 
     pub fn insert(&mut self, index: i32) {
@@ -47,17 +47,17 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).fold(0, i32::saturating_add)
     }
 
-    /// How many of these are in the other set too.
+    /// The size of the intersection.
     pub fn common(&self, other: &Indexes) -> i32 {
         let overlap = |(a, b): (i32, i32), (c, d): (i32, i32)| (b.min(d) - a.max(c) + 1).max(0);
         self.0.iter().flat_map(|one| other.0.iter().map(move |two| overlap(*one, *two))).fold(0, i32::saturating_add)
     }
 
-    /// What is in neither of two sets, from 0 up to `end`.
+    /// The indexes in `0..end` that are in neither set.
     pub fn missing<'a>(&'a self, other: &'a Indexes, end: i32) -> impl Iterator<Item = i32> + 'a {
         let mut next = 0;
         std::iter::from_fn(move || {
-            while let Some((_, last)) = self.around(next).or_else(|| other.around(next)) {
+            while let Some((_, last)) = self.range_of(next).or_else(|| other.range_of(next)) {
                 next = last.checked_add(1)?;
             }
             let found = next;
@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_grows_together() {
+    fn parses_and_merges_ranges() {
         let check = |text: &str, more: &[i32], expect: &str| {
-            let mut all = Indexes::read(text, 100);
+            let mut all = Indexes::parse(text, 100);
             more.iter().for_each(|index| all.insert(*index));
             assert_eq!(all.to_string(), expect, "{text} and {more:?}");
-            assert_eq!(Indexes::read(expect, 100), all, "{expect}");
+            assert_eq!(Indexes::parse(expect, 100), all, "{expect}");
         };
         check("", &[], "");
         check("", &[3, 1], "1,3");
@@ -102,10 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_found_without_counting_through() {
-        let (done, failed) = (Indexes::read("0-1999999998", i32::MAX), Indexes::read("2000000000", i32::MAX));
+    fn finds_gaps_without_iterating_indexes() {
+        let (done, failed) = (Indexes::parse("0-1999999998", i32::MAX), Indexes::parse("2000000000", i32::MAX));
         assert_eq!(done.missing(&failed, i32::MAX).take(2).collect::<Vec<_>>(), [1_999_999_999, 2_000_000_001]);
         assert_eq!(done.missing(&failed, 5).next(), None);
-        assert_eq!((done.len(), done.common(&Indexes::read("5-7", 100))), (1_999_999_999, 3));
+        assert_eq!((done.len(), done.common(&Indexes::parse("5-7", 100))), (1_999_999_999, 3));
     }
 }

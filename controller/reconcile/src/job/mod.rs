@@ -1,17 +1,19 @@
-//! Jobs: pods until so many of them have succeeded. Each pod that ends counts exactly once, whatever crashes in between.
+//! Job controller: runs pods until enough have succeeded. Each terminated pod is counted exactly once, even across
+//! crashes.
 //!
-//! Source of the rules: Kubernetes documentation, "Jobs", with its pages on Indexed Jobs, pod failure policies and success policies.
+//! Source of the rules: Kubernetes documentation, "Jobs", with its pages on Indexed Jobs, pod failure policies and
+//! success policies.
 //!
-//! | module | decides |
+//! | module | responsibility |
 //! |---|---|
-//! | `count` | which pods have ended, and that each counts once |
-//! | `verdict` | whether the Job is over, and how |
-//! | `conditions` | what its conditions say of its end |
-//! | `policy` | what a failed pod means |
-//! | `size` | how many pods there shall be, and when the next may come |
-//! | `pod` | what a pod of the Job looks like |
-//! | `status` | what users see |
-//! | `strays` | pods whose Job is gone are held no longer |
+//! | `count` | counts terminated pods exactly once |
+//! | `verdict` | decides whether the Job succeeded or failed |
+//! | `conditions` | reads the terminal conditions |
+//! | `policy` | evaluates the pod failure policy |
+//! | `size` | the number of active pods, and backoff |
+//! | `pod` | builds the Job's pods |
+//! | `status` | writes the status |
+//! | `strays` | removes the finalizer from pods whose Job is gone |
 
 mod conditions;
 mod count;
@@ -30,19 +32,19 @@ use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::owned::{self, matches};
 use crate::parent::{Parent, Workload};
-use crate::{Controller, Reads, refusal};
+use crate::{Controller, Reads, replica_failure};
 use count::{Tally, release};
 use jiff::SignedDuration;
 use skiff_view::{Change, Key, Pod, View};
 
 pub(crate) use strays::Strays;
-use work::{INDEX, TRACKING, Work, index_of};
+use work::{INDEX, JobState, TRACKING, index_of};
 
 pub(crate) struct Jobs;
 
 const JOBS: Workload = Workload { group: "batch", plural: "jobs", kind: "Job" };
 
-/// Who decides about a Job that names nobody.
+/// The default value of `spec.managedBy`.
 const MANAGER: &str = "kubernetes.io/job-controller";
 
 impl Controller for Jobs {
@@ -58,8 +60,8 @@ impl Controller for Jobs {
         if change.resource.plural == JOBS.plural {
             return vec![change.key.clone()];
         }
-        JOBS.concerned(view, change, |labels| {
-            // Jobs select by their own uid, which pods name: only one that was asked to select otherwise takes in others.
+        JOBS.affected_keys(view, change, |labels| {
+            // Jobs select by their own UID. Only a Job with a manual selector adopts other pods.
             let named = labels.get("batch.kubernetes.io/job-name").map(|name| Key::new(&change.key.namespace, name));
             named.into_iter().collect()
         })
@@ -81,32 +83,32 @@ impl Controller for Jobs {
         let fits = |pod: &Pod| selector.as_ref().is_some_and(|selector| matches(selector, Some(&pod.labels)));
         let pods = parent.claim(c.view, fits, &mut plan);
         let status = job.status.clone().unwrap_or_default();
-        let work = Work { parent, job: &job, spec, status, pods };
-        // In a namespace that goes nothing is made any more: a failed pod would wait for ever for the one that follows it.
+        let state = JobState { parent, job: &job, spec, status, pods };
+        // Nothing can be created in a terminating namespace, so a failed pod would wait forever for its replacement.
         let namespace = c.view.namespaces.get(&Key::new("", parent.namespace()));
         let stays = !parent.is_deleting() && namespace.is_none_or(|it| it.metadata.deletion_timestamp.is_none());
-        match conditions::end(&work.status) {
-            Some(ended) if stays => work.expire(c, ended, &mut plan),
-            None if stays => return work.plan(c, plan),
+        match conditions::finished_at(&state.status) {
+            Some(ended) if stays => state.expire(c, ended, &mut plan),
+            None if stays => return state.plan(c, plan),
             _ => {}
         }
-        // Nothing is counted any more.
-        work.pods.iter().for_each(|pod| plan.actions.extend(release(pod)));
+        // No more pods are counted.
+        state.pods.iter().for_each(|pod| plan.actions.extend(release(pod)));
         plan
     }
 
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(job) = c.view.jobs.get(key).map(|job| job.read()) else { return Vec::new() };
-        refusal::tell(Parent { workload: &JOBS, meta: &job.metadata }, &job, c.now, why)
+        replica_failure::report(Parent { workload: &JOBS, meta: &job.metadata }, &job, c.now, why)
     }
 }
 
-impl Work<'_> {
+impl JobState<'_> {
     fn plan(&self, c: &Context<'_>, mut plan: Plan) -> Plan {
         let tally = Tally::of(self, &mut plan);
-        let verdict = verdict::reach(c, self, &tally, &mut plan);
-        let active = self.size(c, &tally, verdict.is_some(), &mut plan);
-        self.tell(c, &tally, verdict, active, &mut plan);
+        let verdict = verdict::decide(c, self, &tally, &mut plan);
+        let active = self.sync_pods(c, &tally, verdict.is_some(), &mut plan);
+        self.write_status(c, &tally, verdict, active, &mut plan);
         plan
     }
 
@@ -114,7 +116,7 @@ impl Work<'_> {
         self.spec.completion_mode.as_deref() == Some("Indexed")
     }
 
-    /// Indexes are below this.
+    /// The exclusive upper bound of completion indexes.
     fn completions(&self) -> i32 {
         self.spec.completions.unwrap_or(i32::MAX)
     }
@@ -123,26 +125,26 @@ impl Work<'_> {
         self.spec.suspend == Some(true)
     }
 
-    /// A pod that is ending is not replaced before it has ended.
-    fn waits_for_ends(&self) -> bool {
+    /// Whether a terminating pod is replaced only after it has terminated.
+    fn waits_for_termination(&self) -> bool {
         match self.spec.pod_replacement_policy.as_deref() {
             Some(policy) => policy == "Failed",
             None => self.spec.pod_failure_policy.is_some(),
         }
     }
 
-    /// A Job that is over goes after a while, where one is given.
+    /// Deletes a finished Job after `ttlSecondsAfterFinished`.
     fn expire(&self, c: &Context<'_>, ended: jiff::Timestamp, plan: &mut Plan) {
         let Some(kept) = self.spec.ttl_seconds_after_finished else { return };
         let until = after(ended, SignedDuration::from_secs(i64::from(kept.max(0))));
         if until > c.now {
-            return plan.again(until);
+            return plan.requeue_at(until);
         }
         plan.push(Action::Delete {
             resource: JOBS.resource(),
             key: self.parent.key(),
             uid: self.parent.uid().into(),
-            // Who gives it more time meanwhile is heard.
+            // The precondition protects a concurrent TTL extension.
             resource_version: self.parent.meta.resource_version.clone(),
             propagation: Some("Foreground"),
             grace_seconds: None,

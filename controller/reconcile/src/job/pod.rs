@@ -1,14 +1,15 @@
-//! A pod of a Job: its template, held until it is counted, and of an Indexed Job with its index in every place where programs look for it.
+//! Builds a Job's pod: the template with the tracking finalizer and, for an Indexed Job, the index in its label,
+//! annotation, hostname and environment.
 
-use super::{INDEX, TRACKING, Work};
+use super::{INDEX, JobState, TRACKING};
 use crate::action::Plan;
 use serde_json::{Value, json};
 
-/// The variable in which containers find their index.
+/// The environment variable with the completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
-impl Work<'_> {
-    /// Makes a pod, for an index whose pods have failed so often.
+impl JobState<'_> {
+    /// Creates a pod. `failures` is the failure count of its index.
     pub fn create(&self, index: Option<i32>, failures: i32, plan: &mut Plan) {
         let mut pod = self.parent.pod(&self.spec.template);
         let meta = &mut pod["metadata"];
@@ -24,14 +25,16 @@ impl Work<'_> {
             }
             pod["spec"]["hostname"] = json!(name);
             let lists = ["containers", "initContainers"];
-            lists.iter().for_each(|list| pod["spec"][*list].as_array_mut().into_iter().flatten().for_each(tell_index));
+            lists
+                .iter()
+                .for_each(|list| pod["spec"][*list].as_array_mut().into_iter().flatten().for_each(add_index_env));
         }
         self.parent.create(pod, plan);
     }
 }
 
-/// A variable of the template's own with that name stays.
-fn tell_index(container: &mut Value) {
+/// A variable with the same name in the template takes precedence.
+fn add_index_env(container: &mut Value) {
     let mut all: Vec<_> = container["env"].as_array().cloned().unwrap_or_default();
     if !all.iter().any(|one| one["name"] == VARIABLE) {
         let from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});

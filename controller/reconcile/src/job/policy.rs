@@ -1,23 +1,23 @@
-//! What a failed pod means to its Job, by the Job's `podFailurePolicy`: the first rule that matches decides.
+//! Evaluates a Job's `podFailurePolicy` for a failed pod. The first matching rule applies.
 
-use super::Work;
+use super::JobState;
 use k8s_openapi::api::batch::v1::{PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern};
-use skiff_view::{End, Pod};
+use skiff_view::{Pod, Termination};
 
-/// See the module.
+/// The effect of a pod failure on its Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Meaning {
+pub enum FailureAction {
     Counts,
     Ignored,
     FailsIndex,
-    /// With the words for its condition.
+    /// Holds the condition message.
     FailsJob(String),
 }
 
-pub fn meaning(work: &Work<'_>, pod: &Pod) -> Meaning {
-    let none = End::default();
+pub fn failure_action(job: &JobState<'_>, pod: &Pod) -> FailureAction {
+    let none = Termination::default();
     let end = pod.end.as_deref().unwrap_or(&none);
-    let rules = work.spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
+    let rules = job.spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
     for (n, rule) in rules.enumerate() {
         let of_code = rule.on_exit_codes.as_ref().and_then(|wanted| by_code(wanted, end));
         let of_condition = || rule.on_pod_conditions.iter().flatten().find(|wanted| by_condition(wanted, end));
@@ -35,24 +35,24 @@ pub fn meaning(work: &Work<'_>, pod: &Pod) -> Meaning {
             (None, None) => continue,
         };
         return match &*rule.action {
-            "Ignore" => Meaning::Ignored,
-            "FailIndex" if work.spec.backoff_limit_per_index.is_some() => Meaning::FailsIndex,
-            "FailJob" => Meaning::FailsJob(why),
-            _ => Meaning::Counts,
+            "Ignore" => FailureAction::Ignored,
+            "FailIndex" if job.spec.backoff_limit_per_index.is_some() => FailureAction::FailsIndex,
+            "FailJob" => FailureAction::FailsJob(why),
+            _ => FailureAction::Counts,
         };
     }
-    Meaning::Counts
+    FailureAction::Counts
 }
 
-/// The container whose exit code is meant. A success is never a reason.
-fn by_code<'e>(wanted: &PodFailurePolicyOnExitCodesRequirement, end: &'e End) -> Option<(&'e str, i32)> {
-    let is_meant = |name: &str| wanted.container_name.as_deref().is_none_or(|only| only == name);
+/// The first container with a matching exit code. Exit code 0 never matches.
+fn by_code<'e>(wanted: &PodFailurePolicyOnExitCodesRequirement, end: &'e Termination) -> Option<(&'e str, i32)> {
+    let is_selected = |name: &str| wanted.container_name.as_deref().is_none_or(|only| only == name);
     let matches = |code: i32| code != 0 && wanted.values.contains(&code) == (wanted.operator == "In");
-    let found = end.exits.iter().find(|(name, code)| is_meant(name) && matches(*code))?;
+    let found = end.exits.iter().find(|(name, code)| is_selected(name) && matches(*code))?;
     Some((&found.0, found.1))
 }
 
-fn by_condition(wanted: &PodFailurePolicyOnPodConditionsPattern, end: &End) -> bool {
+fn by_condition(wanted: &PodFailurePolicyOnPodConditionsPattern, end: &Termination) -> bool {
     let status = wanted.status.as_deref().unwrap_or("True");
     end.conditions.iter().any(|(kind, is)| *kind == wanted.type_ && is == status)
 }

@@ -1,8 +1,8 @@
-//! How many pods of a Job there shall be, and when the next one may come.
+//! Scales a Job's active pods, with backoff after failures.
 
-use super::count::{Tally, failures, is_ending, release};
+use super::count::{Tally, failures, is_terminating, release};
 use super::indexes::Indexes;
-use super::{TRACKING, Work, index_of};
+use super::{JobState, TRACKING, index_of};
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::parent::{BURST, create_burst};
@@ -15,21 +15,21 @@ use skiff_view::{Key, Pod, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// After the first failure; it doubles with each that follows without a success.
-const PAUSE: SignedDuration = SignedDuration::from_secs(10);
-const PAUSE_MAX: SignedDuration = SignedDuration::from_mins(10);
+/// Backoff after the first failure. It doubles with each consecutive failure.
+const BACKOFF: SignedDuration = SignedDuration::from_secs(10);
+const BACKOFF_MAX: SignedDuration = SignedDuration::from_mins(10);
 
-/// When the next pod may come after so many failures, the last of them then.
+/// The earliest time for the next pod, given the last failure time and the failure count.
 fn next_try(last: Timestamp, failures: i32) -> Timestamp {
     let doubled = 1_i32.checked_shl(failures.saturating_sub(1).clamp(0, 16).unsigned_abs()).unwrap_or(i32::MAX);
-    after(last, PAUSE.saturating_mul(doubled).min(PAUSE_MAX))
+    after(last, BACKOFF.saturating_mul(doubled).min(BACKOFF_MAX))
 }
 
 fn ended_at(pod: &Pod) -> Timestamp {
     pod.end.as_ref().and_then(|end| end.at).or(pod.created).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// When a pod may follow those that failed since the last success.
+/// The end of the backoff for the failures since the last success.
 fn after_failures(pods: &[Arc<Pod>]) -> Option<Timestamp> {
     let ended = |phase: &'static str| pods.iter().filter(move |pod| &*pod.phase == phase).map(|pod| ended_at(pod));
     let success = ended("Succeeded").max();
@@ -42,12 +42,12 @@ fn count(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 
-impl Work<'_> {
+impl JobState<'_> {
     fn active(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.pods.iter().filter(|pod| pods::is_active(pod))
     }
 
-    /// How many pods there shall be now.
+    /// The desired number of active pods.
     pub fn wanted(&self, tally: &Tally, is_over: bool) -> i32 {
         let parallelism = if bug!("parallelism_ignored") { i32::MAX } else { self.spec.parallelism.unwrap_or(1) };
         match self.spec.completions {
@@ -61,8 +61,8 @@ impl Work<'_> {
         }
     }
 
-    /// Makes and removes pods; how many of those that are there stay active.
-    pub fn size(&self, c: &Context<'_>, tally: &Tally, is_over: bool, plan: &mut Plan) -> i32 {
+    /// Creates and deletes pods. Returns how many existing pods remain active.
+    pub fn sync_pods(&self, c: &Context<'_>, tally: &Tally, is_over: bool, plan: &mut Plan) -> i32 {
         let mut active: Vec<_> = self.active().collect();
         let (running, wanted) = (count(active.len()), self.wanted(tally, is_over));
         if running > wanted || self.is_indexed() && self.has_strays(&active, tally) {
@@ -71,20 +71,20 @@ impl Work<'_> {
             let leaving = active.len().saturating_sub(usize::try_from(wanted).unwrap_or(0)).max(unwanted).min(BURST);
             for pod in active.drain(..leaving) {
                 if !is_over && !self.is_suspended() {
-                    // Fewer are wanted: that is no failure of this one.
+                    // A pod deleted by scaling down does not count as failed.
                     plan.actions.extend(release(pod));
                 }
                 self.parent.delete(pod, plan);
             }
         }
-        // One that was taken in is counted like the others.
-        active.iter().for_each(|pod| plan.actions.extend(hold(pod)));
-        // Who has ended and does not count yet may have done what others would be made for.
+        // Adopted pods are tracked like the others.
+        active.iter().for_each(|pod| plan.actions.extend(track(pod)));
+        // Uncounted pods may already have done the work that new pods would be created for.
         if running > count(active.len()) || tally.is_partial {
             return count(active.len());
         }
-        let ending = self.pods.iter().filter(|pod| is_ending(pod)).count();
-        let ending = if self.waits_for_ends() { count(ending) } else { 0 };
+        let ending = self.pods.iter().filter(|pod| is_terminating(pod)).count();
+        let ending = if self.waits_for_termination() { count(ending) } else { 0 };
         let missing = wanted.saturating_sub(running).saturating_sub(ending);
         if missing <= 0 {
             return running;
@@ -93,10 +93,10 @@ impl Work<'_> {
         if self.spec.backoff_limit_per_index.is_some() {
             self.create_by_index(c, tally, missing, plan);
         } else if let Some(at) = after_failures(&self.pods).filter(|at| *at > c.now) {
-            plan.again(at);
+            plan.requeue_at(at);
         } else if self.is_indexed() {
-            let free = self.free(tally).take(usize::try_from(missing).unwrap_or(0));
-            free.for_each(|index| self.create(Some(index), 0, plan));
+            let free_indexes = self.free_indexes(tally).take(usize::try_from(missing).unwrap_or(0));
+            free_indexes.for_each(|index| self.create(Some(index), 0, plan));
         } else {
             (0..missing).for_each(|_| self.create(None, 0, plan));
         }
@@ -112,9 +112,9 @@ impl Work<'_> {
         active.iter().any(|pod| !self.is_wanted(pod, tally))
     }
 
-    /// Indexes that want a pod and have none, the lowest first.
-    fn free<'t>(&self, tally: &'t Tally) -> impl Iterator<Item = i32> + use<'t> {
-        let has_one = |pod: &&Arc<Pod>| pods::is_active(pod) || self.waits_for_ends() && is_ending(pod);
+    /// Incomplete indexes without a pod, lowest first.
+    fn free_indexes<'t>(&self, tally: &'t Tally) -> impl Iterator<Item = i32> + use<'t> {
+        let has_one = |pod: &&Arc<Pod>| pods::is_active(pod) || self.waits_for_termination() && is_terminating(pod);
         let taken: BTreeSet<i32> = self.pods.iter().filter(has_one).filter_map(|pod| index_of(pod)).collect();
         let (completed, failed): (&Indexes, &Indexes) = (&tally.completed, &tally.failed_indexes);
         completed
@@ -122,27 +122,27 @@ impl Work<'_> {
             .filter(move |index| !taken.contains(index) || bug!("indexes_given_twice"))
     }
 
-    /// Each index waits by itself for its next try.
+    /// Each index has its own backoff.
     fn create_by_index(&self, c: &Context<'_>, tally: &Tally, missing: i32, plan: &mut Plan) {
-        let mut made = 0;
-        for index in self.free(tally) {
+        let mut created = 0;
+        for index in self.free_indexes(tally) {
             let before = tally.held.get(&index).map(|pod| (failures(self, pod), ended_at(pod)));
             match before.map(|(failures, last)| next_try(last, failures)) {
-                Some(at) if at > c.now => plan.again(at),
+                Some(at) if at > c.now => plan.requeue_at(at),
                 _ => {
                     self.create(Some(index), before.map_or(0, |(failures, _)| failures), plan);
-                    made += 1;
+                    created += 1;
                 }
             }
-            if made == missing {
+            if created == missing {
                 break;
             }
         }
     }
 }
 
-/// Holds a pod that nothing holds yet, until it is counted.
-fn hold(pod: &Pod) -> Option<Action> {
+/// Adds the tracking finalizer to a pod that lacks it.
+fn track(pod: &Pod) -> Option<Action> {
     let identity = &pod.identity;
     let is_held = identity.finalizers.iter().any(|one| one == TRACKING);
     let finalizers: Vec<_> = identity.finalizers.iter().map(String::as_str).chain([TRACKING]).collect();

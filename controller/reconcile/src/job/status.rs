@@ -1,16 +1,16 @@
-//! What users see of a Job: its counts and conditions.
+//! Writes a Job's status: its counts and conditions.
 
 use super::conditions::{COMPLETE, FAILED, SUSPENDED};
 use super::count::Tally;
 use super::verdict::Verdict;
-use super::{JOBS, Work};
+use super::{JOBS, JobState};
 use crate::action::{Action, Context, Plan, time, value};
-use crate::refusal::FAILURE;
+use crate::replica_failure::FAILURE;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use skiff_view::Pod;
 
-impl Work<'_> {
-    pub fn tell(&self, c: &Context<'_>, tally: &Tally, verdict: Option<Verdict>, active: i32, plan: &mut Plan) {
+impl JobState<'_> {
+    pub fn write_status(&self, c: &Context<'_>, tally: &Tally, verdict: Option<Verdict>, active: i32, plan: &mut Plan) {
         let count = |counts: &dyn Fn(&Pod) -> bool| {
             i32::try_from(self.pods.iter().filter(|pod| counts(pod)).count()).unwrap_or(i32::MAX)
         };
@@ -32,14 +32,14 @@ impl Work<'_> {
             uncounted_terminated_pods: Some(tally.uncounted.clone()),
         };
         let wants_more = active < self.wanted(tally, verdict.is_some());
-        // What happened is told when it stands in the status.
+        // Events are recorded after the status update.
         let mut events = Vec::new();
         if verdict.is_none() {
-            self.tell_suspension(c, &mut new, &mut events);
+            self.set_suspension(c, &mut new, &mut events);
         }
         let is_running = active > 0 || terminating > 0 || self.pods.iter().any(|pod| !pod.is_finished());
         if let Some(verdict) = verdict {
-            self.tell_verdict(
+            self.set_verdict(
                 c,
                 &mut new,
                 &verdict,
@@ -62,12 +62,12 @@ impl Work<'_> {
         plan.actions.extend(events);
     }
 
-    fn tell_suspension(&self, c: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
+    fn set_suspension(&self, c: &Context<'_>, new: &mut JobStatus, events: &mut Vec<Action>) {
         if self.is_suspended() {
             if set(c, new, SUSPENDED, "True", "JobSuspended", "Job suspended") {
                 events.push(self.parent.event(SUSPENDED, "Job suspended".into()));
             }
-            // Its time begins anew when it is resumed, and until then it may be placed elsewhere.
+            // The start time resets on resume. While it is unset, the scheduling directives can be changed.
             new.start_time = None;
             return;
         }
@@ -79,7 +79,7 @@ impl Work<'_> {
         new.start_time.get_or_insert_with(|| time(c.now));
     }
 
-    fn tell_verdict(
+    fn set_verdict(
         &self,
         c: &Context<'_>,
         new: &mut JobStatus,
@@ -87,9 +87,9 @@ impl Work<'_> {
         is_final: bool,
         events: &mut Vec<Action>,
     ) {
-        let [aimed, reached] = if verdict.is_success { COMPLETE } else { FAILED };
+        let [interim, reached] = if verdict.is_success { COMPLETE } else { FAILED };
         let (reason, message) = (&*verdict.reason, &*verdict.message);
-        set(c, new, aimed, "True", reason, message);
+        set(c, new, interim, "True", reason, message);
         if !is_final || !set(c, new, reached, "True", reason, message) {
             return;
         }
@@ -97,12 +97,12 @@ impl Work<'_> {
             new.completion_time = Some(time(c.now));
             events.push(self.parent.event("Completed", "Job completed".into()));
         } else {
-            events.push(self.parent.warning(reason_word(reason), message.into()));
+            events.push(self.parent.warning(event_reason(reason), message.into()));
         }
     }
 }
 
-/// Sets a condition; true: that is news.
+/// Sets a condition. Returns true if it changed.
 fn set(c: &Context<'_>, status: &mut JobStatus, kind: &str, is: &str, reason: &str, message: &str) -> bool {
     let list = status.conditions.get_or_insert_default();
     if list.iter().any(|one| one.type_ == kind && one.status == is) {
@@ -120,8 +120,8 @@ fn set(c: &Context<'_>, status: &mut JobStatus, kind: &str, is: &str, reason: &s
     true
 }
 
-/// Why a Job failed, as events name it.
-fn reason_word(reason: &str) -> &'static str {
+/// The event reason for a failed Job.
+fn event_reason(reason: &str) -> &'static str {
     const KNOWN: [&str; 5] =
         ["PodFailurePolicy", "DeadlineExceeded", "MaxFailedIndexesExceeded", "FailedIndexes", "BackoffLimitExceeded"];
     KNOWN.iter().find(|known| **known == reason).copied().unwrap_or("Failed")

@@ -1,4 +1,4 @@
-//! Pods that are held for a Job that is not there any more: it was deleted, or has given them up. Nobody counts them, and nothing else would let them go.
+//! Removes the tracking finalizer from pods whose Job was deleted or has released them. Nothing else would remove it.
 
 use super::count::release;
 use super::{JOBS, TRACKING};

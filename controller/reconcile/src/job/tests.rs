@@ -1,11 +1,11 @@
-//! What a Job does about its pods, as tables.
+//! Table tests for the Job controller.
 
 use super::*;
 use crate::parent::BURST;
 use crate::testing::{World, merge, object, owned_by};
 use serde_json::{Value, json};
 
-/// A Job `j` whose status is as its plan leaves it when nothing has happened yet.
+/// A Job `j` with the status that its first plan writes.
 fn job(spec: Value, status: Value) -> Value {
     let template =
         json!({"metadata": {"labels": {"u": "j"}}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c"}]}});
@@ -33,14 +33,14 @@ fn pod(name: &str, phase: &str, rest: Value) -> Value {
     pod
 }
 
-/// Of an Indexed Job.
+/// A pod of an Indexed Job.
 fn nth(index: i32, phase: &str, rest: Value) -> Value {
     let mut pod = pod(&format!("p{index}"), phase, json!({"metadata": {"labels": {INDEX: index.to_string()}}}));
     merge(&mut pod, rest);
     pod
 }
 
-/// Its container ended so long ago, with this code.
+/// A status whose container exited with this code, this many seconds ago.
 fn ended(seconds_ago: i64, code: i32) -> Value {
     let at = skiff_api::meta::format_time(crate::testing::now() - SignedDuration::from_secs(seconds_ago));
     json!({"status": {"containerStatuses": [{"name": "c", "state": {"terminated": {"exitCode": code, "finishedAt": at}}}]}})
@@ -50,7 +50,7 @@ fn free() -> Value {
     json!({"metadata": {"finalizers": []}})
 }
 
-/// The writes in short, then the fields of the status that are new, without those that are always there.
+/// Asserts a summary of the writes, followed by the changed status fields other than the constant ones.
 fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
     let world = World::of(objects);
     let plan = world.plan(&Jobs, "d/j");
@@ -87,7 +87,7 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
 }
 
 #[test]
-fn each_success_counts_once_whatever_crashes() {
+fn counts_each_success_once_across_crashes() {
     let two = |status: Value| job(json!({"completions": 2}), status);
     let none = json!({});
     is("the first pod", vec![two(none.clone())], &["create j-"]);
@@ -99,7 +99,7 @@ fn each_success_counts_once_whatever_crashes() {
         &["create j-", "uncountedTerminatedPods={succeeded:[p]}"],
     );
     is(
-        "it stands there: the pod is let go",
+        "recorded in the status: the pod is released",
         vec![two(listed.clone()), done(), pod("q", "Running", json!({}))],
         &["release p", "active=1", "uncountedTerminatedPods={succeeded:[p]}"],
     );
@@ -114,18 +114,18 @@ fn each_success_counts_once_whatever_crashes() {
 }
 
 #[test]
-fn a_job_that_is_over_lets_go_of_all_and_ends_in_its_time() {
+fn finished_job_releases_pods_and_expires_after_ttl() {
     let over = |ttl: Value| {
         let complete = json!([{"type": "Complete", "status": "True", "lastTransitionTime": "1970-01-01T00:16:00Z"}]);
         job(json!({"ttlSecondsAfterFinished": ttl}), json!({"conditions": complete, "succeeded": 1}))
     };
     is("it stays", vec![over(Value::Null), pod("p", "Succeeded", json!({}))], &["release p"]);
     is("for so long", vec![over(json!(50))], &["again +10s"]);
-    is("and goes", vec![over(json!(40))], &["delete jobs j"]);
+    is("and is deleted", vec![over(json!(40))], &["delete jobs j"]);
 }
 
 #[test]
-fn failures_are_tried_again_later_and_later_and_then_no_more() {
+fn retries_with_backoff_up_to_the_limit() {
     let counted = |n: i32| json!({"failed": n});
     let failed = |name: &str, ago: i64| {
         let mut pod = pod(name, "Failed", free());
@@ -139,12 +139,16 @@ fn failures_are_tried_again_later_and_later_and_then_no_more() {
     let last = ["FailureTarget=True BackoffLimitExceeded", "Failed=True BackoffLimitExceeded", "failed=2"];
     is("that was one too many", vec![job(json!({"backoffLimit": 1}), counted(2))], &last);
     let late = vec![job(json!({"activeDeadlineSeconds": 30}), json!({})), pod("p", "Running", json!({}))];
-    is("too late: what runs ends first", late, &["delete pods p", "FailureTarget=True DeadlineExceeded"]);
+    is(
+        "deadline exceeded: running pods terminate first",
+        late,
+        &["delete pods p", "FailureTarget=True DeadlineExceeded"],
+    );
     is("in time", vec![job(json!({"activeDeadlineSeconds": 70}), json!({}))], &["create j-", "again +30s"]);
 }
 
 #[test]
-fn a_job_without_completions_ends_with_its_queue() {
+fn work_queue_job_finishes_after_first_success() {
     let queue = |status: Value| job(json!({"completions": null, "parallelism": 2}), status);
     is("all at once", vec![queue(json!({}))], &["create j-", "create j-"]);
     let running = vec![queue(json!({"succeeded": 1})), pod("p", "Running", json!({}))];
@@ -153,7 +157,7 @@ fn a_job_without_completions_ends_with_its_queue() {
     is("and all have ended", vec![queue(json!({"succeeded": 1}))], &met);
 }
 
-/// What is written down at once is limited; what was done is not done again for that.
+/// One plan records a limited number of pods. That must not cause finished work to be repeated.
 #[test]
 fn more_pods_than_can_be_counted_at_once() {
     let plan = |indexed: bool, running: usize, ended: usize| {
@@ -173,8 +177,8 @@ fn more_pods_than_can_be_counted_at_once() {
         let listed = told["uncountedTerminatedPods"]["succeeded"].as_array().map_or(0, Vec::len);
         (made, listed + told["succeeded"].as_u64().unwrap_or(0) as usize)
     };
-    assert_eq!(plan(false, BURST, 1), (BURST, 1), "those that run hide nobody");
-    assert_eq!(plan(false, 0, BURST + 1), (0, BURST), "one is left: nobody knows yet how many are needed");
+    assert_eq!(plan(false, BURST, 1), (BURST, 1), "running pods do not hide others");
+    assert_eq!(plan(false, 0, BURST + 1), (0, BURST), "one remains: the number needed is not known yet");
     assert_eq!(plan(true, 0, BURST + 1), (0, BURST), "nor which");
     assert_eq!(plan(true, 0, BURST), (BURST, BURST));
 }
@@ -195,7 +199,11 @@ fn each_index_has_its_pod() {
     ];
     is("those that are done", some, &["active=1", "completedIndexes=0,2", "succeeded=2"]);
     let known = vec![indexed(json!({}), json!({"completedIndexes": "0"})), nth(0, "Succeeded", json!({}))];
-    is("it stands there", known, &["release p0", "create j-1-", "create j-2-", "completedIndexes=0", "succeeded=1"]);
+    is(
+        "recorded in the status",
+        known,
+        &["release p0", "create j-1-", "create j-2-", "completedIndexes=0", "succeeded=1"],
+    );
     let fewer = vec![
         indexed(json!({"completions": 1, "parallelism": 1}), json!({})),
         nth(0, "Running", json!({})),
@@ -212,7 +220,7 @@ fn each_index_has_its_pod() {
 }
 
 #[test]
-fn each_index_fails_by_itself_where_that_is_asked() {
+fn applies_backoff_limit_per_index() {
     let by_index = |status: Value| {
         let spec = json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2, "backoffLimitPerIndex": 1, "backoffLimit": i32::MAX});
         job(spec, status)
@@ -237,19 +245,19 @@ fn each_index_fails_by_itself_where_that_is_asked() {
     );
     let namespace = object("v1", "Namespace", "d", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
     let all = vec![namespace, by_index(json!({})), failed(0, 0, 10), other()];
-    is("its namespace goes, and none will follow", all, &["release p0", "release p1"]);
+    is("its namespace is terminating, so no replacement follows", all, &["release p0", "release p1"]);
     let going = |mut pod: Value| {
         merge(&mut pod, json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
         pod
     };
     is(
-        "somebody deletes it: the count is kept all the same",
+        "deleted externally: the count is preserved",
         vec![by_index(json!({})), going(failed(0, 0, 4)), other()],
         &["active=1", "failedIndexes=", "again +6s"],
     );
     let running = json!({"metadata": {"creationTimestamp": "1970-01-01T00:16:30Z"}});
     is(
-        "somebody deletes one that runs: that is a failure of its index",
+        "a running pod is deleted externally: its index fails",
         vec![by_index(json!({})), going(nth(0, "Running", running)), other()],
         &["create j-0-", "active=1", "failedIndexes="],
     );
@@ -257,7 +265,7 @@ fn each_index_fails_by_itself_where_that_is_asked() {
     is("and no more", vec![by_index(json!({})), failed(0, 1, 10), other()], &last);
     let ending = json!({"conditions": [{"type": "FailureTarget", "status": "True", "reason": "DeadlineExceeded"}]});
     let expect = ["FailureTarget=True DeadlineExceeded", "failedIndexes=", "uncountedTerminatedPods={failed:[p0]}"];
-    is("the Job is over: none follows, and it counts", vec![by_index(ending), failed(0, 0, 4)], &expect);
+    is("the Job is finished: no replacement, and the failure counts", vec![by_index(ending), failed(0, 0, 4)], &expect);
     let through = vec![by_index(json!({"completedIndexes": "1", "failedIndexes": "0", "failed": 2}))];
     let expect = [
         "completedIndexes=1",
@@ -267,11 +275,11 @@ fn each_index_fails_by_itself_where_that_is_asked() {
         "failedIndexes=0",
         "succeeded=1",
     ];
-    is("the others went on", through, &expect);
+    is("the other indexes continued", through, &expect);
 }
 
 #[test]
-fn a_policy_says_what_a_failure_means() {
+fn applies_pod_failure_policy() {
     let with = |rule: Value, pod_end: Value| {
         let mut failed =
             pod("p", "Failed", json!({"status": {"conditions": [{"type": "DisruptionTarget", "status": "True"}]}}));
@@ -281,7 +289,11 @@ fn a_policy_says_what_a_failure_means() {
     let codes =
         |action: &str, operator: &str| json!({"action": action, "onExitCodes": {"operator": operator, "values": [42]}});
     let listed = "uncountedTerminatedPods={failed:[p]}";
-    is("the whole Job", with(codes("FailJob", "In"), ended(0, 42)), &["FailureTarget=True PodFailurePolicy", listed]);
+    is(
+        "fails the entire Job",
+        with(codes("FailJob", "In"), ended(0, 42)),
+        &["FailureTarget=True PodFailurePolicy", listed],
+    );
     is("another code", with(codes("FailJob", "In"), ended(20, 1)), &["create j-", listed]);
     is("none of these", with(codes("FailJob", "NotIn"), ended(0, 1)), &["FailureTarget=True PodFailurePolicy", listed]);
     let moved = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
@@ -289,7 +301,7 @@ fn a_policy_says_what_a_failure_means() {
 }
 
 #[test]
-fn an_index_is_given_up_at_once_and_with_too_many_the_job() {
+fn fail_index_rule_and_max_failed_indexes() {
     let with = |most: i32, code: i32| {
         let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}});
         let spec = json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 5, "backoffLimit": i32::MAX,
@@ -305,9 +317,9 @@ fn an_index_is_given_up_at_once_and_with_too_many_the_job() {
 #[test]
 fn a_suspended_job_has_no_pods_and_none_failed() {
     let suspended = |status: Value| job(json!({"suspend": true}), status);
-    is("it makes none", vec![suspended(json!({}))], &["Suspended=True JobSuspended"]);
+    is("creates no pods", vec![suspended(json!({}))], &["Suspended=True JobSuspended"]);
     is(
-        "what runs ends",
+        "running pods are terminated",
         vec![suspended(json!({})), pod("p", "Running", json!({}))],
         &["delete pods p", "Suspended=True JobSuspended"],
     );
@@ -319,12 +331,12 @@ fn a_suspended_job_has_no_pods_and_none_failed() {
         &["release p", "Suspended=True JobSuspended"],
     );
     let late = job(json!({"suspend": false, "activeDeadlineSeconds": 30}), told.clone());
-    is("its time begins anew", vec![late], &["create j-", "Suspended=False JobResumed"]);
-    is("it goes on", vec![job(json!({"suspend": false}), told)], &["create j-", "Suspended=False JobResumed"]);
+    is("its start time is reset", vec![late], &["create j-", "Suspended=False JobResumed"]);
+    is("it resumes", vec![job(json!({"suspend": false}), told)], &["create j-", "Suspended=False JobResumed"]);
 }
 
 #[test]
-fn a_pod_that_is_deleted_failed_and_is_replaced_when_it_is_asked() {
+fn deleted_pod_fails_and_follows_replacement_policy() {
     let going = || pod("p", "Running", json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}}));
     let listed = "uncountedTerminatedPods={failed:[p]}";
     is("at once", vec![job(json!({}), json!({})), going()], &["create j-", listed]);
@@ -334,17 +346,17 @@ fn a_pod_that_is_deleted_failed_and_is_replaced_when_it_is_asked() {
     is("when its node has let it go before it ran", let_go, &["create j-", listed]);
     let killed = vec![job(json!({"podReplacementPolicy": "Failed"}), json!({})), pod("p", "Running", gone)];
     is("not before a kill has ended it", killed, &[]);
-    is("somebody else decides", vec![job(json!({"managedBy": "example.com/x"}), json!({}))], &[]);
+    is("managed by another controller", vec![job(json!({"managedBy": "example.com/x"}), json!({}))], &[]);
 }
 
 #[test]
-fn pods_whose_job_is_gone_are_let_go() {
+fn releases_pods_of_deleted_job() {
     let check = |what: &str, objects: Vec<Value>, expect: &[&str]| {
         crate::testing::check(what, &World::of(objects), &Strays, "d/p", expect);
     };
-    check("it is there", vec![job(json!({}), json!({})), pod("p", "Running", json!({}))], &[]);
+    check("it exists", vec![job(json!({}), json!({})), pod("p", "Running", json!({}))], &[]);
     check("it is gone", vec![pod("p", "Running", json!({}))], &["patch pods d/p metadata.finalizers=[]"]);
     let mut world = World::of([job(json!({}), json!({})), pod("p", "Running", json!({}))]);
     let gone = world.remove(&job(json!({}), json!({})));
-    assert_eq!(world.concerned(&Strays, &gone), "d/p");
+    assert_eq!(world.affected_keys(&Strays, &gone), "d/p");
 }

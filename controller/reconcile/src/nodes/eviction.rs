@@ -1,7 +1,8 @@
-//! Taint-based eviction: deletes the pods that do not tolerate a node's `NoExecute` taints, or no longer.
+//! Taint-based eviction: deletes pods that do not tolerate a node's `NoExecute` taints, or whose toleration has
+//! expired.
 //!
-//! A lost node counts as tainted from the moment it was found silent. When more than half of the nodes are silent, the fault is assumed to be elsewhere and
-//! silence evicts nothing.
+//! A lost node counts as tainted from the time it was detected. If more than half of the nodes are missing heartbeats,
+//! the fault is assumed to be elsewhere and those nodes' pods are not evicted.
 //!
 //! Source of the rules: Kubernetes documentation, "Taints and Tolerations", "Taint based Evictions".
 
@@ -16,16 +17,16 @@ use skiff_api::bug;
 use skiff_api::fencing::UNREACHABLE;
 use skiff_view::Pod;
 
-/// How long a pod without a toleration stays on a lost node: what admission writes into new pods.
+/// How long a pod without a toleration stays on a lost node. It matches the default that admission adds.
 const DEFAULT_TOLERATION: SignedDuration = SignedDuration::from_secs(300);
 
-/// While nothing may be moved, it is looked at this often whether that is over.
-const PARTITIONED_AGAIN: SignedDuration = SignedDuration::from_secs(1);
+/// Requeue interval while a suspected partition suspends evictions.
+const PARTITION_RECHECK: SignedDuration = SignedDuration::from_secs(1);
 
 pub fn plan(c: &Context<'_>, node: &Node, lost: Option<Timestamp>, plan: &mut Plan) {
     let moves = lost.filter(|_| !c.liveness.is_partitioned() || bug!("partition_ignored"));
     if lost.is_some() && moves.is_none() {
-        plan.again(after(c.now, PARTITIONED_AGAIN));
+        plan.requeue_at(after(c.now, PARTITION_RECHECK));
     }
     let taints = taints(node, moves);
     if taints.is_empty() {
@@ -35,15 +36,16 @@ pub fn plan(c: &Context<'_>, node: &Node, lost: Option<Timestamp>, plan: &mut Pl
         if moves.is_some() && fenced::plan(c, node, pod, plan) || !pods::is_active(pod) {
             continue;
         }
-        match leaves_at(pod, &taints) {
+        match evict_at(pod, &taints) {
             Some((at, taint)) if at <= c.now => evict(c, node, pod, taint, plan),
-            Some((at, _)) => plan.again(at),
+            Some((at, _)) => plan.requeue_at(at),
             None => {}
         }
     }
 }
 
-/// The taints that drive pods away. What a silent node's own say of its silence is left to how long it has been silent.
+/// The taints that evict pods. For a lost node, the unreachable taint is derived from liveness and not read from the
+/// Node.
 fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
     let spec = node.spec.as_ref().and_then(|s| s.taints.as_ref());
     let mut taints: Vec<_> = spec
@@ -60,15 +62,15 @@ fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
     taints
 }
 
-/// When a pod must leave a node with these taints, and for which of them; None: never.
-fn leaves_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)> {
+/// The time at which the pod must be evicted and the taint responsible, or None if it may stay.
+fn evict_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)> {
     let leaves = taints.iter().filter_map(|taint| {
         let stay = match pods::toleration(pod, taint) {
             Some(toleration) => SignedDuration::from_secs(toleration.toleration_seconds?.max(0)),
             None if taint.key == UNREACHABLE => DEFAULT_TOLERATION,
             None => SignedDuration::ZERO,
         };
-        // A taint without a time gets one in this same plan; until then only pods that do not tolerate it at all leave.
+        // This plan also sets a missing `timeAdded`. Until then, only pods with no toleration are evicted.
         match &taint.time_added {
             Some(since) => Some((after(since.0, stay), taint)),
             None => stay.is_zero().then_some((Timestamp::MIN, taint)),
@@ -80,7 +82,7 @@ fn leaves_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint
 fn evict(c: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan) {
     if pod.disrupted.is_none() {
         let message = "Taint manager: deleting due to NoExecute taint";
-        plan.push(pods::disrupted(pod, c.now, "DeletionByTaintManager", message));
+        plan.push(pods::mark_disrupted(pod, c.now, "DeletionByTaintManager", message));
     }
     plan.push(parent::delete(pod));
     let message = match taint.key.as_str() {
@@ -123,7 +125,7 @@ mod tests {
         view
     }
 
-    /// Whether the pod leaves, and whether it is looked at again, `after_ms` after second 1000.
+    /// Whether the pod is evicted and whether the key is requeued, `after_ms` after second 1000.
     fn planned(view: &View, lost: usize, after_ms: i64) -> (bool, bool) {
         let since = Timestamp::from_second(1000).unwrap();
         let state = |n| if n < lost { NodeLiveness::Lost { since, lapsed: false } } else { NodeLiveness::Live };
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_deleted_after_their_toleration_and_never_when_most_nodes_are_silent() {
+    fn evicts_after_toleration_unless_most_nodes_are_lost() {
         let check = |nodes, lost, after_ms, evicted| {
             let view = cluster(nodes, json!([]), default_tolerations(), true);
             let (leaves, again) = planned(&view, lost, after_ms);
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_keeps_what_nobody_would_replace_for_as_long_as_the_pod_says() {
+    fn unreplaced_pod_stays_for_its_toleration_seconds() {
         let check = |tolerations, replaced, after_ms, evicted| {
             let view = cluster(3, json!([]), tolerations, replaced);
             assert_eq!(planned(&view, 1, after_ms).0, evicted, "{replaced} {after_ms}");
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_that_a_user_sets_drive_away_who_does_not_bear_them() {
+    fn user_taints_evict_pods_without_toleration() {
         let check = |what, taint: Value, tolerations: Value, after_ms, evicted| {
             let view = cluster(1, json!([taint]), tolerations, false);
             assert_eq!(planned(&view, 0, after_ms).0, evicted, "{what}");
@@ -193,18 +195,24 @@ mod tests {
         let bears =
             |seconds: Value| json!([{"key": "a", "value": "b", "effect": "NoExecute", "tolerationSeconds": seconds}]);
         check("not borne", taint.clone(), default_tolerations(), 0, true);
-        check("not borne, and nobody said since when", json!({"key": "a", "effect": "NoExecute"}), json!([]), 0, true);
+        check(
+            "not tolerated, and the taint has no timestamp",
+            json!({"key": "a", "effect": "NoExecute"}),
+            json!([]),
+            0,
+            true,
+        );
         check("another value", taint.clone(), json!([{"key": "a", "value": "c"}]), 0, true);
         check("borne for ever", taint.clone(), bears(Value::Null), 1_000_000_000, false);
         check("borne for a while", taint.clone(), bears(json!(30)), 29_000, false);
         check("and no longer", taint.clone(), bears(json!(30)), 30_000, true);
         check("for longer than time lasts", taint.clone(), bears(json!(i64::MAX)), 1_000_000_000, false);
-        check("only new pods are kept away", json!({"key": "a", "effect": "NoSchedule"}), json!([]), 1_000_000, false);
+        check("only new pods are excluded", json!({"key": "a", "effect": "NoSchedule"}), json!([]), 1_000_000, false);
     }
 
-    /// Before it is deleted, and once.
+    /// The condition is set once, before the deletion.
     #[test]
-    fn a_pod_that_leaves_is_told_why() {
+    fn evicted_pod_gets_disruption_condition() {
         let taint = json!([{"key": "a", "effect": "NoExecute", "timeAdded": "1970-01-01T00:16:40Z"}]);
         let now = Timestamp::from_second(1000).unwrap();
         let settings = Settings {
@@ -245,9 +253,9 @@ mod tests {
         check(json!([{"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"}]), false);
     }
 
-    /// A taint that says no time gets one, so that waiting for it outlives a change of leader.
+    /// Setting `timeAdded` lets the toleration timer survive a leader change.
     #[test]
-    fn a_taint_is_given_its_time() {
+    fn sets_missing_time_added_on_taint() {
         let view = cluster(1, json!([{"key": "a", "effect": "NoExecute"}]), json!([]), false);
         let now = Timestamp::from_second(1000).unwrap();
         let settings = Settings {

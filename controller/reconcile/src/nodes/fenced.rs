@@ -1,4 +1,5 @@
-//! Moves fenced pods off a lost node once their leases have expired, and explains in an event why other pods stay.
+//! Reschedules at-most-once (fenced) pods from an unreachable node once their leases have expired, and explains in an
+//! event why other pods stay.
 
 use super::name;
 use crate::action::{Action, Context, Plan};
@@ -6,7 +7,7 @@ use crate::failover::{Policy, Wait, policy};
 use crate::pods;
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::bug;
-use skiff_api::fencing::{FENCES, annotation, is_marked};
+use skiff_api::fencing::{FENCES, annotation, is_unreachable};
 use skiff_view::{Key, Lease, Pod};
 
 /// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
@@ -17,10 +18,10 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         Some(_) => c.view.runs_once(pod),
         None => pod.lease == Lease::Armed || bug!("moved_without_a_lease"),
     };
-    let why = match policy {
+    let cause = match policy {
         Policy::Fence if is_leased => {
-            // The node gets no new lease before the mark is removed, and that is planned after all that is planned here.
-            let has_expired = c.liveness.has_lapsed(name(node)) && is_marked(node);
+            // The node gets no new lease until the taint is removed, which is planned only after these writes.
+            let has_expired = c.liveness.has_lapsed(name(node)) && is_unreachable(node);
             if has_expired || bug!("moved_before_the_lease_ends") {
                 move_pod(c, node, pod, plan);
             }
@@ -28,10 +29,10 @@ pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> 
         }
         Policy::Fence => "its node has not confirmed a lease for it, so it may still be running".into(),
         Policy::Spare | Policy::Wait(Wait::BelongsToNode) => return false,
-        Policy::Wait(why) => why.to_string(),
+        Policy::Wait(cause) => cause.to_string(),
     };
     if pods::is_active(pod) {
-        let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {why}", name(node));
+        let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {cause}", name(node));
         plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
     }
     false
@@ -42,14 +43,19 @@ fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
     let key = &pod.identity.key;
     if pod.is_deleting() && pod.deletion_grace_seconds == Some(0) {
         // A finalizer holds it. Its Job waits for a final phase.
-        plan.actions.extend((!pod.is_finished()).then(|| pods::failed(key, pod)));
+        plan.actions.extend((!pod.is_finished()).then(|| pods::mark_failed(key, pod)));
         return;
     }
     if pod.is_finished() && !pod.is_deleting() {
         return;
     }
     // This write fails if the lease was withdrawn meanwhile, and then the deletion is not sent.
-    plan.push(pods::disrupted(pod, c.now, "DeletionByTaintManager", "Fenced: the lease on its lost node has expired"));
+    plan.push(pods::mark_disrupted(
+        pod,
+        c.now,
+        "DeletionByTaintManager",
+        "Fenced: the lease on its lost node has expired",
+    ));
     plan.push(Action::Delete {
         resource: pods::resource(),
         key: Key::clone(key),
@@ -85,7 +91,7 @@ mod tests {
                 "status": {"phase": "Running", "conditions": [{"type": LEASED, "status": "True", "message": "5"}]}});
             let mut pod = object("v1", "Pod", "db-0", pod);
             merge(&mut pod, pod_patch);
-            let world = World::of(nodes.into_iter().chain([pod])).silent(&["n"]);
+            let world = World::of(nodes.into_iter().chain([pod])).with_lost_nodes(&["n"]);
             let world = if lapsed { world.lapsed() } else { world };
             let lines = world.lines(&world.plan(&Nodes, "n"));
             let acts =

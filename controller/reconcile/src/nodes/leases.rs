@@ -1,4 +1,5 @@
-//! The fencing controller: requests a lease for each pod whose failover policy is `fence`, and withdraws it when the policy changes (`skiff_api::fencing`).
+//! The fencing controller: requests a lease that enforces at-most-once execution for each pod whose failover policy is
+//! `fence`, and withdraws it when the policy changes (`skiff_api::fencing`).
 
 use crate::action::{Action, Context, Plan};
 use crate::failover::{Policy, namespace_annotation, policy};
@@ -22,7 +23,8 @@ impl Controller for Leases {
         match change.resource.plural.as_str() {
             "pods" => change.nodes[1].iter().map(|_| change.key.clone()).collect(),
             "namespaces" => view.pods.namespace(&change.key.name).map(|(key, _)| key.clone()).collect(),
-            // Nodes change all the time, and only in a small cluster does one of them decide whether a pod could move. The periodic resync covers the rest.
+            // Nodes change all the time, and only in a small cluster does one of them decide whether a pod could move.
+            // The periodic resync covers the rest.
             _ if view.nodes.len() <= SMALL_CLUSTER => self.all(view),
             _ => Vec::new(),
         }
@@ -49,7 +51,7 @@ impl Controller for Leases {
     }
 }
 
-/// Up to this many nodes, every change of a node has all pods looked at.
+/// In clusters up to this size, every node change enqueues all pods.
 const SMALL_CLUSTER: usize = 16;
 
 fn warn_of_unknown_policy(view: &View, pod: &Pod, plan: &mut Plan) {
@@ -77,7 +79,7 @@ mod tests {
             let plan = world.plan(&Leases, "d/db-0");
             let describe = |action: &Action| match action {
                 Action::Change { patch, .. } => format!("lease {}", patch["metadata"]["annotations"][LEASE]),
-                Action::Standing(event) => event.reason.to_owned(),
+                Action::UniqueEvent(event) => event.reason.to_owned(),
                 other => panic!("{other:?}"),
             };
             assert_eq!(plan.actions.iter().map(describe).collect::<Vec<_>>(), expect, "{annotations}");

@@ -1,5 +1,5 @@
-//! Nodes: the taints that follow from their state, and what is said of a node that falls silent. Which pods must leave is decided in [`eviction`], and which
-//! addresses a node's pods have in [`subnets`].
+//! Node lifecycle controller: maintains condition taints and marks nodes that stop sending heartbeats. See [`eviction`]
+//! for pod eviction and [`subnets`] for pod CIDR allocation.
 
 mod eviction;
 mod fenced;
@@ -36,7 +36,7 @@ impl Controller for Nodes {
     fn keys(&self, _: &View, change: &Change) -> Vec<Key> {
         match change.resource.plural.as_str() {
             "nodes" if !change.gone => vec![change.key.clone()],
-            // A pod that is bound to a node, also to one that is already lost.
+            // A pod was bound to the node, which may already be lost.
             "pods" => change.nodes[1].iter().map(|n| Key::new("", n)).collect(),
             _ => Vec::new(),
         }
@@ -53,8 +53,8 @@ impl Controller for Nodes {
         if let Some(since) = lost {
             mark_unknown(c, node, since, &mut plan);
         }
-        if !subnets::is_awaited(c, node) && !lifetime(node, &mut plan) {
-            taint(c, node, lost.is_some(), &mut plan);
+        if !subnets::awaits_cidr(c, node) && !ensure_ttl_annotation(node, &mut plan) {
+            sync_taints(c, node, lost.is_some(), &mut plan);
         }
         if lost.is_some() {
             for (_, pod) in c.view.pods_on(&key.name) {
@@ -66,7 +66,7 @@ impl Controller for Nodes {
     }
 }
 
-/// The reason in a pod's Ready condition when only its node's silence made it unready.
+/// The Ready condition reason of a pod that is unready only because its node is lost.
 pub const NODE_LOST: &str = "NodeLost";
 
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -79,7 +79,7 @@ pub fn is_ready(node: &Node) -> bool {
     ready_status(node) == Some("True")
 }
 
-/// Since when a node is Ready.
+/// The time at which the node became Ready.
 pub(crate) fn ready_since(node: &Node) -> Option<Timestamp> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|c| c.type_ == "Ready" && c.status == "True")?;
@@ -91,9 +91,9 @@ fn ready_status(node: &Node) -> Option<&str> {
     conditions.iter().find(|c| c.type_ == "Ready").map(|c| c.status.as_str())
 }
 
-/// How long an agent may keep what it knows of secrets and settings, seconds: not at all, because it is told of changes. Agents of
-/// Kubernetes read this annotation. True if it had to be written.
-fn lifetime(node: &Arc<Node>, plan: &mut Plan) -> bool {
+/// Sets the annotation that kubelets read as the cache TTL for Secrets and ConfigMaps. It is 0, because changes are
+/// pushed to agents. Returns true if a write was needed.
+fn ensure_ttl_annotation(node: &Arc<Node>, plan: &mut Plan) -> bool {
     if node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
         return false;
     }
@@ -102,7 +102,7 @@ fn lifetime(node: &Arc<Node>, plan: &mut Plan) -> bool {
     true
 }
 
-/// The agent cannot say it any more: the control plane says that it does not know.
+/// Sets the node's conditions to Unknown, because its agent no longer reports.
 fn mark_unknown(c: &Context<'_>, node: &Arc<Node>, since: Timestamp, plan: &mut Plan) {
     if ready_status(node) == Some("Unknown") {
         return;
@@ -128,8 +128,8 @@ fn mark_unknown(c: &Context<'_>, node: &Arc<Node>, since: Timestamp, plan: &mut 
     plan.push(event(node, true, "NodeNotReady", format!("Node {} stopped sending heartbeats", name(node))));
 }
 
-/// The taints that follow from the node's state, kept in step with it.
-fn taint(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
+/// Syncs the node's condition taints with its state.
+fn sync_taints(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
     let cordoned = node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true);
     let status = if lost { Some("Unknown") } else { ready_status(node) };
     let (unreachable, not_ready) = match status {
@@ -137,15 +137,15 @@ fn taint(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
         Some("Unknown") => (true, false),
         _ => (false, true),
     };
-    let under = |type_: &str| {
+    let has_condition = |type_: &str| {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
         conditions.into_iter().flatten().any(|c| c.type_ == type_ && c.status == "True")
     };
     let wanted = [
-        (MEMORY, "NoSchedule", under("MemoryPressure")),
-        (DISK, "NoSchedule", under("DiskPressure")),
-        (PIDS, "NoSchedule", under("PIDPressure")),
-        (NETWORK, "NoSchedule", under("NetworkUnavailable")),
+        (MEMORY, "NoSchedule", has_condition("MemoryPressure")),
+        (DISK, "NoSchedule", has_condition("DiskPressure")),
+        (PIDS, "NoSchedule", has_condition("PIDPressure")),
+        (NETWORK, "NoSchedule", has_condition("NetworkUnavailable")),
         (UNREACHABLE, "NoSchedule", unreachable),
         (UNREACHABLE, "NoExecute", unreachable),
         (NOT_READY, "NoSchedule", not_ready),
@@ -167,9 +167,9 @@ fn taint(c: &Context<'_>, node: &Arc<Node>, lost: bool, plan: &mut Plan) {
             _ => {}
         }
     }
-    // How long pods may stay counts from when the taint came. Who sets one by hand does not say when that was.
-    for taint in taints.iter_mut().filter(|t| t.effect == "NoExecute") {
-        taint.time_added.get_or_insert_with(|| time(c.now));
+    // Toleration time counts from `timeAdded`, which manually added taints lack.
+    for sync_taints in taints.iter_mut().filter(|t| t.effect == "NoExecute") {
+        sync_taints.time_added.get_or_insert_with(|| time(c.now));
     }
     if taints != old {
         let mut changed = (**node).clone();

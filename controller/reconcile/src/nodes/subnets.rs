@@ -1,4 +1,5 @@
-//! Each node's part of the pods' addresses. All are taken from the same ranges, so one plan gives to every node that has none: two plans could give the same.
+//! Pod CIDR allocation for nodes. One plan allocates for all nodes without a CIDR, because concurrent plans could pick
+//! the same subnet.
 
 use super::{TTL, event, name, resource};
 use crate::action::{Action, Context, Plan, PodRange};
@@ -9,7 +10,7 @@ use std::net::IpAddr;
 
 pub(crate) struct Subnets;
 
-/// Nodes that are given to in one plan: those that come meanwhile wait for its writes.
+/// Maximum allocations in one plan. Further nodes wait for its writes.
 const NODES_MAX: usize = 500;
 
 impl Controller for Subnets {
@@ -21,9 +22,9 @@ impl Controller for Subnets {
         Reads::Only(&[("", "nodes")])
     }
 
-    /// One key, which stands for the range.
+    /// A single key represents all ranges.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
-        let concerns = change.gone || view.nodes.get(&change.key).is_some_and(|node| of(node).is_none());
+        let concerns = change.gone || view.nodes.get(&change.key).is_some_and(|node| pod_cidr(node).is_none());
         concerns.then(Key::default).into_iter().collect()
     }
 
@@ -33,21 +34,20 @@ impl Controller for Subnets {
 
     fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let mut bare = c.view.nodes.values().filter(|node| of(node).is_none()).take(NODES_MAX).peekable();
-        if bare.peek().is_none() || capacity(c) == 0 {
+        let mut unassigned = c.view.nodes.values().filter(|node| pod_cidr(node).is_none()).take(NODES_MAX).peekable();
+        if unassigned.peek().is_none() || capacity(c) == 0 {
             return plan;
         }
         let in_turn = |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free(range, c.view)).peekable();
         let mut free: Vec<_> = families(c).map(in_turn).collect();
-        for node in bare {
+        for node in unassigned {
             let is_stuck = skiff_api::bug!("subnets_taken_at_once");
             let next: Option<Vec<_>> =
                 free.iter_mut().map(|free| if is_stuck { free.peek().cloned() } else { free.next() }).collect();
             plan.push(match next {
-                Some(cidrs) => give(node, &cidrs),
+                Some(cidrs) => assign(node, &cidrs),
                 None => {
-                    let message =
-                        "Every part of the cluster's pod ranges belongs to a node already; add one to --cluster-cidr";
+                    let message = "No pod CIDR is available for this node; add a range to --cluster-cidr";
                     event(node, true, "CIDRNotAvailable", message.into())
                 }
             });
@@ -56,16 +56,16 @@ impl Controller for Subnets {
     }
 }
 
-fn of(node: &Node) -> Option<&str> {
+fn pod_cidr(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref()
 }
 
-/// How many nodes the ranges are for; none where one is narrower than one part.
+/// The number of nodes that the ranges can hold. A range smaller than one node subnet holds none.
 fn capacity(c: &Context<'_>) -> u32 {
-    families(c).map(|ranges| ranges.iter().map(parts).fold(0, u32::saturating_add)).min().unwrap_or(0)
+    families(c).map(|ranges| ranges.iter().map(subnet_count).fold(0, u32::saturating_add)).min().unwrap_or(0)
 }
 
-/// The ranges of each family, that of the first range first.
+/// The ranges grouped by IP family, primary family first.
 fn families(c: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
     let all = &c.settings.pod_ranges;
     let (first, other): (Vec<PodRange>, _) =
@@ -73,13 +73,14 @@ fn families(c: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
     [first, other].into_iter().filter(|ranges| !ranges.is_empty())
 }
 
-fn parts(range: &PodRange) -> u32 {
+fn subnet_count(range: &PodRange) -> u32 {
     range.node_prefix.checked_sub(range.prefix).map_or(0, |bits| 1u32.checked_shl(bits.into()).unwrap_or(u32::MAX))
 }
 
-/// The parts that no node has anything of, in order. Nodes may have parts of another size, from before the operator chose this one.
+/// The subnets that overlap no node's CIDR, in order. Existing CIDRs may have another size, from an earlier
+/// configuration.
 fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
-    // The bits of either family stand at the top of a number; a part is called by its prefix.
+    // Addresses of both families are left-aligned in a u128, and a subnet is numbered by its prefix bits.
     let top = |ip| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,
         IpAddr::V6(ip) => ip.to_bits(),
@@ -94,7 +95,7 @@ fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     let mut taken: Vec<_> =
         specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten())).filter_map(span).collect();
     let mut next = top(range.base).unbounded_shr(below);
-    let end = next.saturating_add(parts(&range).into());
+    let end = next.saturating_add(subnet_count(&range).into());
     taken.push((end, end));
     taken.sort_unstable();
     let gaps = taken.into_iter().flat_map(move |(first, last)| {
@@ -110,16 +111,16 @@ fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     })
 }
 
-/// Whether the node gets a part soon: until then nothing else is written for it.
-pub(super) fn is_awaited(c: &Context<'_>, node: &Node) -> bool {
-    of(node).is_none() && c.view.nodes.len() <= capacity(c) as usize
+/// Whether the node is about to get a CIDR. Other writes to it wait until then.
+pub(super) fn awaits_cidr(c: &Context<'_>, node: &Node) -> bool {
+    pod_cidr(node).is_none() && c.view.nodes.len() <= capacity(c) as usize
 }
 
-/// Nobody else writes this field, and what is written once stays: whatever else is said of the node meanwhile, it holds.
-fn give(node: &Node, cidrs: &[String]) -> Action {
+/// No precondition is needed: only this controller writes the field, and it is immutable once set.
+fn assign(node: &Node, cidrs: &[String]) -> Action {
     let mut patch = serde_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
     if !node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
-        // One write for all that a new node needs.
+        // Initialize a new node in one write.
         patch["metadata"] = serde_json::json!({"annotations": {TTL: "0"}});
     }
     Action::Patch { resource: resource(), key: Key::new("", name(node)), subresource: None, patch }
@@ -131,13 +132,13 @@ mod tests {
     use crate::testing::{World, check, object};
     use serde_json::{Value, json};
 
-    /// A node with its part of the range, or with none.
+    /// A node with or without a pod CIDR.
     fn node(name: &str, cidr: Option<&str>) -> Value {
         object("v1", "Node", name, json!({"spec": {"podCIDR": cidr}, "metadata": {"annotations": {TTL: "0"}}}))
     }
 
     #[test]
-    fn each_node_gets_the_first_part_that_nobody_has() {
+    fn assigns_first_free_subnet() {
         let is = |what: &str, nodes: &[Value], expect: &[&str]| {
             let given = |word: &&str| {
                 let (name, n) = word.split_once(' ').expect("a node and a number");
@@ -147,7 +148,7 @@ mod tests {
             check(what, &World::of(nodes.to_vec()), &Subnets, "", &expect.iter().map(|l| &**l).collect::<Vec<_>>());
         };
         is("the first node", &[node("n", None)], &["n 0"]);
-        is("everybody has one", &[node("n", Some("10.42.0.0/24"))], &[]);
+        is("every node has a subnet", &[node("n", Some("10.42.0.0/24"))], &[]);
         is("several at once", &[node("a", None), node("b", None), node("c", Some("10.42.0.0/24"))], &["a 1", "b 2"]);
         let hole = [node("a", Some("10.42.0.0/24")), node("b", Some("10.42.2.0/24")), node("c", None), node("d", None)];
         is("a hole", &hole, &["c 1", "d 3"]);
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_a_part_of_each_family() {
+    fn assigns_one_subnet_per_family() {
         let mut world = World::of([node("a", Some("fd42::/64")), node("b", None)]);
         world.settings.pod_ranges[0].node_prefix = 22;
         world.settings.pod_ranges.insert(0, PodRange { base: "fd42::".parse().unwrap(), prefix: 56, node_prefix: 64 });
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_further_range_is_used_when_those_before_are_full() {
+    fn uses_next_range_when_full() {
         let mut world = World::of([node("a", Some("10.42.0.0/24")), node("b", None), node("c", None)]);
         world.settings.pod_ranges = vec![PodRange::of([10, 42, 0, 0], 23), PodRange::of([10, 9, 0, 0], 16)];
         let given = |name, part| format!(r#"patch nodes {name} spec.podCIDR={part} spec.podCIDRs=["{part}"]"#);
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_is_told_the_rest_in_the_same_write() {
+    fn initializes_new_node_in_one_write() {
         let new = object("v1", "Node", "n", json!({}));
         let line = format!(
             "patch nodes n spec.podCIDR=10.42.0.0/24 spec.podCIDRs=[\"10.42.0.0/24\"] metadata.annotations.{TTL}=0"
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_is_full_is_said_at_the_node() {
+    fn exhausted_range_emits_node_event() {
         let mut full = World::of([node("n", None), node("a", Some("10.42.0.0/24"))]);
         full.settings.pod_ranges = vec![crate::PodRange::of([10, 42, 0, 0], 24)];
         let first = full.lines(&full.plan(&Subnets, "")).swap_remove(0);
@@ -193,11 +194,11 @@ mod tests {
     }
 
     #[test]
-    fn only_nodes_without_a_part_and_those_that_go_concern_the_range() {
+    fn only_unassigned_or_deleted_nodes_trigger_allocation() {
         let mut world = World::of([]);
-        let (bare, given) = (node("a", None), node("b", Some("10.42.0.0/24")));
+        let (unassigned, given) = (node("a", None), node("b", Some("10.42.0.0/24")));
         let concerned = |world: &World, change: &Change| !Subnets.keys(&world.view, change).is_empty();
-        let change = world.put(bare);
+        let change = world.put(unassigned);
         assert!(concerned(&world, &change));
         let change = world.put(given.clone());
         assert!(!concerned(&world, &change));

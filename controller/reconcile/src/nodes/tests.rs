@@ -1,10 +1,10 @@
-//! What is said of a node by its state, as tables. Which pods leave it stands beside that decision.
+//! Table tests for node taints and conditions. Eviction tests are in `eviction`.
 
 use super::*;
 use crate::testing::{World, merge, object};
 use serde_json::{Value, json};
 
-/// A node that is Ready, has its subnet, and says how long what it knows may be kept.
+/// A Ready node with a pod CIDR and the TTL annotation.
 fn node(name: &str, rest: Value) -> Value {
     let mut node = object(
         "v1",
@@ -17,13 +17,13 @@ fn node(name: &str, rest: Value) -> Value {
     node
 }
 
-/// The taints that a node has, and those that it should have: each is the end of its key, and the first letters of its effect.
+/// Compares actual and expected taints, each written as the key's suffix and the effect's initials.
 #[test]
 fn taints_follow_from_the_state() {
     let is = |what: &str, node: Value, silent: bool, expect: Option<&str>| {
         let name = node["metadata"]["name"].as_str().unwrap().to_owned();
         let others = ["x", "y"].map(|name| super::tests::node(name, json!({})));
-        let world = World::of([vec![node], others.into()].concat()).silent(if silent { &["n"] } else { &[] });
+        let world = World::of([vec![node], others.into()].concat()).with_lost_nodes(if silent { &["n"] } else { &[] });
         let plan = world.plan(&Nodes, &name);
         let taints = plan.actions.iter().find_map(|action| match action {
             Action::Update { object, subresource: None, .. } => Some(object["spec"]["taints"].clone()),
@@ -43,9 +43,14 @@ fn taints_follow_from_the_state() {
     let tainted = |key: &str, effect: &str| json!({"spec": {"taints": [{"key": key, "effect": effect, "timeAdded": "1970-01-01T00:00:00Z"}]}});
     is("ready", node("n", json!({})), false, None);
     is("not ready", node("n", conditions(&[("Ready", "False")])), false, Some("not-ready:NoS not-ready:NoE"));
-    is("it never said", node("n", conditions(&[])), false, Some("not-ready:NoS not-ready:NoE"));
+    is("no status reported yet", node("n", conditions(&[])), false, Some("not-ready:NoS not-ready:NoE"));
     is("unknown", node("n", conditions(&[("Ready", "Unknown")])), false, Some("unreachable:NoS unreachable:NoE"));
-    is("silent, whatever it said", node("n", json!({})), true, Some("unreachable:NoS unreachable:NoE"));
+    is(
+        "unreachable, regardless of its last status",
+        node("n", json!({})),
+        true,
+        Some("unreachable:NoS unreachable:NoE"),
+    );
     is("cordoned", node("n", json!({"spec": {"unschedulable": true}})), false, Some("unschedulable:NoS"));
     let pressed = conditions(&[
         ("Ready", "True"),
@@ -61,14 +66,14 @@ fn taints_follow_from_the_state() {
         Some("network-unavailable:NoS"),
     );
     is("ready again", node("n", tainted(NOT_READY, "NoExecute")), false, Some(""));
-    is("somebody's own taint stays", node("n", tainted("a", "NoSchedule")), false, None);
+    is("a user's taint stays", node("n", tainted("a", "NoSchedule")), false, None);
     let mut both = node("n", tainted("a", "NoSchedule"));
     both["spec"]["unschedulable"] = true.into();
     is("beside ours", both, false, Some("a:NoS unschedulable:NoS"));
 }
 
 #[test]
-fn of_a_silent_node_nothing_is_known_and_its_pods_are_not_ready() {
+fn lost_node_becomes_unknown_and_its_pods_unready() {
     let pod = |ready: &str| {
         object(
             "v1",
@@ -80,7 +85,8 @@ fn of_a_silent_node_nothing_is_known_and_its_pods_are_not_ready() {
     };
     let lines = |node: Value, pod: Value, silent: bool| {
         let others = ["x", "y"].map(|name| super::tests::node(name, json!({})));
-        let world = World::of([vec![node, pod], others.into()].concat()).silent(if silent { &["n"] } else { &[] });
+        let world =
+            World::of([vec![node, pod], others.into()].concat()).with_lost_nodes(if silent { &["n"] } else { &[] });
         world
             .lines(&world.plan(&Nodes, "n"))
             .into_iter()
@@ -93,18 +99,18 @@ fn of_a_silent_node_nothing_is_known_and_its_pods_are_not_ready() {
     assert!(seen.contains(&"update pods d/p/status".to_owned()), "{seen:?}");
     let unknown = || node("n", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
     let seen = lines(unknown(), pod("False"), true);
-    assert!(!seen.iter().any(|l| l.contains("/status") || l.contains("NodeNotReady")), "it was told: {seen:?}");
-    assert!(lines(node("n", json!({})), pod("True"), false).is_empty(), "it is heard of");
+    assert!(!seen.iter().any(|l| l.contains("/status") || l.contains("NodeNotReady")), "already reported: {seen:?}");
+    assert!(lines(node("n", json!({})), pod("True"), false).is_empty(), "the node sends heartbeats");
 }
 
 #[test]
-fn a_node_and_its_pods_wake_it() {
+fn node_and_pod_changes_enqueue_the_node() {
     let mut world = World::of([node("n", json!({}))]);
     let pod = |node: &str| object("v1", "Pod", "p", json!({"spec": {"nodeName": node, "containers": []}}));
     let change = world.put(node("n", json!({})));
-    assert_eq!(world.concerned(&Nodes, &change), "n");
+    assert_eq!(world.affected_keys(&Nodes, &change), "n");
     let change = world.put(pod("n"));
-    assert_eq!(world.concerned(&Nodes, &change), "n", "it may be lost already");
+    assert_eq!(world.affected_keys(&Nodes, &change), "n", "it may be lost already");
     let change = world.remove(&pod("n"));
-    assert_eq!(world.concerned(&Nodes, &change), "");
+    assert_eq!(world.affected_keys(&Nodes, &change), "");
 }

@@ -1,6 +1,6 @@
-//! Pods that have ended stay, so that somebody can look at them. Where there are too many, the oldest go.
+//! Deletes the oldest terminated pods above a threshold. The rest are retained for inspection.
 
-use super::end;
+use super::force_delete;
 use crate::action::{Context, Plan};
 use crate::clock::after;
 use crate::parent::BURST;
@@ -9,14 +9,14 @@ use jiff::SignedDuration;
 use skiff_view::{Change, Key, Pod, View};
 use std::sync::Arc;
 
-/// So many stay in the whole cluster (kube-controller-manager's `--terminated-pod-gc-threshold`, by its default).
-const KEPT: usize = 12_500;
+/// The cluster-wide threshold, the default of kube-controller-manager's `--terminated-pod-gc-threshold`.
+const THRESHOLD: usize = 12_500;
 
-/// How often they are counted, and how soon again where more are to go than in one plan.
-const EVERY: SignedDuration = SignedDuration::from_secs(20);
-const SOON: SignedDuration = SignedDuration::from_secs(1);
+/// The check interval, and a shorter one for when more pods remain than one plan deletes.
+const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
+const BACKLOG_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 
-/// It has one key, which stands for all of them.
+/// Uses a single key for all pods.
 pub(crate) struct FinishedPods;
 
 impl Controller for FinishedPods {
@@ -24,7 +24,7 @@ impl Controller for FinishedPods {
         "finishedpods"
     }
 
-    /// It counts by the clock.
+    /// It runs on a timer and watches nothing.
     fn reads(&self) -> Reads {
         Reads::Only(&[])
     }
@@ -39,15 +39,15 @@ impl Controller for FinishedPods {
 
     fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
-        let beyond = beyond(c.view, KEPT);
-        plan.again(after(c.now, if beyond.len() > BURST { SOON } else { EVERY }));
-        plan.actions.extend(beyond.iter().take(BURST).map(|(key, pod)| end(key, pod)));
+        let beyond = excess_pods(c.view, THRESHOLD);
+        plan.requeue_at(after(c.now, if beyond.len() > BURST { BACKLOG_INTERVAL } else { INTERVAL }));
+        plan.actions.extend(beyond.iter().take(BURST).map(|(key, pod)| force_delete(key, pod)));
         plan
     }
 }
 
-/// The oldest, without so many that stay. What something still holds, as a Job does until it has counted it, is not among them.
-pub fn beyond(view: &View, kept: usize) -> Vec<(&Key, &Arc<Pod>)> {
+/// The oldest terminated pods beyond the `kept` newest. Pods with finalizers, such as uncounted Job pods, are excluded.
+pub fn excess_pods(view: &View, kept: usize) -> Vec<(&Key, &Arc<Pod>)> {
     let is_left = |pod: &Pod| pod.is_finished() && !pod.is_deleting() && pod.identity.finalizers.is_empty();
     let mut ended: Vec<_> = view.pods.iter().filter(|(_, pod)| is_left(pod)).collect();
     let excess = ended.len().saturating_sub(kept);

@@ -1,6 +1,8 @@
-//! Pods that nobody else brings to their end: their node is gone from the API, or said to be dead, or there never was one; and those that were told to end and did not.
+//! Pod garbage collector: force-deletes pods whose node is deleted or out of service and terminating pods that were
+//! never scheduled, and clears stale disruption conditions.
 //!
-//! Source of the rules: kube-controller-manager's pod garbage collector; Kubernetes documentation, "Non-graceful node shutdown handling".
+//! Source of the rules: kube-controller-manager's pod garbage collector; Kubernetes documentation, "Non-graceful node
+//! shutdown handling".
 
 mod finished;
 #[cfg(test)]
@@ -19,19 +21,20 @@ pub(crate) use finished::FinishedPods;
 
 pub(crate) struct OrphanedPods;
 
-/// The taint by which somebody says that a node is dead.
+/// The taint with which an operator declares a node dead.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// How long a pod may wait for a node that is not in the API: its agent may just be about to register.
+/// Grace period for a pod whose Node does not exist, because its agent may be about to register.
 const ORPHAN_GRACE: SignedDuration = SignedDuration::from_secs(10);
 
-/// A machine whose Node is gone gets no new leave for what must not run twice. The last it had is over so long after that; a condition's time has no parts of seconds.
-const LEAVE: SignedDuration = SignedDuration::from_millis(LAPSED_MS as i64 + 1000);
+/// A machine whose Node is deleted gets no new fencing lease, so its last one expires within this time. The extra
+/// second covers the resolution of condition timestamps.
+const LEASE_EXPIRY: SignedDuration = SignedDuration::from_millis(LAPSED_MS as i64 + 1000);
 
-/// How long the deletion may take that a pod was told of; then it was refused.
-const TOLD_FOR: SignedDuration = SignedDuration::from_mins(2);
+/// If no deletion follows a `DisruptionTarget` condition within this time, it was rejected.
+const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// Why a pod ends whose Node is gone.
+/// The disruption reason for a pod whose Node is gone.
 const NO_NODE: &str = "DeletionByPodGC";
 
 impl Controller for OrphanedPods {
@@ -64,66 +67,68 @@ impl Controller for OrphanedPods {
         let Some(pod) = c.view.pods.get(key) else { return plan };
         let node = pod.node.as_deref().map(|name| c.view.nodes.get(&Key::new("", name)));
         match node {
-            // Marked, and its server died before it was gone: there is no node that ends it.
-            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => plan.push(end(key, pod)),
+            // The server crashed in the middle of the deletion, and no node will finish it.
+            None if pod.is_deleting() && pod.identity.finalizers.is_empty() => plan.push(force_delete(key, pod)),
             Some(None) => orphaned(c, key, pod, &mut plan),
-            Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => finish(key, pod, &mut plan),
-            _ => spare(c, pod, &mut plan),
+            Some(Some(node)) if pod.is_deleting() && is_out_of_service(node) => fail_and_delete(key, pod, &mut plan),
+            _ => clear_stale_disruption(c, pod, &mut plan),
         }
         plan
     }
 }
 
-/// Whether somebody said that a node is dead, and it does not say otherwise.
+/// Whether the node has the out-of-service taint and is not Ready.
 fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     !is_ready(node) && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// A pod whose Node is gone.
+/// Handles a pod whose Node is gone.
 fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
-    let made = pod.created.unwrap_or(c.now);
-    if c.now < after(made, ORPHAN_GRACE) {
-        return plan.again(after(made, ORPHAN_GRACE));
+    let created = pod.created.unwrap_or(c.now);
+    if c.now < after(created, ORPHAN_GRACE) {
+        return plan.requeue_at(after(created, ORPHAN_GRACE));
     }
     if pod.is_finished() {
-        return plan.push(end(key, pod));
+        return plan.push(force_delete(key, pod));
     }
-    let told = pod.disrupted.as_ref().filter(|why| why.reason.as_deref() == Some(NO_NODE));
-    if told.is_none() {
-        plan.push(pods::disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
+    let condition = pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() == Some(NO_NODE));
+    if condition.is_none() {
+        plan.push(pods::mark_disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
     }
-    // The machine may be well, and go on with it for as long as it has leave.
+    // The machine may be healthy and run the pod until its fencing lease expires.
     if c.view.runs_once(pod) || pod.lease != Lease::None {
-        let over = after(told.and_then(|why| why.since).unwrap_or(c.now), LEAVE);
+        let over = after(condition.and_then(|disruption| disruption.since).unwrap_or(c.now), LEASE_EXPIRY);
         if c.now < over {
-            return plan.again(over);
+            return plan.requeue_at(over);
         }
     }
-    finish(key, pod, plan);
+    fail_and_delete(key, pod, plan);
 }
 
-/// Says that a pod has ended, and removes it.
-fn finish(key: &Key, pod: &Pod, plan: &mut Plan) {
+/// Marks a pod as Failed and force-deletes it.
+fn fail_and_delete(key: &Key, pod: &Pod, plan: &mut Plan) {
     if !pod.is_finished() {
-        plan.push(pods::failed(key, pod));
+        plan.push(pods::mark_failed(key, pod));
     }
-    plan.push(end(key, pod));
+    plan.push(force_delete(key, pod));
 }
 
-/// Takes back what a pod was told of a deletion that did not come. What its node does may take longer.
-fn spare(c: &Context<'_>, pod: &Pod, plan: &mut Plan) {
-    let told = pod.disrupted.as_ref().filter(|why| why.reason.as_deref() != Some("TerminationByKubelet"));
-    let Some(told) = told.filter(|_| pods::is_active(pod)) else { return };
-    let until = told.since.map_or(c.now, |since| after(since, TOLD_FOR));
+/// Clears a `DisruptionTarget` condition whose deletion never came. Terminations by the node may take longer and are
+/// skipped.
+fn clear_stale_disruption(c: &Context<'_>, pod: &Pod, plan: &mut Plan) {
+    let condition =
+        pod.disrupted.as_ref().filter(|disruption| disruption.reason.as_deref() != Some("TerminationByKubelet"));
+    let Some(condition) = condition.filter(|_| pods::is_active(pod)) else { return };
+    let until = condition.since.map_or(c.now, |since| after(since, DISRUPTION_TIMEOUT));
     match until > c.now {
-        true => plan.again(until),
-        false => plan.push(pods::spared(pod, c.now)),
+        true => plan.requeue_at(until),
+        false => plan.push(pods::clear_disrupted(pod, c.now)),
     }
 }
 
-/// Nobody is there to end it in its time.
-fn end(key: &Key, pod: &Pod) -> Action {
+/// Deletes with no grace period, because no node will confirm the termination.
+fn force_delete(key: &Key, pod: &Pod) -> Action {
     Action::Delete {
         resource: pods::resource(),
         key: key.clone(),

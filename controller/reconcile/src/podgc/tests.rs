@@ -1,6 +1,6 @@
-//! What becomes of pods that nobody else brings to their end, as tables. It is 00:16:40.
+//! Table tests for the pod garbage collector. The time is 00:16:40.
 
-use super::finished::beyond;
+use super::finished::excess_pods;
 use super::*;
 use crate::testing::{World, check, merge, object, owned_by};
 use serde_json::{Value, json};
@@ -17,8 +17,8 @@ fn with(mut pod: Value, rest: Value) -> Value {
     pod
 }
 
-/// It was told then that it ends.
-fn told(reason: &str, at: &str) -> Value {
+/// A `DisruptionTarget` condition set at the given time.
+fn disruption_status(reason: &str, at: &str) -> Value {
     json!({"status": {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": at}]}})
 }
 
@@ -33,37 +33,37 @@ const ENDS: [&str; 3] = [
 ];
 
 #[test]
-fn a_pod_of_a_node_that_is_gone_goes() {
+fn deletes_pod_of_deleted_node() {
     let node = || object("v1", "Node", "n", json!({}));
-    is("its node is there", World::of([node(), pod("n", OLD)]), &[]);
+    is("its node exists", World::of([node(), pod("n", OLD)]), &[]);
     is("it is gone", World::of([pod("n", OLD)]), &ENDS);
     let done = with(pod("n", OLD), json!({"status": {"phase": "Succeeded"}}));
     is("it is gone, and the pod had ended before", World::of([done]), &ENDS[2..]);
     is("it may be about to register", World::of([pod("n", "1970-01-01T00:16:35Z")]), &["again +5s"]);
     is("that took too long", World::of([pod("n", "1970-01-01T00:16:30Z")]), &ENDS);
     is("made by a clock that is ahead", World::of([pod("n", "9999-12-30T00:00:00Z")]), &["again +253402127010s"]);
-    is("bound to none", World::of([pod("", OLD)]), &[]);
+    is("unscheduled", World::of([pod("", OLD)]), &[]);
     let marked = |finalizers: Value| {
         with(pod("", OLD), json!({"metadata": {"deletionTimestamp": OLD, "finalizers": finalizers}}))
     };
-    is("bound to none, and marked", World::of([marked(json!([]))]), &["delete pods d/p 0s"]);
+    is("unscheduled and terminating", World::of([marked(json!([]))]), &["delete pods d/p 0s"]);
     is("and held", World::of([marked(json!(["example.com/hold"]))]), &[]);
 }
 
-/// A Node is taken out of the cluster whose machine runs on.
+/// A Node is deleted while its machine keeps running.
 #[test]
-fn what_must_not_run_twice_goes_when_the_machine_has_no_leave_any_more() {
+fn deletes_fenced_pod_after_lease_expires() {
     let member =
         || with(pod("n", OLD), json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "s")}}));
-    is("it is told", World::of([member()]), &[ENDS[0], "again +6.5s"]);
-    let at = |reason: &str, at: &str| World::of([with(member(), told(reason, at))]);
+    is("the condition is set", World::of([member()]), &[ENDS[0], "again +6.5s"]);
+    let at = |reason: &str, at: &str| World::of([with(member(), disruption_status(reason, at))]);
     is("it may still run", at(NO_NODE, "1970-01-01T00:16:35Z"), &["again +1.5s"]);
     is("it has ended", at(NO_NODE, "1970-01-01T00:16:33Z"), &ENDS[1..]);
-    is("it was told of something else", at("EvictionByEvictionAPI", OLD), &[ENDS[0], "again +6.5s"]);
+    is("the condition has a different reason", at("EvictionByEvictionAPI", OLD), &[ENDS[0], "again +6.5s"]);
 }
 
 #[test]
-fn a_pod_that_ends_on_a_node_that_is_said_to_be_dead_goes() {
+fn deletes_terminating_pod_on_out_of_service_node() {
     let node = |ready: &str, taint: &str| {
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         object(
@@ -74,17 +74,18 @@ fn a_pod_that_ends_on_a_node_that_is_said_to_be_dead_goes() {
         )
     };
     let going = || with(pod("n", OLD), json!({"metadata": {"deletionTimestamp": OLD}}));
-    is("nobody says so", World::of([node("Unknown", "a"), going()]), &[]);
+    is("no out-of-service taint", World::of([node("Unknown", "a"), going()]), &[]);
     is("it is", World::of([node("Unknown", OUT_OF_SERVICE), going()]), &ENDS[1..]);
-    is("it says otherwise", World::of([node("True", OUT_OF_SERVICE), going()]), &[]);
+    is("the node reports Ready", World::of([node("True", OUT_OF_SERVICE), going()]), &[]);
     is("the pod does not end", World::of([node("Unknown", OUT_OF_SERVICE), pod("n", OLD)]), &[]);
 }
 
 #[test]
-fn a_deletion_that_was_refused_is_taken_back() {
+fn clears_stale_disruption_condition() {
     let node = || object("v1", "Node", "n", json!({}));
-    let at =
-        |reason: &str, at: &str, rest: Value| World::of([node(), with(with(pod("n", OLD), told(reason, at)), rest)]);
+    let at = |reason: &str, at: &str, rest: Value| {
+        World::of([node(), with(with(pod("n", OLD), disruption_status(reason, at)), rest)])
+    };
     let evicted = "EvictionByEvictionAPI";
     is("it may come", at(evicted, "1970-01-01T00:14:41Z", json!({})), &["again +1s"]);
     let spared = ["update pods d/p/status status.conditions.DisruptionTarget=False"];
@@ -95,20 +96,20 @@ fn a_deletion_that_was_refused_is_taken_back() {
 }
 
 #[test]
-fn a_node_that_goes_wakes_its_pods() {
+fn node_deletion_enqueues_its_pods() {
     let node = object("v1", "Node", "n", json!({}));
     let mut world = World::of([node.clone(), pod("n", OLD)]);
     let change = world.put(node.clone());
-    assert_eq!(world.concerned(&OrphanedPods, &change), "");
+    assert_eq!(world.affected_keys(&OrphanedPods, &change), "");
     let dead = json!({"spec": {"taints": [{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]}});
     let change = world.put(with(node.clone(), dead));
-    assert_eq!(world.concerned(&OrphanedPods, &change), "d/p");
+    assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
     let change = world.remove(&node);
-    assert_eq!(world.concerned(&OrphanedPods, &change), "d/p");
+    assert_eq!(world.affected_keys(&OrphanedPods, &change), "d/p");
 }
 
 #[test]
-fn of_those_that_have_ended_the_oldest_go() {
+fn deletes_oldest_terminated_pods() {
     let pod = |name: &str, minute: i32, phase: &str, finalizers: Value| {
         let meta = json!({"creationTimestamp": format!("1970-01-01T00:{minute:02}:00Z"), "finalizers": finalizers});
         object("v1", "Pod", name, json!({"metadata": meta, "status": {"phase": phase}}))
@@ -122,7 +123,7 @@ fn of_those_that_have_ended_the_oldest_go() {
         pod("e", 4, "Failed", none()),
     ]);
     let check = |kept: usize, expect: &str| {
-        let names: Vec<_> = beyond(&world.view, kept).into_iter().map(|(key, _)| key.name.as_str()).collect();
+        let names: Vec<_> = excess_pods(&world.view, kept).into_iter().map(|(key, _)| key.name.as_str()).collect();
         assert_eq!(names.join(" "), expect, "{kept} stay");
     };
     check(3, "");

@@ -7,11 +7,11 @@ use skiff_api::selector::LabelSelector;
 
 pub(super) const SETS: Workload = Workload { group: "apps", plural: "replicasets", kind: "ReplicaSet" };
 
-/// Equal pods of which there shall be so many, whichever kind asks for them.
-pub(super) struct Crew<'a> {
+/// The reconcile state shared by ReplicaSets and ReplicationControllers.
+pub(super) struct ReplicaSetState<'a> {
     pub(super) parent: Parent<'a>,
     pub(super) set: &'a ReplicaSet,
     pub(super) selector: &'a LabelSelector,
-    /// The whole object, with another status.
+    /// Builds the full object with a new status.
     pub(super) with_status: &'a dyn Fn(ReplicaSetStatus) -> Value,
 }

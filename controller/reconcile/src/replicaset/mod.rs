@@ -1,8 +1,9 @@
-//! ReplicaSets, and ReplicationControllers, their older form: as many active pods as the spec asks for, made and removed in bulk; and the counts in their status.
+//! ReplicaSet and ReplicationController controllers: create and delete pods in batches to match the spec, and update
+//! the status counts.
 
 mod members;
-mod older;
 mod rank;
+mod replication_controller;
 mod spares;
 mod status;
 #[cfg(test)]
@@ -11,19 +12,19 @@ mod tests;
 use crate::action::{Action, Context, Plan, value};
 use crate::owned::matches;
 use crate::parent::{BURST, Parent, Workload, create_burst};
-use crate::{Controller, Reads, backoff, pods, refusal};
+use crate::{Controller, Reads, backoff, pods, replica_failure};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use rank::related_per_node;
 use skiff_api::bug;
-use skiff_api::fencing::is_marked;
+use skiff_api::fencing::is_unreachable;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use spares::Replica;
 use status::status;
 use std::sync::Arc;
 
-use members::{Crew, SETS};
-pub(crate) use older::ReplicationControllers;
+use members::{ReplicaSetState, SETS};
 pub(crate) use rank::rank;
+pub(crate) use replication_controller::ReplicationControllers;
 
 pub(crate) struct ReplicaSets;
 
@@ -43,7 +44,7 @@ impl Controller for ReplicaSets {
         if change.resource.plural == "nodes" {
             return owners_on_lost_node(view, &change.key, &SETS);
         }
-        SETS.concerned(view, change, |labels| {
+        SETS.affected_keys(view, change, |labels| {
             let sets = view.replica_sets.namespace(&change.key.namespace);
             sets.filter(|(_, set)| matches(&set.selector, Some(labels))).map(|(key, _)| key.clone()).collect()
         })
@@ -55,17 +56,17 @@ impl Controller for ReplicaSets {
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let Some(kept) = c.view.replica_sets.get(key) else { return Plan::default() };
-        let set = kept.whole.read();
+        let set = kept.packed.read();
         let with_status = |status| value(&ReplicaSet { status: Some(status), ..set.clone() });
         let parent = Parent { workload: &SETS, meta: &set.metadata };
-        Crew { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(c)
+        ReplicaSetState { parent, set: &set, selector: &kept.selector, with_status: &with_status }.plan(c)
     }
 
-    /// Its pods are refused (by a quota, a level of Pod Security, an account that is not there).
-    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
-        let Some(set) = c.view.replica_sets.get(key).map(|set| set.whole.read()) else { return Vec::new() };
+    /// Pod creation was rejected, for example by a quota, Pod Security or a missing ServiceAccount.
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+        let Some(set) = c.view.replica_sets.get(key).map(|set| set.packed.read()) else { return Vec::new() };
         let parent = Parent { workload: &SETS, meta: &set.metadata };
-        refusal::tell(parent, &set, c.now, why)
+        replica_failure::report(parent, &set, c.now, why)
     }
 }
 
@@ -73,9 +74,9 @@ pub fn resource() -> Resource {
     SETS.resource()
 }
 
-/// The sets of one kind that have pods on a node, if that is lost.
+/// If the node is lost, the sets of one kind that have pods on it.
 fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key> {
-    if !view.nodes.get(node).is_some_and(|node| is_marked(node)) {
+    if !view.nodes.get(node).is_some_and(|node| is_unreachable(node)) {
         return Vec::new();
     }
     let owner = |(key, pod): (&Key, &Arc<Pod>)| {
@@ -85,7 +86,7 @@ fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key>
     view.pods_on(&node.name).filter_map(owner).collect()
 }
 
-impl Crew<'_> {
+impl ReplicaSetState<'_> {
     fn plan(&self, c: &Context<'_>) -> Plan {
         let mut plan = Plan::default();
         let Some(spec) = &self.set.spec else { return plan };
@@ -108,20 +109,20 @@ impl Crew<'_> {
         plan
     }
 
-    /// Makes the pods that are missing, but for those in whose places others have failed a moment ago.
+    /// Creates the missing pods, except in slots that are in backoff.
     fn create(&self, c: &Context<'_>, missing: usize, (ended, active): (&[Arc<Pod>], &[Arc<Pod>]), plan: &mut Plan) {
         let Some(template) = self.set.spec.as_ref().and_then(|s| s.template.as_ref()) else { return };
         let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, c.now)).collect();
-        waits.iter().for_each(|until| plan.again(*until));
+        waits.iter().for_each(|until| plan.requeue_at(*until));
         let mut failures = backoff::open(ended, active, c.now).into_iter();
         for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
             let mut pod = self.parent.pod(template);
-            backoff::note(&mut pod, failures.next().unwrap_or(0));
+            backoff::annotate(&mut pod, failures.next().unwrap_or(0));
             self.parent.create(pod, plan);
         }
     }
 
-    /// Deletes the replicas that would be missed least, and takes them out of the list.
+    /// Deletes the lowest-ranked replicas and removes them from the list.
     fn remove(&self, view: &View, replicas: &mut Vec<Replica>, count: usize, plan: &mut Plan) {
         if count == 0 {
             return;

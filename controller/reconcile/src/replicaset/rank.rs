@@ -1,4 +1,4 @@
-//! Which pods are missed least: those go first when there are too many.
+//! Ranks pods for deletion when scaling down.
 //!
 //! Source of the order: Kubernetes documentation, "ReplicaSet", "Scaling a ReplicaSet".
 
@@ -10,26 +10,26 @@ use skiff_view::{Pod, View};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Its fields stand in order of priority: the smaller, the sooner a pod goes.
+/// Fields are in priority order. Pods with a lower rank are deleted first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     is_assigned: bool,
     phase: u8,
     is_ready: bool,
-    /// What its owner says that its deletion costs.
+    /// The pod's deletion cost annotation.
     cost: i64,
-    /// Pods of the same family on its node: two on one node serve less than two on two.
-    crowd: Reverse<usize>,
-    /// Ready for a shorter time goes first.
+    /// Related pods on the same node. Deleting these first improves spreading.
+    colocated: Reverse<usize>,
+    /// The most recently ready pod is deleted first.
     ready_since: Reverse<Timestamp>,
     restarts: Reverse<i32>,
-    /// Newer goes first.
-    made: Reverse<Timestamp>,
-    /// Nothing tells them apart: then at least always the same.
+    /// The newest pod is deleted first.
+    created: Reverse<Timestamp>,
+    /// A deterministic tiebreaker.
     name: String,
 }
 
-/// `per_node`: the family's pods on each node, see [`related_per_node`].
+/// `per_node` is the result of [`related_per_node`].
 pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
     Rank {
         is_assigned: pod.node.is_some(),
@@ -40,19 +40,19 @@ pub fn rank(pod: &Pod, per_node: &BTreeMap<String, usize>) -> Rank {
         },
         is_ready: pod.is_ready() ^ skiff_api::bug!("ready_pods_go_first"),
         cost: pod.deletion_cost,
-        crowd: Reverse(pod.node.as_deref().and_then(|n| per_node.get(n)).copied().unwrap_or(0)),
+        colocated: Reverse(pod.node.as_deref().and_then(|n| per_node.get(n)).copied().unwrap_or(0)),
         ready_since: Reverse(pods::ready_since(pod).unwrap_or(Timestamp::MAX)),
         restarts: Reverse(pod.restarts),
-        made: Reverse(pod.created.unwrap_or(Timestamp::UNIX_EPOCH)),
+        created: Reverse(pod.created.unwrap_or(Timestamp::UNIX_EPOCH)),
         name: pod.identity.key.name.clone(),
     }
 }
 
-/// Active pods on each node that belong to any ReplicaSet of the same owner: two on one node serve less than two on two.
+/// Counts per node the active pods of all ReplicaSets with the same owner.
 pub fn related_per_node(view: &View, set: &ReplicaSet) -> BTreeMap<String, usize> {
     let owner = controller_of(&set.metadata).map(|o| o.uid.as_str());
     let siblings = view.replica_sets.namespace(set.metadata.namespace.as_deref().unwrap_or_default());
-    let identities = siblings.map(|(_, sibling)| &sibling.whole.identity);
+    let identities = siblings.map(|(_, sibling)| &sibling.packed.identity);
     let same = identities.filter(|i| owner.is_some() && i.controller().map(|o| o.uid.as_str()) == owner);
     let related: BTreeSet<&str> = same.map(|i| i.uid.as_str()).chain(set.metadata.uid.as_deref()).collect();
     let mut count = BTreeMap::new();

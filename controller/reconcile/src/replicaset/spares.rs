@@ -1,26 +1,27 @@
-//! Spare replicas: a pod on a lost node gets a stand-in elsewhere and is itself left alone.
+//! Replacement pods (spares) of a ReplicaSet: a pod on an unreachable node gets a replacement elsewhere and is not
+//! deleted itself.
 //!
-//! A pod and its spares are one [`Replica`], which counts once towards the set's size. When the node returns, the spare is deleted. When the original is
-//! deleted instead, its spare is the replica from then on.
+//! A pod and its spares form one [`Replica`], which counts once toward the set's size. When the node returns, the spare
+//! is deleted. If the original is deleted instead, the spare becomes the replica.
 
-use super::Crew;
+use super::ReplicaSetState;
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::failover::{Policy, policy};
 use crate::{nodes, parent, pods};
 use jiff::{SignedDuration, Timestamp};
 use skiff_api::bug;
-use skiff_api::fencing::{SPARE_FOR, is_marked};
+use skiff_api::fencing::{SPARE_FOR, is_unreachable};
 use skiff_view::{Key, Pod};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How often a set is planned for during a failover: the liveness of other nodes concerns it, and is no change of its own.
+/// Requeue interval during a failover, because node liveness changes produce no watch event.
 const POLL: SignedDuration = SignedDuration::from_secs(1);
-/// How long a spare goes on serving for an original whose node is back and that is not ready.
+/// How long a spare stays for an unready original after its node has returned.
 const READY_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
-/// The active pods that stand for one replica, oldest first. Never empty.
+/// The active pods of one replica, oldest first. Never empty.
 pub(super) struct Replica(pub Vec<Arc<Pod>>);
 
 impl Replica {
@@ -48,22 +49,22 @@ fn origin(pod: &Pod) -> &str {
 }
 
 /// Whether the pod's node is lost, or not yet known to be back.
-fn is_away(c: &Context<'_>, pod: &Pod) -> bool {
+fn is_on_lost_node(c: &Context<'_>, pod: &Pod) -> bool {
     pod.node.as_deref().is_some_and(|name| {
         c.liveness.lost_since(name).is_some()
-            || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_marked(node))
+            || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_unreachable(node))
     })
 }
 
 /// When a pod needs a spare. The node must have its taint by then, or the spare could be scheduled to it.
 fn spare_due(c: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
     let name = pod.node.as_deref()?;
-    let is_tainted = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_marked(node));
+    let is_tainted = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_unreachable(node));
     let since = c.liveness.lost_since(name).filter(|_| is_tainted && !c.liveness.is_partitioned())?;
     Some(after(since, SignedDuration::from_millis(c.settings.eviction_grace_ms)))
 }
 
-/// Whether a pod on a live node makes the spares that were created after it needless.
+/// Whether a pod on a live node makes its later spares unnecessary.
 fn takes_over(c: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
     let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
     pods::availability(c, pod, 0).is_ok()
@@ -71,10 +72,12 @@ fn takes_over(c: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
         || node.and_then(|node| nodes::ready_since(node)).is_some_and(|back| after(back, READY_WITHIN) <= c.now)
 }
 
-impl Crew<'_> {
+impl ReplicaSetState<'_> {
     /// Creates or deletes the spares of one replica.
     pub(super) fn plan_spares(&self, c: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
-        let Some(at) = pods.iter().position(|pod| !is_away(c, pod)) else { return self.add_spare(c, pods, plan) };
+        let Some(at) = pods.iter().position(|pod| !is_on_lost_node(c, pod)) else {
+            return self.add_spare(c, pods, plan);
+        };
         let (kept, spares) = (&pods[at], &pods[at + 1..]);
         if !spares.is_empty() && takes_over(c, kept, spares) && !bug!("spares_stay") {
             for spare in spares {
@@ -83,14 +86,14 @@ impl Crew<'_> {
                 plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {kept} is back")));
             }
         } else if pods.len() > 1 {
-            plan.again(after(c.now, POLL));
+            plan.requeue_at(after(c.now, POLL));
         } else if kept.spare_for.is_some() && kept.is_unschedulable {
-            // Its original is gone. An ordinary pod takes its place, which may preempt others.
+            // Its original is gone. Replace it with a regular pod, which may preempt others.
             self.parent.delete(kept, plan);
         }
     }
 
-    /// For a replica whose pods are all on lost nodes.
+    /// Adds a spare for a replica whose pods are all on lost nodes.
     fn add_spare(&self, c: &Context<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
         let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
         let is_pinned =
@@ -109,7 +112,7 @@ impl Crew<'_> {
                 plan.push(Action::Create { resource: pods::resource(), object, announce });
             }
             Some(_) if bug!("grace_never_ends") => {}
-            due => plan.again(due.unwrap_or_else(|| after(c.now, POLL))),
+            due => plan.requeue_at(due.unwrap_or_else(|| after(c.now, POLL))),
         }
     }
 }
@@ -122,10 +125,10 @@ mod tests {
     use serde_json::json;
     use skiff_api::fencing::UNREACHABLE;
 
-    /// A pod: its name, its node (empty: unschedulable) and whether it is ready. `spare1` and `spare2` stand in for `first`.
+    /// A pod's name, node (empty if unschedulable) and readiness. `spare1` and `spare2` are spares for `first`.
     type Row = (&'static str, &'static str, bool);
 
-    /// The lost nodes have been silent for 5 s.
+    /// The lost nodes were detected 5 s ago.
     fn world(replicas: i32, lost: &[&str], pods: &[Row]) -> World {
         let labels = json!({"app": "web"});
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}});
@@ -144,7 +147,7 @@ mod tests {
             object("v1", "Pod", name, rest)
         });
         let set = object("apps/v1", "ReplicaSet", "web", json!({"spec": spec}));
-        World::of(nodes.into_iter().chain(pods).chain([set])).silent(lost)
+        World::of(nodes.into_iter().chain(pods).chain([set])).with_lost_nodes(lost)
     }
 
     fn writes(world: &World) -> String {
@@ -171,7 +174,7 @@ mod tests {
         check("the pod is back", 1, &[], &[back, spare], "-spare1");
         check("back after two spares", 1, &["b"], &[back, spare, ("spare2", "c", true)], "-spare1 -spare2");
         check("the original was deleted", 1, &["a"], &[spare], "");
-        check("and its spare has no room", 1, &["a"], &[("spare1", "", false)], "-spare1");
+        check("and its replacement cannot be scheduled", 1, &["a"], &[("spare1", "", false)], "-spare1");
         check("scaled up", 2, &["a"], &[lost, spare], "+null");
         check("scaled to zero", 0, &["a"], &[lost, spare], "-first -spare1");
     }

@@ -1,15 +1,15 @@
-//! The counts of a ReplicaSet's status.
+//! Computes the replica counts in a ReplicaSet's status.
 
-use super::{Crew, SETS};
+use super::{ReplicaSetState, SETS};
 use crate::action::{Action, Context, Plan};
 use crate::pods;
-use crate::refusal::FAILURE;
+use crate::replica_failure::FAILURE;
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use skiff_view::Pod;
 use std::sync::Arc;
 
-pub fn status(c: &Context<'_>, crew: &Crew<'_>, active: &[Arc<Pod>], terminating: usize, plan: &mut Plan) {
-    let (set, workload) = (crew.set, crew.parent.workload);
+pub fn status(c: &Context<'_>, state: &ReplicaSetState<'_>, active: &[Arc<Pod>], terminating: usize, plan: &mut Plan) {
+    let (set, workload) = (state.set, state.parent.workload);
     let Some(spec) = &set.spec else { return };
     let template_labels =
         spec.template.as_ref().and_then(|t| t.metadata.as_ref()).and_then(|m| m.labels.clone()).unwrap_or_default();
@@ -18,7 +18,7 @@ pub fn status(c: &Context<'_>, crew: &Crew<'_>, active: &[Arc<Pod>], terminating
     for pod in active {
         match pods::availability(c, pod, spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => available += 1,
-            Err(Some(at)) => plan.again(at),
+            Err(Some(at)) => plan.requeue_at(at),
             Err(None) => {}
         }
     }
@@ -35,13 +35,13 @@ pub fn status(c: &Context<'_>, crew: &Crew<'_>, active: &[Arc<Pod>], terminating
         fully_labeled_replicas: count(active.iter().filter(|p| labelled(p)).count()),
         ready_replicas: count(active.iter().filter(|p| p.is_ready()).count()),
         available_replicas: count(available),
-        // ReplicationControllers do not tell it.
+        // ReplicationControllers have no such field.
         terminating_replicas: (*workload == SETS).then_some(terminating as i32),
         observed_generation: set.metadata.generation,
         conditions: kept,
     };
     if new != old {
-        let object = (crew.with_status)(new);
+        let object = (state.with_status)(new);
         plan.push(Action::Update { resource: workload.resource(), object, subresource: Some("status") });
     }
 }

@@ -1,11 +1,11 @@
-//! What a ReplicaSet does about its pods, as tables.
+//! Table tests for the ReplicaSet controller.
 
 use super::*;
-use crate::refusal::FAILURE;
+use crate::replica_failure::FAILURE;
 use crate::testing::{World, check, merge, object, owned_by};
 use serde_json::{Value, json};
 
-/// A set `s` that wants so many pods of `a=b`, with this status.
+/// A set `s` with this many replicas and the selector `a=b`.
 fn set(replicas: i32, rest: Value) -> Value {
     let mut set = object(
         "apps/v1",
@@ -18,7 +18,7 @@ fn set(replicas: i32, rest: Value) -> Value {
     set
 }
 
-/// A pod that fits, of nobody.
+/// A matching pod without an owner.
 fn free(name: &str, rest: Value) -> Value {
     let mut pod = object("v1", "Pod", name, json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}));
     merge(&mut pod, rest);
@@ -54,14 +54,14 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
 }
 
 #[test]
-fn as_many_pods_as_are_asked_for() {
+fn scales_to_desired_replicas() {
     let none = json!({});
     let made = "create pods d/s-*";
-    is("none yet", vec![set(2, none.clone())], &[made, made]);
+    is("no pods yet", vec![set(2, none.clone())], &[made, made]);
     let one = || pod("p", none.clone());
     is("one is missing", vec![set(2, counts(1, none.clone())), one()], &[made]);
     is("whole", vec![set(1, counts(1, none.clone())), one()], &[]);
-    is("none are wanted", vec![set(0, none.clone())], &[]);
+    is("zero replicas", vec![set(0, none.clone())], &[]);
     let delete = ["delete pods d/p", "event ReplicaSet d/s SuccessfulDelete: Deleted pod: p"];
     is("one too many", vec![set(0, counts(1, none.clone())), one()], &delete);
     is(
@@ -87,7 +87,7 @@ fn as_many_pods_as_are_asked_for() {
         vec![set(1, none.clone()), refused("p", "1970-01-01T00:16:36Z", "2"), before()],
         &[made],
     );
-    is("a set that is being deleted makes none", vec![set(2, deleting())], &[]);
+    is("a set that is being deleted creates no pods", vec![set(2, deleting())], &[]);
     is("pods of another namespace", vec![set(1, none.clone()), pod("e/p", none.clone())], &[made]);
     is("gone", vec![one()], &[]);
 }
@@ -102,15 +102,15 @@ fn no_more_than_a_burst_at_once() {
 }
 
 #[test]
-fn pods_are_adopted_and_let_go() {
+fn adopts_and_releases_pods() {
     let reference = owned_by("apps/v1", "ReplicaSet", "s").to_string();
     let adopt = format!("patch pods d/p metadata.ownerReferences={reference}");
     let one = "update replicasets d/s/status status.fullyLabeledReplicas=1 status.replicas=1";
     is("an orphan that fits", vec![set(1, json!({})), free("p", json!({}))], &[&adopt, one]);
     let ended = json!({"status": {"phase": "Succeeded"}});
-    is("one that ended is nobody's gain", vec![set(0, json!({})), free("p", ended)], &[]);
+    is("a terminated pod is not adopted", vec![set(0, json!({})), free("p", ended)], &[]);
     is("an orphan that is being deleted", vec![set(0, json!({})), free("p", deleting())], &[]);
-    is("a set that is being deleted adopts none", vec![set(1, deleting()), free("p", json!({}))], &[]);
+    is("a set that is being deleted adopts no pods", vec![set(1, deleting()), free("p", json!({}))], &[]);
     let other = json!({"metadata": {"labels": {"a": "c"}}});
     is(
         "ours no longer fits",
@@ -119,21 +119,21 @@ fn pods_are_adopted_and_let_go() {
     );
     is("an orphan that does not fit", vec![set(0, json!({})), free("p", other)], &[]);
     let theirs = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "ReplicaSet", "t")}});
-    is("somebody else's", vec![set(0, json!({})), free("p", theirs)], &[]);
+    is("owned by another controller", vec![set(0, json!({})), free("p", theirs)], &[]);
 }
 
-/// Sets act at the same time: who is slower must fail rather than take a pod away.
+/// Sets adopt concurrently. The slower one must fail and not steal the pod.
 #[test]
-fn an_adoption_holds_for_what_was_read() {
+fn adoption_has_version_precondition() {
     let world = World::of([set(1, json!({})), free("p", json!({}))]);
     let plan = world.plan(&ReplicaSets, "d/s");
     let [Action::Patch { patch, .. }, ..] = plan.actions.as_slice() else { panic!("{plan:?}") };
     assert_eq!((&patch["metadata"]["uid"], &patch["metadata"]["resourceVersion"]), (&json!("p"), &json!("7")));
 }
 
-/// Of two pods the first goes.
+/// The first of each pair is deleted.
 #[test]
-fn who_is_missed_least_goes_first() {
+fn deletes_lowest_ranked_pod_first() {
     let since = "1970-01-01T00:10:00Z";
     let on = |node: &str, rest: Value| {
         let mut pod = json!({"spec": {"nodeName": node}, "status": {"phase": "Running"}});
@@ -201,25 +201,25 @@ fn the_status_counts() {
 }
 
 #[test]
-fn a_change_of_a_pod_wakes_its_set_and_an_orphan_whoever_it_fits() {
+fn pod_change_enqueues_owner_or_matching_sets() {
     let mut world = World::of([set(1, json!({}))]);
     let change = world.put(pod("p", json!({})));
-    assert_eq!(world.concerned(&ReplicaSets, &change), "d/s");
+    assert_eq!(world.affected_keys(&ReplicaSets, &change), "d/s");
     let change = world.put(free("p", json!({})));
-    assert_eq!(world.concerned(&ReplicaSets, &change), "d/s", "it was its set's, and fits it still");
+    assert_eq!(world.affected_keys(&ReplicaSets, &change), "d/s", "it was its set's, and fits it still");
     let change = world.put(free("p", json!({"metadata": {"labels": {"a": "c"}}})));
-    assert_eq!(world.concerned(&ReplicaSets, &change), "");
+    assert_eq!(world.affected_keys(&ReplicaSets, &change), "");
     let change = world.remove(&pod("p", json!({})));
-    assert_eq!(world.concerned(&ReplicaSets, &change), "");
+    assert_eq!(world.affected_keys(&ReplicaSets, &change), "");
 }
 
 #[test]
-fn a_refusal_is_told_once_and_as_long_as_pods_are_missing() {
+fn reports_rejection_once_while_pods_are_missing() {
     let quota = "pods \"s-x2\" is forbidden: exceeded quota: q";
     let told = |said: &str| json!({"status": {"conditions": [{"type": FAILURE, "status": "True", "reason": "FailedCreate", "message": said}]}});
     let refused = |what: &str, said: Option<&str>, is_told: bool| {
         let world = World::of([set(2, said.map(told).unwrap_or_default().as_object().map_or(json!({}), |o| json!(o)))]);
-        let actions = ReplicaSets.refused(&world.context(), &Key::new("d", "s"), quota);
+        let actions = ReplicaSets.on_rejected(&world.context(), &Key::new("d", "s"), quota);
         let lines = world.lines(&Plan { actions, again_at: None });
         let expect = format!("warning ReplicaSet d/s FailedCreate: Error creating: {quota}");
         assert_eq!(lines.last(), is_told.then_some(&expect), "{what}");
@@ -230,9 +230,13 @@ fn a_refusal_is_told_once_and_as_long_as_pods_are_missing() {
     refused("for another reason", Some("pods \"s-b7\" is forbidden: violates PodSecurity"), true);
     let mut failing = counts(1, json!({}));
     merge(&mut failing, told(quota));
-    is("pods are missing: it stands", vec![set(2, failing.clone()), pod("p", json!({}))], &["create pods d/s-*"]);
     is(
-        "whole: it goes",
+        "pods are missing: the condition stays",
+        vec![set(2, failing.clone()), pod("p", json!({}))],
+        &["create pods d/s-*"],
+    );
+    is(
+        "all pods exist: the condition is removed",
         vec![set(1, failing), pod("p", json!({}))],
         &["update replicasets d/s/status status.conditions-"],
     );

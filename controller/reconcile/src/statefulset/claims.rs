@@ -1,8 +1,9 @@
-//! The claims of a StatefulSet's pods: each number has its own, which stay when the pod goes, unless the set says otherwise.
+//! The PVCs of a StatefulSet's pods. Each ordinal has its own, which outlive the pod unless the retention policy is
+//! `Delete`.
 //!
-//! What a claim is owned by says when it goes: with the set, or with a pod that is no longer wanted.
+//! The PVC's owner reference implements that policy: it points to the set, or to a pod that is being scaled down.
 
-use super::{Crew, STATEFUL};
+use super::{STATEFUL, StatefulSetState};
 use crate::action::{Action, Plan, value};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
@@ -13,44 +14,49 @@ fn resource() -> Resource {
     Resource::new("", "v1", "persistentvolumeclaims")
 }
 
-fn templates<'a>(crew: &'a Crew<'_>) -> impl Iterator<Item = (&'a str, &'a PersistentVolumeClaim)> {
-    let all = crew.spec.volume_claim_templates.iter().flatten();
+fn templates<'a>(state: &'a StatefulSetState<'_>) -> impl Iterator<Item = (&'a str, &'a PersistentVolumeClaim)> {
+    let all = state.spec.volume_claim_templates.iter().flatten();
     all.filter_map(|template| Some((template.metadata.name.as_deref()?, template)))
 }
 
-fn name(crew: &Crew<'_>, template: &str, number: i32) -> String {
-    format!("{template}-{}-{number}", crew.parent.name())
+fn name(state: &StatefulSetState<'_>, template: &str, ordinal: i32) -> String {
+    format!("{template}-{}-{ordinal}", state.parent.name())
 }
 
-/// Names of the templates, and of this number's claims.
-pub fn names(crew: &Crew<'_>, number: i32) -> Vec<(String, String)> {
-    templates(crew).map(|(template, _)| (template.to_owned(), name(crew, template, number))).collect()
+/// Pairs of template name and PVC name for this ordinal.
+pub fn names(state: &StatefulSetState<'_>, ordinal: i32) -> Vec<(String, String)> {
+    templates(state).map(|(template, _)| (template.to_owned(), name(state, template, ordinal))).collect()
 }
 
-fn known<'v>(view: &'v View, crew: &Crew<'_>, template: &str, number: i32) -> Option<&'v Arc<Identity>> {
-    view.identity_at(&resource(), &Key::new(crew.parent.namespace(), name(crew, template, number)))
+fn existing<'v>(
+    view: &'v View,
+    state: &StatefulSetState<'_>,
+    template: &str,
+    ordinal: i32,
+) -> Option<&'v Arc<Identity>> {
+    view.identity_at(&resource(), &Key::new(state.parent.namespace(), name(state, template, ordinal)))
 }
 
-/// Makes the claims that a number lacks. False: one is about to go, and its pod must wait for a new one.
-pub fn provide(view: &View, crew: &Crew<'_>, number: i32, plan: &mut Plan) -> bool {
-    let mut are_there = true;
-    for (template_name, template) in templates(crew) {
-        match known(view, crew, template_name, number) {
-            Some(claim) => are_there &= !claim.deleting,
-            None => plan.push(create(crew, template, name(crew, template_name, number))),
+/// Creates an ordinal's missing PVCs. Returns false if one is terminating, so the pod must wait for a new one.
+pub fn ensure(view: &View, state: &StatefulSetState<'_>, ordinal: i32, plan: &mut Plan) -> bool {
+    let mut are_usable = true;
+    for (template_name, template) in templates(state) {
+        match existing(view, state, template_name, ordinal) {
+            Some(claim) => are_usable &= !claim.deleting,
+            None => plan.push(create(state, template, name(state, template_name, ordinal))),
         }
     }
-    are_there
+    are_usable
 }
 
-fn create(crew: &Crew<'_>, template: &PersistentVolumeClaim, name: String) -> Action {
+fn create(state: &StatefulSetState<'_>, template: &PersistentVolumeClaim, name: String) -> Action {
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
-    labels.extend(crew.spec.selector.match_labels.clone().unwrap_or_default());
-    let mut meta = json!({"name": name, "namespace": crew.parent.namespace(), "labels": labels});
+    labels.extend(state.spec.selector.match_labels.clone().unwrap_or_default());
+    let mut meta = json!({"name": name, "namespace": state.parent.namespace(), "labels": labels});
     if let Some(annotations) = &template.metadata.annotations {
         meta["annotations"] = json!(annotations);
     }
-    let owners = owners(crew, None);
+    let owners = owners(state, None);
     if !owners.is_empty() {
         meta["ownerReferences"] = json!(owners);
     }
@@ -59,12 +65,13 @@ fn create(crew: &Crew<'_>, template: &PersistentVolumeClaim, name: String) -> Ac
     Action::Create { resource: resource(), object, announce: None }
 }
 
-/// Who shall own a claim: a pod that is `leaving`, where its claims go with it; else the set, where they go with that; else nobody.
-fn owners(crew: &Crew<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
-    let policy = crew.spec.persistent_volume_claim_retention_policy.as_ref();
-    let goes = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
+/// The desired owner of a PVC: the `leaving` pod with `whenScaled: Delete`, else the set with `whenDeleted: Delete`,
+/// else none.
+fn owners(state: &StatefulSetState<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
+    let policy = state.spec.persistent_volume_claim_retention_policy.as_ref();
+    let is_delete = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
     match leaving {
-        Some(pod) if goes(policy.and_then(|p| p.when_scaled.as_ref())) => vec![Owner {
+        Some(pod) if is_delete(policy.and_then(|p| p.when_scaled.as_ref())) => vec![Owner {
             api_version: "v1".into(),
             kind: "Pod".into(),
             name: pod.identity.key.name.clone(),
@@ -72,22 +79,29 @@ fn owners(crew: &Crew<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
             controller: true,
             blocks_deletion: true,
         }],
-        _ if goes(policy.and_then(|p| p.when_deleted.as_ref())) => vec![Owner::from(&crew.parent.reference())],
+        _ if is_delete(policy.and_then(|p| p.when_deleted.as_ref())) => vec![Owner::from(&state.parent.reference())],
         _ => Vec::new(),
     }
 }
 
-/// Sets the owners of a pod's claims. Other owners stay, and a claim that has another controller is not adopted. True: they are as they should be.
-pub fn settle(view: &View, crew: &Crew<'_>, number: i32, leaving: Option<&Pod>, plan: &mut Plan) -> bool {
+/// Updates the owners of a pod's PVCs. Other owners are retained, and a PVC with another controller is not adopted.
+/// Returns true if no change was needed.
+pub fn sync_owners(
+    view: &View,
+    state: &StatefulSetState<'_>,
+    ordinal: i32,
+    leaving: Option<&Pod>,
+    plan: &mut Plan,
+) -> bool {
     let mut settled = true;
-    for (template, _) in templates(crew) {
-        let Some(claim) = known(view, crew, template, number).filter(|claim| !claim.deleting) else { continue };
-        let (set, pod) = (crew.parent.name(), format!("{}-{number}", crew.parent.name()));
+    for (template, _) in templates(state) {
+        let Some(claim) = existing(view, state, template, ordinal).filter(|claim| !claim.deleting) else { continue };
+        let (set, pod) = (state.parent.name(), format!("{}-{ordinal}", state.parent.name()));
         let is_ours = |owner: &&Owner| {
             owner.kind == "Pod" && *owner.name == *pod || owner.kind == STATEFUL.kind && *owner.name == *set
         };
         let has_other_controller = claim.owners.iter().any(|owner| owner.controller && !is_ours(&owner));
-        let wanted = if has_other_controller { Vec::new() } else { owners(crew, leaving) };
+        let wanted = if has_other_controller { Vec::new() } else { owners(state, leaving) };
         if !claim.owners.iter().filter(is_ours).eq(wanted.iter()) {
             let others = claim.owners.iter().filter(|owner| !is_ours(owner)).cloned();
             let all: Vec<_> = others.chain(wanted).collect();

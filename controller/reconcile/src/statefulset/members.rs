@@ -10,30 +10,30 @@ use std::sync::Arc;
 
 pub(super) const STATEFUL: Workload = Workload { group: "apps", plural: "statefulsets", kind: "StatefulSet" };
 
-/// On a pod, the name of its revision.
+/// The label with the name of a pod's revision.
 pub(super) const REVISION: &str = "controller-revision-hash";
 
-/// The number of a pod of the set of this name; None: it is no name of one.
+/// The ordinal in a pod's name, or None if the name does not belong to this set.
 pub(super) fn ordinal(set: &str, pod: &str) -> Option<i32> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
     let is_number = digits.bytes().all(|b| b.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
     digits.parse().ok().filter(|_| is_number)
 }
 
-/// A set with its pods, by their numbers.
-pub(super) struct Crew<'a> {
+/// A StatefulSet with its pods by ordinal.
+pub(super) struct StatefulSetState<'a> {
     pub(super) parent: Parent<'a>,
     pub(super) set: &'a StatefulSet,
     pub(super) spec: &'a StatefulSetSpec,
-    /// The numbers that there shall be.
+    /// The desired ordinals.
     pub(super) wanted: Range<i32>,
     pub(super) pods: BTreeMap<i32, Arc<Pod>>,
-    /// What pods below the partition are made of.
+    /// The revision of pods below the partition.
     pub(super) current: Revision,
     pub(super) updated: Revision,
 }
 
-impl<'a> Crew<'a> {
+impl<'a> StatefulSetState<'a> {
     pub(super) fn new(
         parent: Parent<'a>,
         set: &'a StatefulSet,
@@ -46,6 +46,6 @@ impl<'a> Crew<'a> {
         let wanted = start..start.saturating_add(spec.replicas.unwrap_or(1).max(0));
         let numbered = |pod: &Arc<Pod>| Some((ordinal(parent.name(), &pod.identity.key.name)?, pod.clone()));
         let pods = pods.iter().filter_map(numbered).collect();
-        Crew { parent, set, spec, wanted, pods, current, updated }
+        StatefulSetState { parent, set, spec, wanted, pods, current, updated }
     }
 }

@@ -1,12 +1,13 @@
-//! A pod of a StatefulSet: its template, with its own name, host name, labels and claims.
+//! Builds a StatefulSet pod: the template with its stable name, hostname, labels and PVCs.
 
-use super::{Crew, REVISION, claims};
+use super::{REVISION, StatefulSetState, claims};
 use crate::action::{Action, Plan};
 use crate::{backoff, pods};
 use serde_json::{Value, json};
 
-impl Crew<'_> {
-    /// Makes the pod of a number, in whose place so many have failed before. It gets the template that its number has now.
+impl StatefulSetState<'_> {
+    /// Creates the pod for an ordinal from the revision that applies to it. `failures` is the number of its failed
+    /// predecessors.
     pub fn create(&self, number: i32, failures: i32, plan: &mut Plan) {
         let revision = if number < self.first_updated() { &self.current } else { &self.updated };
         let name = format!("{}-{number}", self.parent.name());
@@ -19,7 +20,7 @@ impl Crew<'_> {
         ] {
             pod["metadata"]["labels"][label] = json!(text);
         }
-        backoff::note(&mut pod, failures);
+        backoff::annotate(&mut pod, failures);
         let spec = &mut pod["spec"];
         spec["hostname"] = json!(name);
         if let Some(service) = self.spec.service_name.as_ref().filter(|name| !name.is_empty()) {
@@ -31,7 +32,7 @@ impl Crew<'_> {
         plan.push(Action::Create { resource: pods::resource(), object: pod, announce });
     }
 
-    /// Its claims, as volumes with the names of their templates; they go before volumes of the same name.
+    /// Adds the PVCs as volumes named after their templates, replacing volumes with the same name.
     fn mount(&self, spec: &mut Value, number: i32) {
         let claims = claims::names(self, number);
         if claims.is_empty() {

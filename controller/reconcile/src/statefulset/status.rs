@@ -1,29 +1,29 @@
-//! The counts of a StatefulSet's status.
+//! Computes a StatefulSet's status.
 
-use super::{Crew, REVISION, STATEFUL};
+use super::{REVISION, STATEFUL, StatefulSetState};
 use crate::action::{Action, Context, Plan, value};
 use crate::pods;
-use crate::refusal::FAILURE;
+use crate::replica_failure::FAILURE;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use skiff_view::Pod;
 use std::sync::Arc;
 
-pub fn status(c: &Context<'_>, crew: &Crew<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
-    let min_ready = crew.spec.min_ready_seconds.unwrap_or(0);
+pub fn status(c: &Context<'_>, state: &StatefulSetState<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
+    let min_ready = state.spec.min_ready_seconds.unwrap_or(0);
     let count =
         |counts: &dyn Fn(&Pod) -> bool| i32::try_from(pods.iter().filter(|p| counts(p)).count()).unwrap_or(i32::MAX);
     let of = |name: &str| count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|r| r == name));
     let (all, ready) = (count(&|_| true), count(&|pod| pod.is_ready() && !pod.is_finished()));
-    let (updated, wanted) = (of(&crew.updated.name), crew.spec.replicas.unwrap_or(1));
+    let (updated, wanted) = (of(&state.updated.name), state.spec.replicas.unwrap_or(1));
     let available = count(&|pod| !pod.is_finished() && pods::availability(c, pod, min_ready).is_ok());
     for at in pods.iter().filter_map(|pod| pods::availability(c, pod, min_ready).err().flatten()) {
-        plan.again(at);
+        plan.requeue_at(at);
     }
-    // The whole set is of the new template: from now on that is the one that is there.
+    // Once all pods are updated and ready, the update revision becomes the current one.
     let is_rolled = updated == wanted && ready == wanted && all == wanted;
-    let current = if is_rolled { &crew.updated } else { &crew.current };
+    let current = if is_rolled { &state.updated } else { &state.current };
     let some = |n: i32| Some(n).filter(|n| *n != 0);
-    let old = crew.set.status.clone().unwrap_or_default();
+    let old = state.set.status.clone().unwrap_or_default();
     let mut conditions = old.conditions.clone();
     if let Some(list) = &mut conditions {
         list.retain(|one| one.type_ != FAILURE || all < wanted);
@@ -34,14 +34,14 @@ pub fn status(c: &Context<'_>, crew: &Crew<'_>, pods: &[Arc<Pod>], plan: &mut Pl
         conditions: conditions.filter(|list| !list.is_empty()),
         current_replicas: some(of(&current.name)),
         current_revision: Some(current.name.clone()),
-        observed_generation: crew.parent.meta.generation,
+        observed_generation: state.parent.meta.generation,
         ready_replicas: some(ready),
         replicas: all,
-        update_revision: Some(crew.updated.name.clone()),
+        update_revision: Some(state.updated.name.clone()),
         updated_replicas: some(updated),
     };
     if new != old {
-        let object = StatefulSet { status: Some(new), ..crew.set.clone() };
+        let object = StatefulSet { status: Some(new), ..state.set.clone() };
         plan.push(Action::Update {
             resource: STATEFUL.resource(),
             object: value(&object),

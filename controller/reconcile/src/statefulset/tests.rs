@@ -1,10 +1,10 @@
-//! What a StatefulSet does about its pods, as tables.
+//! Table tests for the StatefulSet controller.
 
 use super::*;
 use crate::testing::{World, merge, object, owned_by};
 use serde_json::{Value, json};
 
-/// A set `s` that wants so many pods; its template's image is `1`.
+/// A set `s` with this many replicas and the image `1`.
 fn set(replicas: i32, rest: Value) -> Value {
     let mut set = object(
         "apps/v1",
@@ -21,7 +21,7 @@ fn image(image: &str) -> Value {
     json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}})
 }
 
-/// What the set's plan makes, of this image.
+/// The revision that the plan creates for this image.
 fn revision(image_name: &str, number: i64) -> Value {
     let world = World::of([set(0, image(image_name))]);
     let made = world.plan(&StatefulSets, "d/s").actions.into_iter().find_map(|action| match action {
@@ -56,7 +56,7 @@ fn deleting() -> Value {
     json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}})
 }
 
-/// What is written, but for statuses and news.
+/// Asserts the writes other than statuses and events.
 fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
     let world = World::of(objects);
     let lines = world.lines(&world.plan(&StatefulSets, "d/s"));
@@ -66,7 +66,7 @@ fn is(what: &str, objects: Vec<Value>, expect: &[&str]) {
 }
 
 #[test]
-fn pods_come_one_after_the_other() {
+fn creates_pods_in_order() {
     let (one, none) = (revision("1", 1), json!({}));
     let with = |pods: Vec<Value>| [vec![set(3, json!({})), revision("1", 1)], pods].concat();
     let name = one["metadata"]["name"].as_str().unwrap();
@@ -77,7 +77,7 @@ fn pods_come_one_after_the_other() {
     is("one that ends is waited for", with(vec![pod(0, &one, deleting())]), &[]);
     let failed = json!({"status": {"phase": "Failed"}});
     let anew = ["delete pods d/s-0", "create pods d/s-0"];
-    is("one that failed is made anew", with(vec![pod(0, &one, failed.clone())]), &anew);
+    is("a failed pod is recreated", with(vec![pod(0, &one, failed.clone())]), &anew);
     let mut again = failed;
     merge(
         &mut again,
@@ -92,11 +92,11 @@ fn pods_come_one_after_the_other() {
     is("or all at once", vec![set(2, parallel), one.clone()], &["create pods d/s-0", "create pods d/s-1"]);
     let from = json!({"spec": {"ordinals": {"start": 5}}});
     is("from a number on", vec![set(1, from), one.clone()], &["create pods d/s-5"]);
-    is("a set that is being deleted makes none", vec![set(1, deleting()), one], &[]);
+    is("a set that is being deleted creates no pods", vec![set(1, deleting()), one], &[]);
 }
 
 #[test]
-fn pods_go_from_the_highest_number_down() {
+fn scales_down_from_highest_ordinal() {
     let one = revision("1", 1);
     let with = |replicas: i32, pods: Vec<Value>| [vec![set(replicas, json!({})), revision("1", 1)], pods].concat();
     let all = || (0..3).map(|n| pod(n, &one, ready())).collect::<Vec<_>>();
@@ -106,12 +106,12 @@ fn pods_go_from_the_highest_number_down() {
     is("one at a time", with(1, going), &[]);
     let unready = |count: i32| (0..count).map(|n| pod(n, &one, unready("1970-01-01T00:16:39Z"))).collect::<Vec<_>>();
     is("not while a lower one is unavailable too", with(0, unready(3)), &[]);
-    is("the only unavailable one goes", with(0, unready(1)), &["delete pods d/s-0"]);
+    is("the only unavailable pod is deleted", with(0, unready(1)), &["delete pods d/s-0"]);
     is("broken ones too", with(0, (0..2).map(|n| pod(n, &one, json!({}))).collect()), &["delete pods d/s-1"]);
 }
 
 #[test]
-fn a_new_template_comes_from_the_highest_number_down() {
+fn updates_from_highest_ordinal() {
     let (old, new) = (revision("1", 1), revision("2", 2));
     let with = |rest: Value, pods: Vec<Value>| {
         let mut set = set(2, image("2"));
@@ -136,11 +136,11 @@ fn a_new_template_comes_from_the_highest_number_down() {
     is("a broken one is not waited for", with(json!({}), broken), &["delete pods d/s-1"]);
 }
 
-/// Three members, of which some are away for a reason of their own.
+/// Three members, some of them unavailable for unrelated reasons.
 #[test]
-fn a_new_template_takes_no_more_members_away_than_may_be() {
+fn update_respects_max_unavailable() {
     let (old, new) = (revision("1", 1), revision("2", 2));
-    // It served, and does not at this moment; and one that never did.
+    // One pod that was ready before, and one that never was.
     let (away, broken) = (unready("1970-01-01T00:16:39Z"), unready("1970-01-01T00:10:01Z"));
     let is = |what: &str, spec: Value, pods: [(&Value, &Value); 3], expect: &[&str]| {
         let mut set = set(3, image("2"));
@@ -171,7 +171,7 @@ fn a_new_template_takes_no_more_members_away_than_may_be() {
 }
 
 #[test]
-fn a_pod_below_the_partition_is_made_of_the_template_before() {
+fn pod_below_partition_uses_current_revision() {
     let (old, new) = (revision("1", 1), revision("2", 2));
     let check = |partition: i32, expect: &str| {
         let rolling = json!({"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}}});
@@ -188,7 +188,7 @@ fn a_pod_below_the_partition_is_made_of_the_template_before() {
 }
 
 #[test]
-fn going_back_makes_the_old_revision_the_newest() {
+fn rollback_makes_old_revision_newest() {
     let (old, new) = (revision("1", 1), revision("2", 2));
     let name = old["metadata"]["name"].as_str().unwrap();
     is(
@@ -199,7 +199,7 @@ fn going_back_makes_the_old_revision_the_newest() {
 }
 
 #[test]
-fn old_revisions_are_forgotten() {
+fn prunes_old_revisions() {
     let limit = json!({"spec": {"revisionHistoryLimit": 1}});
     let all: Vec<_> = (1..=4).map(|n| revision(&n.to_string(), n)).collect();
     let mut set = set(1, image("4"));
@@ -214,7 +214,7 @@ fn old_revisions_are_forgotten() {
 }
 
 #[test]
-fn each_number_has_claims_that_stay_unless_it_is_said() {
+fn claims_follow_retention_policy() {
     let one = revision("1", 1);
     let claims = json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}}]}});
     let with = |replicas: i32, policy: Value| {
@@ -226,22 +226,26 @@ fn each_number_has_claims_that_stay_unless_it_is_said() {
     let made = ["create persistentvolumeclaims d/data-s-0", "create pods d/s-0"];
     is("its own", vec![with(1, keep.clone()), one.clone()], &made);
     let claim = |rest: Value| object("v1", "PersistentVolumeClaim", "data-s-0", rest);
-    is("it is there already", vec![with(1, keep.clone()), one.clone(), claim(json!({}))], &made[1..]);
-    is("it goes: the pod waits for a new one", vec![with(1, keep.clone()), one.clone(), claim(deleting())], &[]);
+    is("the PVC already exists", vec![with(1, keep.clone()), one.clone(), claim(json!({}))], &made[1..]);
+    is(
+        "the PVC is being deleted: the pod waits for a new one",
+        vec![with(1, keep.clone()), one.clone(), claim(deleting())],
+        &[],
+    );
     let leaving = |policy: Value| vec![with(0, policy), one.clone(), claim(json!({})), pod(0, &one, ready())];
     is("it stays", leaving(keep), &["delete pods d/s-0"]);
     let owner = json!([{"apiVersion": "v1", "blockOwnerDeletion": true, "controller": true, "kind": "Pod", "name": "s-0", "uid": "s-0"}]);
     let goes = format!("update persistentvolumeclaims d/data-s-0 metadata.ownerReferences={owner}");
-    is("it goes with the pod, and knows so before", leaving(json!({"whenScaled": "Delete"})), &[&goes]);
+    is("the PVC is marked for deletion with the pod beforehand", leaving(json!({"whenScaled": "Delete"})), &[&goes]);
     for (version, kind) in [("v1", "ConfigMap"), ("apps/v1", "StatefulSet")] {
         let mut objects = leaving(json!({"whenScaled": "Delete"}));
         objects[2] = claim(json!({"metadata": {"ownerReferences": owned_by(version, kind, "other")}}));
-        is("another controller keeps it, and the pod goes", objects, &["delete pods d/s-0"]);
+        is("another controller owns the PVC, and the pod is deleted", objects, &["delete pods d/s-0"]);
     }
 }
 
 #[test]
-fn the_status_counts_and_says_when_the_update_is_done() {
+fn status_reports_counts_and_finished_update() {
     let (old, new) = (revision("1", 1), revision("2", 2));
     let status = |pods: Vec<Value>| {
         let mut set = set(2, image("2"));
@@ -271,7 +275,7 @@ fn the_status_counts_and_says_when_the_update_is_done() {
 }
 
 #[test]
-fn names_of_pods() {
+fn parses_ordinal_from_pod_name() {
     let check = |pod: &str, expect: Option<i32>| assert_eq!(ordinal("web", pod), expect, "{pod}");
     check("web-0", Some(0));
     check("web-17", Some(17));

@@ -1,13 +1,15 @@
-//! Claims of storage and volumes, bound to each other; and the volumes of this cluster's own sort, made where a claim's first pod is and removed after it.
+//! PersistentVolume controller: binds PVCs to PVs, provisions local volumes on the node of a claim's first pod, and
+//! reclaims them.
 //!
 //! ```text
-//!  claim: looks for a volume, or has one made ─► the volume names the claim ─► the claim names the volume ─► Bound
-//!  volume: Available ─► Bound ─► Released (its claim is gone) ─► deleted, once its node has removed the data; or kept
+//!  PVC: find or provision a PV ─► the PV references the PVC ─► the PVC references the PV ─► Bound
+//!  PV:  Available ─► Bound ─► Released (PVC deleted) ─► deleted once its node has removed the data, or retained
 //! ```
 //!
-//! Each step is one write, and the next follows from what is there then. The volume names the claim first: so two claims never get the same one.
+//! Each step is one write, and the next follows from the resulting state. The PV is written first, so two claims never
+//! get the same volume.
 //!
-//! Source of the rules and words: Kubernetes documentation, "Persistent Volumes" and "Storage Classes".
+//! Source of the rules and messages: Kubernetes documentation, "Persistent Volumes" and "Storage Classes".
 
 mod claim;
 mod object;
@@ -38,30 +40,30 @@ impl Controller for Volumes {
         ])
     }
 
-    /// A claim, or a volume, which is in no namespace.
+    /// A key names a PVC, or a PV if it has no namespace.
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         let key = &change.key;
         match change.resource.plural.as_str() {
             "persistentvolumeclaims" => {
                 let claim = view.persistent_volume_claims.get(key);
                 let named = claim.and_then(|claim| volume_name(claim)).map(|name| Key::new("", name));
-                // Of one that is gone nobody knows any more which volume it had.
+                // A deleted PVC no longer names its volume, so search the PVs.
                 let all = change.gone.then(|| view.persistent_volumes.iter()).into_iter().flatten();
                 let had = all.filter(|(_, volume)| claim_of(volume).as_ref() == Some(key)).map(|(key, _)| key.clone());
                 [key.clone()].into_iter().chain(named).chain(had).collect()
             }
             "persistentvolumes" => {
                 let claim = view.persistent_volumes.get(key).and_then(|volume| claim_of(volume));
-                let others = claim.is_none().then(|| view.open_claims()).into_iter().flatten().cloned();
+                let others = claim.is_none().then(|| view.unbound_claims()).into_iter().flatten().cloned();
                 [key.clone()].into_iter().chain(claim).chain(others).collect()
             }
-            "storageclasses" => view.open_claims().cloned().collect(),
+            "storageclasses" => view.unbound_claims().cloned().collect(),
             "pods" => {
                 let pod = view.pods.get(key);
                 let claims = pod.into_iter().flat_map(|pod| &pod.claims);
                 claims.map(|claim| Key::new(&key.namespace, &**claim)).collect()
             }
-            // A node that is gone removes no data.
+            // A deleted node can no longer remove volume data.
             _ if change.gone => {
                 let all = view.persistent_volumes.iter();
                 all.filter(|(_, volume)| volume.metadata.deletion_timestamp.is_some())

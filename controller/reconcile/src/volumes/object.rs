@@ -3,7 +3,7 @@
 use crate::action::EventNote;
 use skiff_view::{Identity, Key, Resource};
 
-/// On a volume: who made it, and ends it.
+/// PV annotation that names the provisioner, which also deletes it.
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
 pub(super) fn claims() -> Resource {
@@ -14,7 +14,7 @@ pub(super) fn volumes() -> Resource {
     Resource::new("", "v1", "persistentvolumes")
 }
 
-/// News about a claim or a volume.
+/// An event about a PVC or PV.
 pub(super) fn note(
     object: &Identity,
     kind: &'static str,

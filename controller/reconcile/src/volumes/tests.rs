@@ -1,4 +1,4 @@
-//! From a claim to its volume and back, a step at a time.
+//! Step-by-step tests of PVC binding, provisioning and reclaiming.
 
 use super::*;
 use crate::testing::{World, check, merge, object};
@@ -47,7 +47,7 @@ fn plan(what: &str, objects: &[Value], key: &str, expect: &[&str]) {
 }
 
 #[test]
-fn a_claim_gets_a_volume_that_is_there() {
+fn binds_claim_to_existing_volume() {
     let taken = "update persistentvolumes v spec.claimRef.apiVersion=v1 spec.claimRef.kind=PersistentVolumeClaim \
         spec.claimRef.namespace=d spec.claimRef.name=c spec.claimRef.uid=c spec.claimRef.resourceVersion=7";
     let by_us = format!("{taken} metadata.annotations.pv.kubernetes.io/bound-by-controller=yes");
@@ -57,13 +57,13 @@ fn a_claim_gets_a_volume_that_is_there() {
         metadata.annotations.pv.kubernetes.io/bound-by-controller=yes spec.volumeName=v";
     let taken_volume = volume("v", of("c", json!("c")));
     plan("then the claim names the volume", &[plain.clone(), taken_volume.clone()], "d/c", &[named]);
-    plan("which stays what it was until then", &[plain.clone(), taken_volume.clone()], "v", &[]);
+    plan("which is unchanged until then", &[plain.clone(), taken_volume.clone()], "v", &[]);
     let mut bound = claim(
         "c",
         json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}}),
     );
     let shown = "update persistentvolumeclaims d/c/status status.accessModes=[\"ReadWriteOnce\"] status.capacity.storage=1Gi status.phase=Bound";
-    plan("and says so", &[bound.clone(), taken_volume.clone()], "d/c", &[shown]);
+    plan("and reports it", &[bound.clone(), taken_volume.clone()], "d/c", &[shown]);
     let phase =
         "update persistentvolumes v/status status.lastPhaseTransitionTime=1970-01-01T00:16:40Z status.phase=Bound";
     plan("both do", &[bound.clone(), taken_volume.clone()], "v", &[phase]);
@@ -85,11 +85,11 @@ fn a_claim_gets_a_volume_that_is_there() {
 }
 
 #[test]
-fn a_volume_is_made_where_the_first_pod_is() {
+fn provisions_volume_on_node_of_first_pod() {
     let local = claim("c", json!({"spec": {"storageClassName": "local-path"}}));
     let waits =
         "event PersistentVolumeClaim d/c WaitForFirstConsumer: waiting for first consumer to be created before binding";
-    plan("nobody uses it", &[class(), local.clone()], "d/c", &[waits]);
+    plan("no consumer", &[class(), local.clone()], "d/c", &[waits]);
     let waits = "event PersistentVolumeClaim d/c WaitForPodScheduled: waiting for pod p to be scheduled";
     plan("its pod is nowhere yet", &[class(), local.clone(), pod("")], "d/c", &[waits]);
     let made = ["create persistentvolumes pvc-c"];
@@ -107,7 +107,7 @@ fn a_volume_is_made_where_the_first_pod_is() {
     let named = "update persistentvolumeclaims d/c metadata.annotations.pv.kubernetes.io/bind-completed=yes \
         metadata.annotations.pv.kubernetes.io/bound-by-controller=yes spec.volumeName=v";
     let claim_ = || claim("c", json!({"spec": {"storageClassName": "local-path"}}));
-    plan("its pod went when it was made", &[class(), claim_(), made.clone()], "d/c", &[named]);
+    plan("its pod was deleted during provisioning", &[class(), claim_(), made.clone()], "d/c", &[named]);
     plan("and another is nowhere yet", &[class(), claim_(), made, pod("")], "d/c", &[named]);
     let open = claim("c", json!({"spec": {"storageClassName": null}}));
     let given = "update persistentvolumeclaims d/c spec.storageClassName=local-path";
@@ -119,7 +119,7 @@ fn a_local_volume_grows_with_its_claim() {
     let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
         "spec": {"volumeName": "v", "resources": {"requests": {"storage": "2Gi"}}}});
     let mut local = volume("v", of("c", json!("c")));
-    merge(&mut local, json!({"spec": local_volumes::place("v", "n1", "n1")}));
+    merge(&mut local, json!({"spec": local_volumes::location_spec("v", "n1", "n1")}));
     let grows = ["update persistentvolumes v spec.capacity.storage=2Gi"];
     plan("it is as large as its disk", &[claim("c", bound.clone()), local], "d/c", &grows);
     let other = World::of([claim("c", bound), volume("v", of("c", json!("c")))]);
@@ -128,7 +128,7 @@ fn a_local_volume_grows_with_its_claim() {
 }
 
 #[test]
-fn what_cannot_be_had_is_said() {
+fn reports_unsatisfiable_claims() {
     let asks = |spec: Value| claim("c", json!({"spec": spec}));
     let say = |what: &str, objects: &[Value], expect: &str| {
         plan(what, &[objects, &[pod("n1"), node()]].concat(), "d/c", &[expect]);
@@ -143,14 +143,14 @@ fn what_cannot_be_had_is_said() {
         "on several nodes",
         &local(json!({"accessModes": ["ReadWriteMany"]})),
         &format!(
-            "warning {about} ProvisioningFailed: volumes of this class are on one node: only ReadWriteOnce and ReadWriteOncePod can be had"
+            "warning {about} ProvisioningFailed: volumes of this class are local to one node: only ReadWriteOnce and ReadWriteOncePod are supported"
         ),
     );
     say(
         "a device",
         &local(json!({"volumeMode": "Block"})),
         &format!(
-            "warning {about} ProvisioningFailed: volumes of this class are directories: volumeMode Block cannot be had"
+            "warning {about} ProvisioningFailed: volumes of this class are directories: volumeMode Block is not supported"
         ),
     );
     let of_class = asks(json!({"storageClassName": "k"}));
@@ -171,7 +171,7 @@ fn what_cannot_be_had_is_said() {
         "people make its volumes",
         &[nobody, of_class.clone()],
         &format!(
-            "event {about} FailedBinding: no persistent volume available for this claim on node n1, and its class makes none"
+            "event {about} FailedBinding: no persistent volume available for this claim on node n1, and its class has no provisioner"
         ),
     );
     let outside = World::of([class_of("nfs.example", "WaitForFirstConsumer"), of_class, pod("n1"), node()]);
@@ -181,7 +181,7 @@ fn what_cannot_be_had_is_said() {
 }
 
 #[test]
-fn a_volume_goes_after_its_claim_or_stays() {
+fn applies_reclaim_policy() {
     let status = |phase: &str| json!({"status": {"phase": phase}});
     let had = |policy: &str, phase: &str, rest: Value| {
         let mut volume = volume("v", of("c", json!("c")));
@@ -191,7 +191,7 @@ fn a_volume_goes_after_its_claim_or_stays() {
         volume
     };
     let local = |deleted: bool, policy: &str, phase: &str| {
-        let mut rest = json!({"metadata": {"finalizers": [local_volumes::FINALIZER, "x"]}, "spec": local_volumes::place("v", "n1", "n1")});
+        let mut rest = json!({"metadata": {"finalizers": [local_volumes::FINALIZER, "x"]}, "spec": local_volumes::location_spec("v", "n1", "n1")});
         if deleted {
             rest["metadata"]["deletionTimestamp"] = "1970-01-01T00:16:39Z".into();
         }
@@ -209,24 +209,24 @@ fn a_volume_goes_after_its_claim_or_stays() {
         "v",
         &[],
     );
-    plan("it goes", &[local(false, "Delete", "Released"), node()], "v", &["delete persistentvolumes v"]);
+    plan("it is deleted", &[local(false, "Delete", "Released"), node()], "v", &["delete persistentvolumes v"]);
     plan("its node removes the data first", &[local(true, "Delete", "Released"), node()], "v", &[]);
     let free = ["update persistentvolumes v metadata.finalizers=[\"x\"]"];
     plan("its node is no more", &[local(true, "Delete", "Released")], "v", &free);
-    plan("a user deletes one that is kept: the data stay", &[local(true, "Retain", "Released"), node()], "v", &free);
+    plan("a user deletes a retained volume: the data stays", &[local(true, "Retain", "Released"), node()], "v", &free);
     let lines = World::of([had("Delete", "Released", json!({}))]);
     let lines = lines.lines(&lines.plan(&Volumes, "v"));
     assert!(lines[0].contains("status.phase=Failed") && lines[1].contains("VolumeFailedDelete"), "{lines:?}");
     let outside = json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "nfs.example"}}});
-    plan("who made it ends it", &[had("Delete", "Released", outside)], "v", &[]);
+    plan("its provisioner deletes it", &[had("Delete", "Released", outside)], "v", &[]);
 }
 
 #[test]
-fn who_is_concerned() {
+fn changes_enqueue_affected_claims_and_volumes() {
     let mut world = World::of([claim("c", json!({})), claim("other", json!({"spec": {"volumeName": "v"}}))]);
     let mut told = |object: Value| {
         let change = world.put(object);
-        world.concerned(&Volumes, &change)
+        world.affected_keys(&Volumes, &change)
     };
     assert_eq!(told(volume("v", of("other", json!("other")))), "v d/other");
     assert_eq!(told(volume("free", json!({}))), "free d/c");
@@ -234,7 +234,7 @@ fn who_is_concerned() {
     assert_eq!(told(class()), "d/c");
     assert_eq!(told(node()), "");
     let gone = world.remove(&claim("other", json!({})));
-    assert_eq!(world.concerned(&Volumes, &gone), "d/other v");
+    assert_eq!(world.affected_keys(&Volumes, &gone), "d/other v");
 }
 
 #[test]

@@ -1,11 +1,12 @@
-//! Which claim has which devices.
+//! Tracks which devices are allocated to which ResourceClaim.
 //!
-//! What is decided for a claim is a promise: it is written in one step, and only to the version of the claim for which it was decided. So it counts exactly until the
-//! view shows another version, whatever is heard of the write: one that was not answered may still arrive.
+//! A decided allocation is assumed. It is written in one step, with a precondition on the claim's version, so it counts
+//! exactly until the view shows another version. The write's result does not matter, because a write without a response
+//! may still be applied.
 
 use super::offers::Offers;
 use serde_json::Value;
-use skiff_api::devices::{DeviceId, held};
+use skiff_api::devices::{DeviceId, allocated_devices};
 use skiff_view::{Document, Key, Table, View};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,38 +16,38 @@ pub struct Devices {
     pub offers: Offers,
     pub classes: Table<Document>,
     pub claims: HashMap<Key, Claim>,
-    /// By how many claims: somebody else may have written the same into two.
+    /// The number of claims per device. Another writer may have allocated a device twice.
     taken: HashMap<DeviceId, u32>,
 }
 
 #[derive(Debug)]
 pub struct Claim {
     pub object: Arc<Document>,
-    /// The pod for whose sake, and the allocation.
-    pub promise: Option<(Key, Value)>,
+    /// An assumed allocation and the pod that it is for.
+    pub assumed: Option<(Key, Value)>,
 }
 
 impl Claim {
-    /// Null where it has none.
+    /// Null if it is unallocated.
     pub fn allocation(&self) -> &Value {
-        self.promise.as_ref().map_or(&self.object.json["status"]["allocation"], |(_, allocation)| allocation)
+        self.assumed.as_ref().map_or(&self.object.json["status"]["allocation"], |(_, allocation)| allocation)
     }
 }
 
 impl Devices {
-    /// Takes in the whole view; promises stay.
+    /// Resyncs from the entire view. Assumed allocations are retained.
     pub fn reset(&mut self, view: &View) {
         (self.offers, self.classes) = (Offers::default(), view.device_classes.clone());
         view.resource_slices.iter().for_each(|(key, slice)| self.offers.set(&key.name, Some(slice)));
         let known: Vec<_> = self.claims.keys().cloned().collect();
         for key in known.iter().chain(view.resource_claims.iter().map(|(key, _)| key)) {
-            self.see_claim(view, key);
+            self.sync_claim(view, key);
         }
     }
 
-    /// True where it had an allocation that it has no longer.
-    pub fn see_claim(&mut self, view: &View, key: &Key) -> bool {
-        let new = view.resource_claims.get(key).map(|object| Claim { object: object.clone(), promise: None });
+    /// Syncs one claim. Returns true if that frees an allocation.
+    pub fn sync_claim(&mut self, view: &View, key: &Key) -> bool {
+        let new = view.resource_claims.get(key).map(|object| Claim { object: object.clone(), assumed: None });
         let both = [self.claims.get(key), new.as_ref()];
         let [was, is] = both.map(|claim| claim.map(|claim| &claim.object.identity.resource_version));
         if was == is {
@@ -58,9 +59,9 @@ impl Devices {
         is_freed
     }
 
-    pub fn promise(&mut self, key: &Key, pod: &Key, allocation: Value) {
+    pub fn assumed(&mut self, key: &Key, pod: &Key, allocation: Value) {
         let object = self.claims.get(key).map(|claim| claim.object.clone());
-        self.set(key, object.map(|object| Claim { object, promise: Some((pod.clone(), allocation)) }));
+        self.set(key, object.map(|object| Claim { object, assumed: Some((pod.clone(), allocation)) }));
     }
 
     pub fn is_taken(&self, device: &DeviceId) -> bool {
@@ -68,13 +69,13 @@ impl Devices {
     }
 
     fn set(&mut self, key: &Key, new: Option<Claim>) {
-        for device in self.claims.remove(key).iter().flat_map(|old| held(old.allocation())) {
+        for device in self.claims.remove(key).iter().flat_map(|old| allocated_devices(old.allocation())) {
             if let Some(count @ 2..) = self.taken.remove(&device) {
                 self.taken.insert(device, count - 1);
             }
         }
         if let Some(new) = new {
-            held(new.allocation()).for_each(|device| *self.taken.entry(device).or_default() += 1);
+            allocated_devices(new.allocation()).for_each(|device| *self.taken.entry(device).or_default() += 1);
             self.claims.insert(key.clone(), new);
         }
     }

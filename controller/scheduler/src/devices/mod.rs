@@ -1,10 +1,11 @@
-//! Dynamic resource allocation: which devices a pod's claims get on a node. Source: Kubernetes documentation, "Dynamic Resource Allocation", and the API reference.
+//! Dynamic Resource Allocation (DRA): chooses devices on a node for a pod's claims. Source: Kubernetes documentation,
+//! "Dynamic Resource Allocation", and the API reference.
 //!
 //! ```text
-//!   offers    slices ─► the devices that a node reaches
-//!   ledger    claims ─► who has which, or was promised it
-//!   search    both ─► a choice that meets every request and constraint ─► result: as a claim's status has it
-//!   write     what is written to a claim, and on which condition
+//!   offers    ResourceSlices ─► the devices available to a node
+//!   ledger    ResourceClaims ─► allocated and assumed devices
+//!   search    both ─► a choice that meets every request and constraint ─► result: the claim's allocation
+//!   write     the patch for a claim, and its preconditions
 //! ```
 
 mod ledger;

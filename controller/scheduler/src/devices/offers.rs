@@ -1,7 +1,8 @@
-//! The devices that drivers offer, by node. Of a pool only its newest generation counts, and only when all slices of that are there.
+//! The devices that drivers publish in ResourceSlices, by node. Only a pool's newest generation counts, and only once
+//! all its slices exist.
 
 use serde_json::Value;
-use skiff_api::devices::{DeviceId, reaches};
+use skiff_api::devices::{DeviceId, matches_node};
 use skiff_api::meta::{i64_at, list_at, str_at};
 use skiff_api::requirement::Labels;
 use skiff_view::Document;
@@ -13,7 +14,7 @@ pub struct Offers {
     slices: HashMap<String, Arc<Document>>,
     /// Names of slices by driver and pool.
     by_pool: HashMap<String, BTreeSet<String>>,
-    /// The same by the node that they name; all others are found by the empty name.
+    /// Names of slices by node. Slices that name no node are under the empty name.
     by_node: HashMap<String, BTreeSet<String>>,
 }
 
@@ -21,7 +22,7 @@ pub struct Offers {
 pub struct Offer<'a> {
     pub id: DeviceId,
     pub device: &'a Value,
-    /// What says from where it is reached: the spec of its slice, or the device itself.
+    /// The object with its node selection: the slice's spec or the device itself.
     pub place: &'a Value,
 }
 
@@ -30,17 +31,17 @@ fn pool(spec: &Value) -> String {
 }
 
 impl Offers {
-    /// A slice came, changed, or went (None).
+    /// Adds, updates or (with None) removes a slice.
     pub fn set(&mut self, name: &str, new: Option<&Arc<Document>>) {
         let old = self.slices.remove(name);
         self.slices.extend(new.map(|slice| (name.to_owned(), slice.clone())));
-        for (slice, comes) in [(old.as_ref(), false), (new, true)] {
+        for (slice, added) in [(old.as_ref(), false), (new, true)] {
             let Some(spec) = slice.map(|slice| &slice.json["spec"]) else { continue };
             for (index, by) in
                 [(&mut self.by_pool, pool(spec)), (&mut self.by_node, str_at(spec, &["nodeName"]).into())]
             {
                 let names = index.entry(by.clone()).or_default();
-                if comes {
+                if added {
                     names.insert(name.into());
                 } else if names.remove(name) && names.is_empty() {
                     index.remove(&by);
@@ -53,12 +54,13 @@ impl Offers {
         names.into_iter().flatten().map(|name| &self.slices[name].json["spec"])
     }
 
-    /// What a node reaches, each device once and in order; and whether that is all, or a pool is just being rewritten.
+    /// The devices available to a node, sorted and deduplicated, and whether the list is complete. It is not while a
+    /// pool is being updated.
     pub fn on(&self, node: &str, labels: &Labels) -> (Vec<Offer<'_>>, bool) {
         let is_here =
-            |place: &Value| ["", node].contains(&str_at(place, &["nodeName"])) && reaches(place, node, labels);
+            |place: &Value| ["", node].contains(&str_at(place, &["nodeName"])) && matches_node(place, node, labels);
         let generation = |spec: &Value| i64_at(spec, &["pool", "generation"]).unwrap_or(0);
-        let (mut found, mut is_all) = (BTreeMap::new(), true);
+        let (mut found, mut is_complete) = (BTreeMap::new(), true);
         for spec in
             self.specs(self.by_node.get(node)).chain(self.specs(self.by_node.get(""))).filter(|spec| is_here(spec))
         {
@@ -67,7 +69,7 @@ impl Offers {
                 continue;
             }
             if spec["pool"]["resourceSliceCount"] != generations.filter(|other| *other == generation(spec)).count() {
-                is_all = false;
+                is_complete = false;
                 continue;
             }
             for device in list_at(spec, &["devices"]).iter().filter(|device| is_here(device)) {
@@ -76,18 +78,19 @@ impl Offers {
                 found.insert(id, Offer { id: id.map(String::from), device, place });
             }
         }
-        (found.into_values().collect(), is_all)
+        (found.into_values().collect(), is_complete)
     }
 }
 
 impl Offer<'_> {
-    /// By its whole name, of which a driver may leave its own domain out.
+    /// Looks up an attribute by its qualified name. A driver may omit its own domain.
     pub fn attribute(&self, name: &str) -> Option<&Value> {
         let all = &self.device["attributes"];
         all.get(name).or_else(|| all.get(name.strip_prefix(&self.id[0])?.strip_prefix('/')?))
     }
 
-    /// A field for which it is given to nobody: without regard to that, it would be given out beyond what it has, or before it is ready.
+    /// An unsupported field that excludes the device. Ignoring it could overcommit the device or allocate it before it
+    /// is ready.
     pub fn unsupported(&self) -> Option<&'static str> {
         let fields =
             ["consumesCounters", "allowMultipleAllocations", "bindingConditions", "nodeAllocatableResourceMappings"];
@@ -98,9 +101,9 @@ impl Offer<'_> {
         })
     }
 
-    /// Whether a request bears its taints.
+    /// Whether a request tolerates the device's taints.
     pub fn is_tolerated(&self, request: &Value) -> bool {
-        let bears = |toleration: &Value, taint: &Value| {
+        let tolerates = |toleration: &Value, taint: &Value| {
             let agrees = |field: &str| ["", str_at(taint, &[field])].contains(&str_at(toleration, &[field]));
             let is_equal = str_at(toleration, &["value"]) == str_at(taint, &["value"]);
             agrees("key") && agrees("effect") && (toleration["operator"] == "Exists" || is_equal)
@@ -108,6 +111,6 @@ impl Offer<'_> {
         let mut hard = list_at(self.device, &["taints"])
             .iter()
             .filter(|taint| taint["effect"] == "NoSchedule" || taint["effect"] == "NoExecute");
-        hard.all(|taint| list_at(request, &["tolerations"]).iter().any(|toleration| bears(toleration, taint)))
+        hard.all(|taint| list_at(request, &["tolerations"]).iter().any(|toleration| tolerates(toleration, taint)))
     }
 }

@@ -1,54 +1,59 @@
-//! What a claim asks for, and the devices that were chosen for it as its status has them.
+//! A ResourceClaim's device requests, and the allocation result for its status.
 
 use super::offers::Offer;
 use serde_json::{Value, json};
 use skiff_api::meta::{list_at, str_at};
 use skiff_view::{Document, Key, Table};
 
-/// Of the lists that each step of the search walks.
+/// Maximum length of the lists that each search step iterates.
 const LIST_MAX: usize = 32;
 
-/// One way to meet a request: its `exactly`, or one of its `firstAvailable`.
-pub struct Way<'a> {
+/// One alternative for a request: its `exactly`, or one of its `firstAvailable`.
+pub struct Alternative<'a> {
     pub claim: &'a Document,
     /// `REQUEST`, or `REQUEST/SUBREQUEST`.
     pub name: String,
-    pub asks: &'a Value,
-    /// The spec of its class.
+    pub spec: &'a Value,
+    /// The spec of its DeviceClass.
     pub class: &'a Value,
 }
 
-impl<'a> Way<'a> {
-    /// Those of a request, the preferred first.
-    pub fn all(claim: &'a Document, request: &'a Value, classes: &'a Table<Document>) -> Result<Vec<Way<'a>>, String> {
+impl<'a> Alternative<'a> {
+    /// The alternatives of a request, in order of preference.
+    pub fn all(
+        claim: &'a Document,
+        request: &'a Value,
+        classes: &'a Table<Document>,
+    ) -> Result<Vec<Alternative<'a>>, String> {
         let name = str_at(request, &["name"]);
         let several =
             list_at(request, &["firstAvailable"]).iter().map(|one| (format!("{name}/{}", str_at(one, &["name"])), one));
-        let way = |(name, asks): (String, &'a Value)| {
-            let (way, class) = (Way { claim, name, asks, class: &Value::Null }, str_at(asks, &["deviceClassName"]));
-            match classes.get(&Key::new("", class)) {
-                None => Err(way.fault(&format!("device class {class} does not exist"))),
-                _ if asks["adminAccess"] == true => Err(way.fault("adminAccess is not supported")),
-                _ if !asks["capacity"]["requests"].is_null() => {
-                    Err(way.fault("capacity is not supported; ask for whole devices, by a selector"))
+        let alternative =
+            |(name, spec): (String, &'a Value)| {
+                let (alternative, class) =
+                    (Alternative { claim, name, spec, class: &Value::Null }, str_at(spec, &["deviceClassName"]));
+                match classes.get(&Key::new("", class)) {
+                    None => Err(alternative.fault(&format!("device class {class} does not exist"))),
+                    _ if spec["adminAccess"] == true => Err(alternative.fault("adminAccess is not supported")),
+                    _ if !spec["capacity"]["requests"].is_null() => Err(alternative
+                        .fault("capacity requests are not supported; request entire devices with a selector")),
+                    _ if alternative.is_too_long() => Err(alternative.fault(&format!(
+                        "its constraints, their requests or its tolerations have more than {LIST_MAX} items"
+                    ))),
+                    Some(class) => Ok(Alternative { class: &class.json["spec"], ..alternative }),
                 }
-                _ if way.is_too_long() => Err(way.fault(&format!(
-                    "it has a list of constraints, of their requests or of tolerations with more than {LIST_MAX} items"
-                ))),
-                Some(class) => Ok(Way { class: &class.json["spec"], ..way }),
-            }
-        };
-        request.get("exactly").map(|asks| (name.to_owned(), asks)).into_iter().chain(several).map(way).collect()
+            };
+        request.get("exactly").map(|spec| (name.to_owned(), spec)).into_iter().chain(several).map(alternative).collect()
     }
 
-    /// Those of its claim, whichever requests they are about.
+    /// All constraints of its claim, including those for other requests.
     pub fn constraints(&self) -> &'a [Value] {
         list_at(&self.claim.json, &["spec", "devices", "constraints"])
     }
 
     fn is_too_long(&self) -> bool {
         let names = self.constraints().iter().map(|one| list_at(one, &["requests"]));
-        [self.constraints(), list_at(self.asks, &["tolerations"])]
+        [self.constraints(), list_at(self.spec, &["tolerations"])]
             .into_iter()
             .chain(names)
             .any(|list| list.len() > LIST_MAX)
@@ -58,32 +63,34 @@ impl<'a> Way<'a> {
         format!("resourceclaim {:?}, request {}: {why:.500}", self.claim.identity.key.name, self.name)
     }
 
-    /// Whether a constraint or a configuration of its claim is about it.
-    pub fn is_meant(&self, by: &Value) -> bool {
+    /// Whether a constraint or configuration of its claim applies to it.
+    pub fn is_target_of(&self, by: &Value) -> bool {
         let names = list_at(by, &["requests"]);
         names.is_empty() || names.iter().any(|name| *name == self.name || name.as_str() == self.name.split('/').next())
     }
 }
 
-/// The allocation of a claim that gets these devices on a node.
-pub fn allocation(claim: &Document, chosen: &[(&Way<'_>, &Offer<'_>)], node: &str) -> Value {
+/// Builds the allocation of these devices on a node.
+pub fn allocation(claim: &Document, chosen: &[(&Alternative<'_>, &Offer<'_>)], node: &str) -> Value {
     let (mut results, mut config) = (Vec::new(), Vec::new());
-    for (at, (way, Offer { id: [driver, pool, device], .. })) in chosen.iter().enumerate() {
-        let mut result = json!({"request": way.name, "driver": driver, "pool": pool, "device": device});
-        if let Some(tolerations) = way.asks.get("tolerations") {
+    for (at, (alternative, Offer { id: [driver, pool, device], .. })) in chosen.iter().enumerate() {
+        let mut result = json!({"request": alternative.name, "driver": driver, "pool": pool, "device": device});
+        if let Some(tolerations) = alternative.spec.get("tolerations") {
             result["tolerations"] = tolerations.clone();
         }
         results.push(result);
-        if at == 0 || chosen[at - 1].0.name != way.name {
+        if at == 0 || chosen[at - 1].0.name != alternative.name {
             config.extend(
-                list_at(way.class, &["config"])
+                list_at(alternative.class, &["config"])
                     .iter()
-                    .map(|one| json!({"source": "FromClass", "requests": [way.name], "opaque": one["opaque"]})),
+                    .map(|one| json!({"source": "FromClass", "requests": [alternative.name], "opaque": one["opaque"]})),
             );
         }
     }
     for one in list_at(&claim.json, &["spec", "devices", "config"]) {
-        if let Some(mut one) = one.as_object().filter(|_| chosen.iter().any(|(way, _)| way.is_meant(one))).cloned() {
+        if let Some(mut one) =
+            one.as_object().filter(|_| chosen.iter().any(|(alternative, _)| alternative.is_target_of(one))).cloned()
+        {
             one.insert("source".into(), "FromClaim".into());
             config.push(one.into());
         }
@@ -92,14 +99,15 @@ pub fn allocation(claim: &Document, chosen: &[(&Way<'_>, &Offer<'_>)], node: &st
     for (field, list) in [("results", results), ("config", config)].into_iter().filter(|(_, list)| !list.is_empty()) {
         allocation["devices"][field] = list.into();
     }
-    if let Some(selector) = reach(chosen, node) {
+    if let Some(selector) = node_selector(chosen, node) {
         allocation["nodeSelector"] = selector;
     }
     allocation
 }
 
-/// Nodes that reach all of the devices; None: every node. Where they differ in that, the one that is known to.
-fn reach(chosen: &[(&Way<'_>, &Offer<'_>)], node: &str) -> Option<Value> {
+/// The node selector for the allocation, or None for all nodes. If the devices' selectors differ, it selects only this
+/// node.
+fn node_selector(chosen: &[(&Alternative<'_>, &Offer<'_>)], node: &str) -> Option<Value> {
     let is_local =
         |offer: &Offer<'_>| !str_at(offer.place, &["nodeName"]).is_empty() || offer.device["bindsToNode"] == true;
     let mut selectors: Vec<_> = chosen.iter().filter_map(|(_, offer)| offer.place.get("nodeSelector")).collect();

@@ -1,76 +1,77 @@
-//! The search for devices that meet all requests of a pod at once: the first choice in the order of requests, ways and devices, going back where that leads nowhere.
+//! Backtracking search for devices that satisfy all of a pod's requests. It returns the first solution in the order of
+//! requests, alternatives and devices.
 //!
-//! It can take exponential time, and anybody writes claims: so it is paid for in steps.
+//! The search can take exponential time on user-written claims, so it has a step budget.
 
 use super::ledger::Devices;
 use super::offers::Offer;
-use super::result::{Way, allocation};
+use super::result::{Alternative, allocation};
 use crate::node::Node;
 use serde_json::Value;
-use skiff_api::devices::{DeviceSelectors, reaches};
+use skiff_api::devices::{DeviceSelectors, matches_node};
 use skiff_api::meta::{list_at, str_at};
 use skiff_view::{Document, Key};
 use std::collections::BTreeSet;
 
-/// A step looks at one device for one request. A node that takes more is passed over.
+/// A step checks one device for one request. A node that needs more steps is skipped.
 const NODE_STEPS_MAX: usize = 20_000;
 const STEPS_MAX: usize = 1_000_000;
-/// A selector costs a step, and another for so many bytes of it.
-const BYTES_AS_A_STEP: usize = 16;
-/// As many as an allocation holds.
+/// A selector costs one step, plus one per this many bytes.
+const BYTES_PER_STEP: usize = 16;
+/// The API's limit per allocation.
 const CLAIM_DEVICES_MAX: usize = 32;
-/// Each is a level of the stack.
+/// Each device adds one level of recursion.
 const POD_DEVICES_MAX: usize = 256;
 
-/// For one pod, on one node after the other.
+/// The search for one pod, run on each node in turn.
 pub struct Search<'a> {
     devices: &'a Devices,
-    /// The allocations that its claims have already, and the claims that have none.
-    given: Vec<&'a Value>,
+    /// The existing allocations of its claims, and its unallocated claims.
+    allocated: Vec<&'a Value>,
     open: Vec<&'a Document>,
-    requests: Vec<Vec<Way<'a>>>,
-    judge: Judge,
+    requests: Vec<Vec<Alternative<'a>>>,
+    matcher: Matcher,
 }
 
 #[derive(Default)]
-struct Judge {
+struct Matcher {
     selectors: DeviceSelectors,
     steps: usize,
     remarks: BTreeSet<String>,
 }
 
-/// A way on one node: so many of these devices.
+/// An alternative on one node: `count` of these devices.
 struct Choice<'a> {
-    way: &'a Way<'a>,
+    alternative: &'a Alternative<'a>,
     among: Vec<&'a Offer<'a>>,
     count: usize,
 }
 
 #[derive(Default)]
 struct Attempt<'a> {
-    chosen: Vec<(&'a Way<'a>, &'a Offer<'a>)>,
+    chosen: Vec<(&'a Alternative<'a>, &'a Offer<'a>)>,
     steps: usize,
 }
 
 impl<'a> Search<'a> {
-    /// An error holds for every node.
+    /// An error applies to every node.
     pub fn new(devices: &'a Devices, claims: &[Key]) -> Result<Search<'a>, String> {
-        let (mut given, mut open, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut allocated, mut open, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         for key in claims {
             let claim = devices.claims.get(key).ok_or_else(|| format!("resourceclaim {:?} not found", key.name))?;
             if !claim.allocation().is_null() {
-                given.push(claim.allocation());
+                allocated.push(claim.allocation());
                 continue;
             }
             open.push(&*claim.object);
             for request in list_at(&claim.object.json, &["spec", "devices", "requests"]) {
-                requests.push(Way::all(&claim.object, request, &devices.classes)?);
+                requests.push(Alternative::all(&claim.object, request, &devices.classes)?);
             }
         }
-        Ok(Search { devices, given, open, requests, judge: Judge::default() })
+        Ok(Search { devices, allocated, open, requests, matcher: Matcher::default() })
     }
 
-    /// Says of one node after the other whether the claims can be met there.
+    /// Returns a predicate for whether a node can satisfy the claims.
     pub fn filter(devices: &'a Devices, claims: &[Key]) -> impl FnMut(&Node) -> bool {
         let mut search = (!claims.is_empty()).then(|| Search::new(devices, claims));
         move |node| {
@@ -78,87 +79,101 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The allocations for the claims that have none; None where the node cannot have the pod. An error ends the search: a selector that fails is not taken for a no.
+    /// The allocations for the unallocated claims, or None if the node cannot satisfy them. An error aborts the search,
+    /// because a failing selector is not a mismatch.
     pub fn on(&mut self, node: &Node) -> Result<Option<Vec<(Key, Value)>>, String> {
         let Some((node, labels)) = node.facts.as_ref().map(|facts| (&*node.name, &facts.labels)) else {
             return Ok(None);
         };
-        if !self.given.iter().all(|allocation| reaches(allocation, node, labels)) {
+        if !self.allocated.iter().all(|allocation| matches_node(allocation, node, labels)) {
             return Ok(None);
         }
         let (offers, is_all) = self.devices.offers.on(node, labels);
         let mut requests = Vec::new();
-        for ways in &self.requests {
+        for alternatives in &self.requests {
             let mut choices = Vec::new();
-            for way in ways.iter().filter(|way| is_all || way.asks["allocationMode"] != "All") {
-                choices.extend(self.judge.choice(way, &offers, self.devices).map_err(|why| way.fault(&why))?);
+            for alternative in
+                alternatives.iter().filter(|alternative| is_all || alternative.spec["allocationMode"] != "All")
+            {
+                choices.extend(
+                    self.matcher.choice(alternative, &offers, self.devices).map_err(|why| alternative.fault(&why))?,
+                );
             }
             if choices.is_empty() {
                 return Ok(None);
             }
             requests.push(choices);
         }
-        // Too few are too few in any order.
-        let least =
-            requests.iter().filter_map(|ways| ways.iter().map(|way| way.count).min()).fold(0, usize::saturating_add);
-        let free: BTreeSet<_> = requests.iter().flatten().flat_map(|way| &way.among).map(|offer| &offer.id).collect();
+        // With too few devices, no order can succeed.
+        let least = requests
+            .iter()
+            .filter_map(|alternatives| alternatives.iter().map(|alternative| alternative.count).min())
+            .fold(0, usize::saturating_add);
+        let free: BTreeSet<_> =
+            requests.iter().flatten().flat_map(|alternative| &alternative.among).map(|offer| &offer.id).collect();
         if least > free.len() {
             return Ok(None);
         }
         let mut attempt = Attempt::default();
-        if !attempt.meet(&requests) {
+        if !attempt.satisfy(&requests) {
             if attempt.steps > NODE_STEPS_MAX {
-                self.judge.remarks.insert("Some nodes have more combinations of devices than are tried.".into());
+                self.matcher.remarks.insert("Some nodes have more device combinations than the search limit.".into());
             }
-            return self.judge.pay(attempt.steps).map(|()| None);
+            return self.matcher.charge(attempt.steps).map(|()| None);
         }
         let of = |claim: &&Document| {
-            let own: Vec<_> =
-                attempt.chosen.iter().copied().filter(|(way, _)| std::ptr::eq(way.claim, *claim)).collect();
+            let own: Vec<_> = attempt
+                .chosen
+                .iter()
+                .copied()
+                .filter(|(alternative, _)| std::ptr::eq(alternative.claim, *claim))
+                .collect();
             (Key::clone(&claim.identity.key), allocation(claim, &own, node))
         };
         Ok(Some(self.open.iter().map(of).collect()))
     }
 
-    /// Sentences about what was passed over for reasons of ours.
+    /// Messages about devices or nodes skipped because of Skiff's limits.
     pub fn remarks(self) -> impl Iterator<Item = String> {
-        self.judge.remarks.into_iter()
+        self.matcher.remarks.into_iter()
     }
 }
 
-impl Judge {
-    fn pay(&mut self, steps: usize) -> Result<(), String> {
+impl Matcher {
+    fn charge(&mut self, steps: usize) -> Result<(), String> {
         self.steps += steps;
         if self.steps > STEPS_MAX {
-            Err("the search for devices takes too long; narrow it by a nodeSelector, or ask for less".into())
+            Err("the device search takes too long; narrow it with a nodeSelector or request fewer devices".into())
         } else {
             Ok(())
         }
     }
 
-    fn selects(&mut self, way: &Way<'_>, offer: &Offer<'_>) -> Result<bool, String> {
-        for selector in list_at(way.class, &["selectors"]).iter().chain(list_at(way.asks, &["selectors"])) {
+    fn selects(&mut self, alternative: &Alternative<'_>, offer: &Offer<'_>) -> Result<bool, String> {
+        for selector in
+            list_at(alternative.class, &["selectors"]).iter().chain(list_at(alternative.spec, &["selectors"]))
+        {
             let expression = str_at(selector, &["cel", "expression"]);
-            self.pay(1 + expression.len() / BYTES_AS_A_STEP)?;
-            if !self.selectors.holds(expression, &offer.id[0], offer.device)? {
+            self.charge(1 + expression.len() / BYTES_PER_STEP)?;
+            if !self.selectors.matches(expression, &offer.id[0], offer.device)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// None where too few are free. `All` is at least one, and includes those that are not.
+    /// None if too few devices are free. `All` needs at least one device, and counts those in use too.
     fn choice<'a>(
         &mut self,
-        way: &'a Way<'a>,
+        alternative: &'a Alternative<'a>,
         offers: &'a [Offer<'a>],
         devices: &Devices,
     ) -> Result<Option<Choice<'a>>, String> {
-        self.pay(offers.len())?;
-        let (wants_all, mut selected, mut among) = (way.asks["allocationMode"] == "All", 0, Vec::new());
+        self.charge(offers.len())?;
+        let (wants_all, mut selected, mut among) = (alternative.spec["allocationMode"] == "All", 0, Vec::new());
         for offer in offers {
-            let is_free = !devices.is_taken(&offer.id) && offer.is_tolerated(way.asks);
-            if (is_free || wants_all) && self.selects(way, offer)? {
+            let is_free = !devices.is_taken(&offer.id) && offer.is_tolerated(alternative.spec);
+            if (is_free || wants_all) && self.selects(alternative, offer)? {
                 selected += 1;
                 match offer.unsupported() {
                     Some(field) => drop(self.remarks.insert(format!("Devices with {field} are not supported."))),
@@ -166,33 +181,39 @@ impl Judge {
                 }
             }
         }
-        let count = if wants_all { selected } else { way.asks["count"].as_u64().unwrap_or(1) as usize };
+        let count = if wants_all { selected } else { alternative.spec["count"].as_u64().unwrap_or(1) as usize };
         if count > CLAIM_DEVICES_MAX {
             self.remarks.insert(format!("A claim has at most {CLAIM_DEVICES_MAX} devices."));
         }
-        Ok((1..=among.len().min(CLAIM_DEVICES_MAX)).contains(&count).then_some(Choice { way, among, count }))
+        Ok((1..=among.len().min(CLAIM_DEVICES_MAX)).contains(&count).then_some(Choice { alternative, among, count }))
     }
 }
 
 impl<'a> Attempt<'a> {
-    fn meet(&mut self, requests: &[Vec<Choice<'a>>]) -> bool {
+    fn satisfy(&mut self, requests: &[Vec<Choice<'a>>]) -> bool {
         let Some((choices, rest)) = requests.split_first() else { return true };
-        choices.iter().any(|choice| self.take(choice.way, &choice.among, choice.count, rest))
+        choices.iter().any(|choice| self.take(choice.alternative, &choice.among, choice.count, rest))
     }
 
-    /// Takes so many more for a way, and then meets the rest.
-    fn take(&mut self, way: &'a Way<'a>, among: &[&'a Offer<'a>], count: usize, rest: &[Vec<Choice<'a>>]) -> bool {
+    /// Picks `count` more devices for an alternative, and then satisfies the remaining requests.
+    fn take(
+        &mut self,
+        alternative: &'a Alternative<'a>,
+        among: &[&'a Offer<'a>],
+        count: usize,
+        rest: &[Vec<Choice<'a>>],
+    ) -> bool {
         if count == 0 {
-            return self.meet(rest);
+            return self.satisfy(rest);
         }
         for (at, &offer) in among.iter().enumerate() {
-            self.steps += 1 + way.constraints().len();
+            self.steps += 1 + alternative.constraints().len();
             if among.len() - at < count || self.steps > NODE_STEPS_MAX || self.chosen.len() == POD_DEVICES_MAX {
                 break;
             }
-            if self.allows(way, offer) {
-                self.chosen.push((way, offer));
-                if self.take(way, &among[at + 1..], count - 1, rest) {
+            if self.allows(alternative, offer) {
+                self.chosen.push((alternative, offer));
+                if self.take(alternative, &among[at + 1..], count - 1, rest) {
                     return true;
                 }
                 self.chosen.pop();
@@ -201,16 +222,17 @@ impl<'a> Attempt<'a> {
         false
     }
 
-    fn allows(&self, way: &Way<'_>, offer: &Offer<'_>) -> bool {
-        let of_claim = || self.chosen.iter().filter(|(other, _)| std::ptr::eq(other.claim, way.claim));
+    fn allows(&self, alternative: &Alternative<'_>, offer: &Offer<'_>) -> bool {
+        let of_claim = || self.chosen.iter().filter(|(other, _)| std::ptr::eq(other.claim, alternative.claim));
         let holds = |constraint: &Value| {
             let same = constraint["matchAttribute"].as_str();
             let name = same.unwrap_or_else(|| str_at(constraint, &["distinctAttribute"]));
-            let (own, mut others) = (offer.attribute(name), of_claim().filter(|(other, _)| other.is_meant(constraint)));
+            let (own, mut others) =
+                (offer.attribute(name), of_claim().filter(|(other, _)| other.is_target_of(constraint)));
             own.is_some() && others.all(|(_, other)| (other.attribute(name) == own) == same.is_some())
         };
         self.chosen.iter().all(|(_, other)| other.id != offer.id)
             && of_claim().count() < CLAIM_DEVICES_MAX
-            && way.constraints().iter().filter(|constraint| way.is_meant(constraint)).all(holds)
+            && alternative.constraints().iter().filter(|constraint| alternative.is_target_of(constraint)).all(holds)
     }
 }

@@ -1,4 +1,5 @@
-//! What a decision writes to a claim, as a function of what the claim is by then: pods that share one are bound at the same time.
+//! The ResourceClaim patch for a scheduling decision. It is computed from the claim's latest state, because pods that
+//! share a claim are bound concurrently.
 
 use serde_json::{Value, json};
 use skiff_api::devices::{PROTECTION, is_reserved, user, users};
@@ -6,20 +7,21 @@ use skiff_api::meta;
 use skiff_view::Identity;
 use std::sync::Arc;
 
-/// What is to become of one claim of a pod.
+/// The pending write for one claim of a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimWrite {
-    /// As it was decided for.
+    /// The claim as it was when the decision was made.
     pub claim: Arc<Identity>,
-    /// With which it is reserved for the pod. None: the pod lets go of it.
+    /// The allocation to reserve for the pod. None releases the claim.
     pub allocation: Option<Value>,
 }
 
 impl ClaimWrite {
-    /// The subresource and a merge patch for the claim as it is `now`, which holds for that version alone. None where nothing is to be written.
+    /// The subresource and a merge patch for the claim as it is `now`, with a version precondition. None if no write is
+    /// needed.
     ///
     /// # Errors
-    /// The claim is not what the pod's node was chosen for.
+    /// The claim has changed since the pod's node was chosen.
     pub fn patch(&self, now: &Value, pod: &str, uid: &str) -> Result<Option<(&'static str, Value)>, String> {
         let (version, has) = (meta::resource_version(now), &now["status"]["allocation"]);
         let status =
@@ -30,7 +32,7 @@ impl ClaimWrite {
             if is_reserved(now, uid) {
                 return Ok(status(json!({"reservedFor": all})));
             }
-            // A promise ends with its version, so any change will do; the controller undoes this one.
+            // An assumed allocation ends with any new version, so any change works. The controller reverts this one.
             let others: Vec<_> = meta::finalizers(now).into_iter().filter(|one| *one != PROTECTION).collect();
             return Ok(
                 is_unchanged.then(|| ("", json!({"metadata": {"resourceVersion": version, "finalizers": others}})))

@@ -1,5 +1,5 @@
-//! Pods with claims of storage: where their volumes are, and where they come to be. Sources: Kubernetes documentation, "Persistent Volumes", "Storage Classes"
-//! (`volumeBindingMode`).
+//! Scheduling tests for pods with PVCs, bound and yet to be provisioned. Sources: Kubernetes documentation, "Persistent
+//! Volumes", "Storage Classes" (`volumeBindingMode`).
 
 use super::*;
 use skiff_api::local_volumes;
@@ -14,7 +14,7 @@ fn claim(class: &str, volume: &str) -> Value {
 }
 
 fn volume(node: &str, claim: &str) -> Value {
-    let mut spec = local_volumes::place("v", node, node);
+    let mut spec = local_volumes::location_spec("v", node, node);
     spec["capacity"] = json!({"storage": "1Gi"});
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     spec["storageClassName"] = "by-hand".into();
@@ -24,7 +24,7 @@ fn volume(node: &str, claim: &str) -> Value {
     json!({"spec": spec, "status": {"phase": "Available"}})
 }
 
-/// Two classes: the cluster's own, and one whose volumes people make.
+/// There are two classes: the built-in one, and one with manually created volumes.
 fn put(view: &mut View, plural: &str, name: &str, mut object: Value) -> Change {
     object["metadata"]["name"] = name.into();
     let group = if plural == "storageclasses" || plural.starts_with("csi") { "storage.k8s.io" } else { "" };
@@ -67,7 +67,7 @@ fn a_pod_goes_where_its_volumes_are() {
     check("bound", &[(claims, "c", claim("", "v")), (volumes, "v", volume("n3", "c"))], &["p n3"]);
     let none = "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity";
     check("to a node that is gone", &[(claims, "c", claim("", "v")), (volumes, "v", volume("n9", "c"))], &[none]);
-    check("made where it goes", &[(claims, "c", claim("local-path", ""))], &["p n1"]);
+    check("provisioned on the selected node", &[(claims, "c", claim("local-path", ""))], &["p n1"]);
     let none = "0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind";
     check("made by hand, and not made", &[(claims, "c", claim("by-hand", ""))], &[none]);
     check("made by hand", &[(claims, "c", claim("by-hand", "")), (volumes, "v", volume("n2", ""))], &["p n2"]);
@@ -83,9 +83,9 @@ fn a_pod_goes_where_its_volumes_are() {
     check("its class allows it nowhere", &some(&["n9"]), &[none]);
 }
 
-/// A claim for one pod alone keeps the others waiting, whichever node they would go to, until that one is gone.
+/// A `ReadWriteOncePod` claim blocks other pods on every node until its user is gone.
 #[test]
-fn a_claim_for_one_pod_is_had_by_one() {
+fn read_write_once_pod_claim_admits_one_pod() {
     let mut sole = claim("", "v");
     sole["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
     let mut anywhere = volume("n1", "c");
@@ -102,9 +102,9 @@ fn a_claim_for_one_pod_is_had_by_one() {
     assert_eq!(scheduler.place(Duration::from_secs(100), usize::MAX, &mut || 1).len(), 1, "the other one's turn");
 }
 
-/// Pods that share a claim go together, though its volume is still to come when the second is decided for.
+/// Pods that share a claim go to the same node, even before its volume exists.
 #[test]
-fn who_shares_a_claim_goes_where_the_first_went() {
+fn pods_sharing_a_claim_follow_the_first() {
     let (claims, volumes) = ("persistentvolumeclaims", "persistentvolumes");
     let pods: Vec<_> = (0..5).map(|n| with_claim(&format!("p{n}"), "c")).collect();
     let mut view = world(&pods, &[(claims, "c", claim("local-path", ""))]);
@@ -112,11 +112,11 @@ fn who_shares_a_claim_goes_where_the_first_went() {
     scheduler.reset(&view);
     let full = "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) didn't match PersistentVolume's node affinity";
     assert_eq!(decide(&mut scheduler), ["p0 n1", "p1 n1", "p2 n1", "p3 n1", full]);
-    // The volume is there, and says the same.
+    // The provisioned volume gives the same result.
     let bound =
         [put(&mut view, volumes, "v", volume("n1", "c")), put(&mut view, claims, "c", claim("local-path", "v"))];
     scheduler.update(&view, &bound);
-    assert!(decide(&mut scheduler).is_empty(), "it has heard that");
+    assert!(decide(&mut scheduler).is_empty(), "already reported");
     let gone = view.apply(&Resource::new("", "v1", "pods"), &Key::new("d", "p0"), None).unwrap();
     scheduler.update(&view, &[gone]);
     let later = scheduler.place(Duration::from_secs(20), usize::MAX, &mut || 1);
@@ -124,7 +124,7 @@ fn who_shares_a_claim_goes_where_the_first_went() {
 }
 
 #[test]
-fn a_pod_that_waits_for_its_claim_goes_on_when_that_comes() {
+fn pod_is_scheduled_once_its_claim_exists() {
     let mut view = world(&[with_claim("p", "c")], &[]);
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view);
@@ -138,11 +138,11 @@ fn a_pod_that_waits_for_its_claim_goes_on_when_that_comes() {
 }
 
 #[test]
-fn a_volume_is_reached_from_the_zones_of_its_labels() {
+fn volume_zone_labels_restrict_nodes() {
     let zone = "topology.kubernetes.io/zone";
     let check = |zones: &str, node: Value, expect: bool| {
         let volume = serde_json::from_value(json!({"metadata": {"labels": {zone: zones}}})).unwrap();
-        let (terms, labels) = (skiff_view::claims::reach(&volume).unwrap(), serde_json::from_value(node).unwrap());
+        let (terms, labels) = (skiff_view::claims::node_terms(&volume).unwrap(), serde_json::from_value(node).unwrap());
         assert_eq!(terms.iter().any(|term| term.matches("n", &labels)), expect, "{zones} from {labels:?}");
     };
     check("a", json!({zone: "a"}), true);
@@ -152,7 +152,7 @@ fn a_volume_is_reached_from_the_zones_of_its_labels() {
 }
 
 #[test]
-fn a_pod_goes_where_its_driver_is_and_has_room() {
+fn pod_needs_csi_driver_with_capacity() {
     let check = |claims: &[&str], more: &[(&str, &str, Value)], expect: &[&str]| {
         let pods: Vec<_> = claims.iter().enumerate().map(|(n, claim)| with_claim(&format!("p{n}"), claim)).collect();
         let bound = json!({"spec": {"csi": {"driver": "x", "volumeHandle": "h"}, "claimRef": {"namespace": "d", "name": "bound"}}});

@@ -1,21 +1,22 @@
-//! Pods with claims of devices: which they get, and that none is given twice whatever becomes of a write.
+//! Scheduling tests for pods with ResourceClaims: which devices they get, and that no write outcome allocates one
+//! twice.
 
 use super::*;
-use skiff_api::devices::{PROTECTION, held};
+use skiff_api::devices::{PROTECTION, allocated_devices};
 use skiff_api::patch::merge_patch;
 
 const NONE: &str = "cannot allocate all claims";
 
-struct Site {
+struct Fixture {
     view: View,
     scheduler: Scheduler,
-    /// Versions of objects, and the time.
+    /// A counter for resource versions and the time.
     count: u64,
-    /// Of the last round, with their pods.
+    /// The claim writes of the last round, with their pods.
     writes: Vec<(String, ClaimWrite)>,
 }
 
-/// On n2: `a` on one bus, `b` and `c` on another; each has more memory than the one before.
+/// On n2: `a` on one bus, and `b` and `c` on another. Each has more memory than the previous one.
 fn slice(more: Value) -> Value {
     let devices = [("a", 0, 1), ("b", 1, 2), ("c", 1, 3)].map(|(name, bus, n)| {
         json!({"name": name, "attributes": {"bus": {"int": bus}, "o.io/v": {"version": format!("1.{n}.0")}}, "capacity": {"memory": {"value": format!("{n}Gi")}}})
@@ -39,10 +40,10 @@ fn such(expression: &str) -> Value {
     json!({"selectors": [{"cel": {"expression": expression}}]})
 }
 
-impl Site {
-    fn new(slices: &[Value]) -> Site {
+impl Fixture {
+    fn new(slices: &[Value]) -> Fixture {
         let mut site =
-            Site { view: view(&three(), &[]), scheduler: Scheduler::default(), count: 0, writes: Vec::new() };
+            Fixture { view: view(&three(), &[]), scheduler: Scheduler::default(), count: 0, writes: Vec::new() };
         site.scheduler.reset(&site.view);
         site.put("deviceclasses", "gpu", json!({"spec": such("device.driver == 'x.io'")}));
         slices.iter().enumerate().for_each(|(n, more)| site.put("resourceslices", &n.to_string(), slice(more.clone())));
@@ -67,7 +68,7 @@ impl Site {
         );
     }
 
-    /// A claim, and a pod of its name.
+    /// Adds a claim and a pod with the same name.
     fn wants(&mut self, name: &str, devices: Value) {
         self.put(
             "resourceclaims",
@@ -84,8 +85,12 @@ impl Site {
         let mut got = Vec::new();
         for decision in self.scheduler.place(Duration::from_secs(self.count * 11), usize::MAX, &mut || 1) {
             let writes = self.scheduler.claim_writes(&decision);
-            let devices: String =
-                writes.iter().flat_map(|one| &one.allocation).flat_map(held).map(|[.., name]| name).collect();
+            let devices: String = writes
+                .iter()
+                .flat_map(|one| &one.allocation)
+                .flat_map(allocated_devices)
+                .map(|[.., name]| name)
+                .collect();
             let (uid, words) = match decision {
                 Decision::Bind { uid, node, .. } => (uid, format!("{node}({devices})")),
                 Decision::Preempt { uid, node, .. } => (uid, format!("room on {node}")),
@@ -100,7 +105,7 @@ impl Site {
         );
     }
 
-    /// The claim after a write; None where that is refused.
+    /// The claim after a write, or None if the write is rejected.
     fn write(&mut self, (pod, write): &(String, ClaimWrite)) -> Option<Value> {
         let now = &self.view.resource_claims.get(&write.claim.key)?.json;
         let next = merge_patch(now, &write.patch(now, pod, pod).ok()??.1).unwrap();
@@ -111,7 +116,7 @@ impl Site {
 
 #[track_caller]
 fn check(slices: &[Value], devices: Value, expect: &str) {
-    let mut site = Site::new(slices);
+    let mut site = Fixture::new(slices);
     site.wants("p", devices);
     site.decides(&[expect]);
 }
@@ -125,7 +130,7 @@ fn selectors_see_attributes_and_capacity() {
         ("!('y.io' in device.attributes)", "n2(a)"),
         ("'bus' in device.attributes['y.io']", NONE),
         ("device.attributes['x.io'].buss == 1", "request r0: CEL runtime error: no such key: buss"),
-        ("device.driver", "no bool"),
+        ("device.driver", "not a bool"),
         ("device.", "CEL compile error"),
     ] {
         check(&[json!({})], exactly(&[such(expression)]), expect);
@@ -157,11 +162,11 @@ fn requests_and_constraints_are_met_together() {
     check(many, exactly(&vec![json!({}); 21]), "claims. no new claims");
     let mut apart = exactly(&vec![json!({}); 11]);
     apart["constraints"] = json!([{"distinctAttribute": "x.io/bus"}]);
-    check(many, apart, "more combinations");
+    check(many, apart, "more device combinations");
 }
 
 #[test]
-fn what_slices_offer() {
+fn reads_devices_from_resource_slices() {
     let any = || exactly(&[json!({})]);
     let only = |more: Value| json!({"devices": [merge_patch(&json!({"name": "z"}), &more).unwrap()]});
     check(&[json!({"driver": "y.io"})], any(), NONE);
@@ -182,8 +187,8 @@ fn what_slices_offer() {
 }
 
 #[test]
-fn no_device_is_given_twice() {
-    let (mut site, two) = (Site::new(&[json!({})]), || exactly(&[json!({"count": 2})]));
+fn no_device_is_allocated_twice() {
+    let (mut site, two) = (Fixture::new(&[json!({})]), || exactly(&[json!({"count": 2})]));
     site.wants("p", two());
     site.decides(&["n2(ab)"]);
     let unanswered = site.writes[0].clone();
@@ -194,20 +199,20 @@ fn no_device_is_given_twice() {
     site.decides(&["n2(ab)", NONE]);
     site.write(&site.writes[0].clone()).unwrap();
     assert_eq!(skiff_api::devices::users(&site.write(&unanswered).unwrap()).len(), 2);
-    // Another leader.
+    // A new leader.
     site.scheduler = Scheduler::default();
     site.scheduler.reset(&site.view);
     site.decides(&["n2(ab)", "n2(ab)", NONE]);
-    // The controller has taken them back.
+    // The controller has deallocated them.
     site.wants("p", two());
     site.decides(&["n2(ab)"]);
     assert_eq!((site.write(&unanswered), site.writes[0].0.as_str()), (None, "q"));
 }
 
 #[test]
-fn a_pod_that_cannot_go_to_its_devices_lets_go_of_them() {
+fn unschedulable_pod_releases_its_devices() {
     for is_written in [false, true] {
-        let mut site = Site::new(&[json!({}), json!({"nodeName": "n3", "pool": {"name": "q"}})]);
+        let mut site = Fixture::new(&[json!({}), json!({"nodeName": "n3", "pool": {"name": "q"}})]);
         site.wants("p", exactly(&[json!({})]));
         site.decides(&["n2(a)"]);
         if is_written {
@@ -223,8 +228,8 @@ fn a_pod_that_cannot_go_to_its_devices_lets_go_of_them() {
 }
 
 #[test]
-fn room_is_made_where_the_devices_are() {
-    let mut site = Site::new(&[json!({})]);
+fn preempts_on_the_node_with_the_devices() {
+    let mut site = Fixture::new(&[json!({})]);
     ["n1", "n2", "n3"].into_iter().for_each(|node| site.put("pods", node, pod(node, "4", json!({"nodeName": node}))));
     site.wants("p", exactly(&[json!({})]));
     site.decides(&["room on n2"]);

@@ -1,4 +1,4 @@
-//! Scenarios: some nodes, some pods, and where they go.
+//! Scheduler scenario tests: given nodes and pods, where the pods are placed.
 
 use super::*;
 use serde_json::{Value, json};
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 mod claims;
 mod devices;
-mod life;
+mod lifecycle;
 pub mod oracle;
-mod portrait;
 mod preemption;
 mod rules;
 mod sequences;
+mod snapshot;
 
 fn node(name: &str, cpu: &str, extra: Value) -> Value {
     let mut node = json!({"metadata": {"name": name, "uid": name, "labels": {"kubernetes.io/hostname": name}},
@@ -46,12 +46,12 @@ fn view(nodes: &[Value], pods: &[Value]) -> View {
     view
 }
 
-/// A pod as the view has it.
+/// Converts a pod to the view's form.
 pub fn read(pod: &Value) -> Arc<skiff_view::Pod> {
     view(&[], std::slice::from_ref(pod)).pods.values().next().unwrap().clone()
 }
 
-/// Where each pod goes; a message where it goes nowhere.
+/// Each pod's node, or its unschedulable message.
 fn place(nodes: &[Value], pods: &[Value]) -> Vec<String> {
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view(nodes, pods));
@@ -79,7 +79,7 @@ fn siblings_spread_over_the_nodes() {
     assert_eq!(place(&three(), &pods), ["n1", "n2", "n3", "n1", "n2", "n3"]);
 }
 
-/// Of one owner, and where nobody says how they are to be spread: first over the nodes, then over the zones.
+/// Pods of one owner without spread constraints are spread over nodes first, then over zones.
 #[test]
 fn siblings_spread_over_the_zones() {
     let zones = [("n1", "a"), ("n2", "a"), ("n3", "b"), ("n4", "b"), ("n5", "")];
@@ -99,11 +99,11 @@ fn siblings_spread_over_the_zones() {
     );
     let by_host = json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": {"app": "a"}}}]});
-    assert_eq!(place(&nodes[..4], &pods(by_host)), ["n1", "n2", "n3", "n4"], "the pod says itself how");
+    assert_eq!(place(&nodes[..4], &pods(by_host)), ["n1", "n2", "n3", "n4"], "the pod specifies its own constraints");
 }
 
 #[test]
-fn of_equal_nodes_the_one_that_has_the_image() {
+fn prefers_node_that_has_the_image() {
     let check = |image: &str, megabytes: i64, expect: [&str; 2]| {
         let mut nodes = three();
         nodes[2]["status"]["images"] =
@@ -118,9 +118,9 @@ fn of_equal_nodes_the_one_that_has_the_image() {
     check("nginx", 2, ["n1", "n2"]);
 }
 
-/// The pictures in docs/scheduling.md.
+/// Produces the diagrams in docs/reference/scheduling.md.
 #[test]
-fn what_each_strategy_does_to_a_row_of_nodes() {
+fn strategies_match_the_documented_diagrams() {
     let nodes = ["n1", "n2", "n3", "n4"].map(|name| node(name, "8", json!({})));
     let there = [("n1", "4"), ("n2", "2"), ("n3", "6"), ("n4", "1")];
     let there = there.map(|(node, cpu)| alone(&format!("on-{node}"), cpu, json!({"nodeName": node})));
@@ -132,7 +132,7 @@ fn what_each_strategy_does_to_a_row_of_nodes() {
     assert_eq!(row(ROUND_ROBIN), "n1 n2 n3 n4 n1");
 }
 
-/// A pod that nobody owns.
+/// A pod without an owner.
 fn alone(name: &str, cpu: &str, spec: Value) -> Value {
     let mut pod = pod(name, cpu, spec);
     pod["metadata"].as_object_mut().unwrap().shift_remove("ownerReferences");
@@ -140,7 +140,7 @@ fn alone(name: &str, cpu: &str, spec: Value) -> Value {
 }
 
 #[test]
-fn round_robin_goes_around_and_random_does_as_the_numbers_say() {
+fn round_robin_cycles_and_random_follows_the_generator() {
     let robin: Vec<_> = (0..4).map(|i| pod(&format!("p{i}"), "1", json!({"schedulerName": ROUND_ROBIN}))).collect();
     assert_eq!(place(&three(), &robin), ["n1", "n2", "n3", "n1"]);
     let random: Vec<_> = (0..2).map(|i| pod(&format!("p{i}"), "1", json!({"schedulerName": RANDOM}))).collect();
@@ -148,7 +148,7 @@ fn round_robin_goes_around_and_random_does_as_the_numbers_say() {
 }
 
 #[test]
-fn a_pod_that_fits_nowhere_is_told_why() {
+fn unschedulable_pod_gets_reasons() {
     let nodes = [
         node("n1", "1", json!({})),
         node("n2", "4", json!({"unschedulable": true})),
@@ -185,9 +185,9 @@ fn labels_taints_and_ports_decide() {
     assert!(placed[3].starts_with("0/3 nodes are available: 3 node(s) didn't have free ports"), "{}", placed[3]);
 }
 
-/// Pods of one round see each other: what was placed a moment ago counts as there.
+/// Pods in one round see each other's placements.
 #[test]
-fn pods_that_come_together_keep_apart_and_spread() {
+fn pods_in_one_round_respect_anti_affinity_and_spread() {
     let anti = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"}]}}});
     let four: Vec<_> = (0..4).map(|i| pod(&format!("p{i}"), "100m", anti.clone())).collect();
@@ -214,12 +214,12 @@ fn pods_that_come_together_keep_apart_and_spread() {
     check("two are wanted, two are there", json!({"minDomains": 2}), 4, 4);
     check("the missing zone counts as empty, with a skew of two", json!({"minDomains": 3, "maxSkew": 2}), 6, 4);
     let others = json!({"labelSelector": {"matchLabels": {"app": "b"}}, "minDomains": 3});
-    check("who is not counted is not too many", others, 4, 4);
+    check("uncounted pods add no skew", others, 4, 4);
 }
 
-/// A pod whose decision panics keeps nobody else from a node.
+/// A panic in one pod's decision does not block other pods.
 #[test]
-fn one_pod_that_cannot_be_decided_holds_up_no_other() {
+fn panic_for_one_pod_blocks_no_other() {
     let pods = [pod("a", "1", json!({"schedulerName": RANDOM})), pod("b", "1", json!({}))];
     let mut scheduler = Scheduler::default();
     scheduler.reset(&view(&three(), &pods));

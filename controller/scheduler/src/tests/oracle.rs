@@ -1,4 +1,5 @@
-//! The rules once more, naively: every pod and every node is walked for each question. Each decision of each test is held against it.
+//! A naive reference implementation of the scheduling rules that scans all pods and nodes. Every decision in every test
+//! is checked against it.
 
 use crate::Scheduler;
 use crate::choice;
@@ -7,13 +8,13 @@ use crate::classes::Class;
 use crate::fit;
 use crate::ids::NodeId;
 use crate::node::Node;
-use crate::pods::Place;
-use crate::reading::Part;
+use crate::pods::PodState;
 use crate::topology::labels_of;
+use crate::topology_rules::Part;
 use skiff_api::requirement::Labels;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Panics where the choice breaks a rule, or is not the best, or there is one and none was found.
+/// Panics if the choice breaks a rule, is not the best, or is missing although a node fits.
 pub fn check(scheduler: &Scheduler, class: &Class, chosen: Option<NodeId>) {
     let state = &scheduler.state;
     let world = World::of(scheduler);
@@ -22,13 +23,13 @@ pub fn check(scheduler: &Scheduler, class: &Class, chosen: Option<NodeId>) {
         .iter()
         .filter(|(_, node)| fit::check(node, &class.facts, |_| {}) && world.takes(node, &class.facts))
         .map(|(id, _)| id)
-        .filter(|id| state.home(class).is_none_or(|home| home == *id))
+        .filter(|id| state.pinned_node(class).is_none_or(|home| home == *id))
         .collect();
     assert_eq!(chosen.is_some(), !fitting.is_empty(), "somewhere is where it fits");
     if let Some(chosen) = chosen {
         assert!(fitting.contains(&chosen), "it does not fit on {}: {:?}", state.nodes.slab[chosen].name, class.facts);
     }
-    if class.facts.strategy == Strategy::Best && state.home(class).is_none() {
+    if class.facts.strategy == Strategy::Best && state.pinned_node(class).is_none() {
         let all =
             state.nodes.iter().filter_map(|(id, n)| Some((choice::evaluate(state, class, id, n, Part::All)?, id)));
         assert_eq!(chosen, all.min().map(|(_, id)| id), "the order finds the best of all nodes");
@@ -50,9 +51,9 @@ impl<'a> World<'a> {
     fn of(scheduler: &'a Scheduler) -> Self {
         let placed = scheduler.pods.iter().filter_map(|(_, pod)| {
             let (node, ending) = match pod.place {
-                Place::Waiting | Place::Later(_) => return None,
-                Place::Assumed(node) | Place::Kept { node, .. } => (node, false),
-                Place::Bound { node, ending } => (node, ending),
+                PodState::Waiting | PodState::Backoff(_) => return None,
+                PodState::Assumed(node) | PodState::Reserved { node, .. } => (node, false),
+                PodState::Bound { node, ending } => (node, ending),
             };
             let node = Some(&scheduler.state.nodes.slab[node]).filter(|n| n.facts.is_some())?;
             Some(Placed { node, facts: &scheduler.state.classes[pod.class].facts, ending })
@@ -60,8 +61,8 @@ impl<'a> World<'a> {
         World { scheduler, placed: placed.collect() }
     }
 
-    fn means(&self, term: &PodTerm, facts: &PodClass) -> bool {
-        term.means(facts, labels_of(&self.scheduler.state.namespaces, &facts.namespace))
+    fn selects(&self, term: &PodTerm, facts: &PodClass) -> bool {
+        term.selects(facts, labels_of(&self.scheduler.state.namespaces, &facts.namespace))
     }
 
     fn takes(&self, node: &Node, facts: &PodClass) -> bool {
@@ -69,7 +70,7 @@ impl<'a> World<'a> {
     }
 
     fn is_near(&self, node: &Node, facts: &PodClass) -> bool {
-        let all = |other: &PodClass| facts.near.iter().all(|t| self.means(t, other));
+        let all = |other: &PodClass| facts.near.iter().all(|t| self.selects(t, other));
         let anywhere =
             facts.near.iter().any(|t| self.placed.iter().any(|p| all(p.facts) && label(p.node, &t.key).is_some()));
         let first = !anywhere && all(facts);
@@ -82,8 +83,8 @@ impl<'a> World<'a> {
     fn is_apart(&self, node: &Node, facts: &PodClass) -> bool {
         let beside = |p: &Placed, key: &str| label(node, key).is_some() && label(node, key) == label(p.node, key);
         self.placed.iter().all(|p| {
-            !facts.apart.iter().any(|t| beside(p, &t.key) && self.means(t, p.facts))
-                && !p.facts.apart.iter().any(|t| beside(p, &t.key) && self.means(t, facts))
+            !facts.apart.iter().any(|t| beside(p, &t.key) && self.selects(t, p.facts))
+                && !p.facts.apart.iter().any(|t| beside(p, &t.key) && self.selects(t, facts))
         })
     }
 
@@ -118,7 +119,7 @@ fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
 fn counts_for(eligible: &Eligible, node: &Node) -> bool {
     let facts = node.facts.as_ref().unwrap();
     let taints = |t: &crate::class::Tolerations| {
-        (!facts.cordoned || t.cordon) && facts.taints.iter().all(|x| x.effect == "PreferNoSchedule" || t.bear(x))
+        (!facts.cordoned || t.cordon) && facts.taints.iter().all(|x| x.effect == "PreferNoSchedule" || t.tolerate(x))
     };
     eligible.keys.iter().all(|k| labels(node).contains_key(k))
         && eligible.selection.as_ref().is_none_or(|s| s.matches(&node.name, labels(node)))

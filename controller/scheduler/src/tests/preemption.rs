@@ -1,4 +1,4 @@
-//! Who goes for a pod of higher priority. Source: Kubernetes documentation, "Pod Priority and Preemption".
+//! Tests of preemption victim selection. Source: Kubernetes documentation, "Pod Priority and Preemption".
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn wants(cpu: &str, more: Value) -> Value {
 }
 
 #[test]
-fn the_fewest_and_least_important_go() {
+fn evicts_fewest_and_lowest_priority_pods() {
     let check = |what: &str, there: &[Value], new: Value, expect: &str| {
         let found = place(&three(), &[there, &[new]].concat()).pop().unwrap();
         assert_eq!(found.split(". ").next().unwrap_or_default(), expect, "{what}");
@@ -23,9 +23,14 @@ fn the_fewest_and_least_important_go() {
         [(1, priorities[0]), (2, priorities[1]), (3, priorities[2])].map(on)
     };
     check("the lowest priority", &full([5, 3, 4]), wants("1", json!({})), "n2 without p2");
-    check("nobody is lower", &full([10, 11, 12]), wants("1", json!({})), "0/3 nodes are available: 3 Insufficient cpu");
+    check(
+        "no pod has lower priority",
+        &full([10, 11, 12]),
+        wants("1", json!({})),
+        "0/3 nodes are available: 3 Insufficient cpu",
+    );
     let never = json!({"preemptionPolicy": "Never"});
-    check("it asks nobody to go", &full([1, 1, 1]), wants("1", never), "0/3 nodes are available: 3 Insufficient cpu");
+    check("it never preempts", &full([1, 1, 1]), wants("1", never), "0/3 nodes are available: 3 Insufficient cpu");
     check(
         "more than a node has",
         &full([1, 1, 1]),
@@ -43,10 +48,10 @@ fn the_fewest_and_least_important_go() {
     let anti = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"}]}});
     let apart = json!({"affinity": anti});
-    check("who stands in the way", &small(&[1]), wants("1", apart), "n1 without s0");
+    check("a conflicting pod is preempted", &small(&[1]), wants("1", apart), "n1 without s0");
 }
 
-/// However many nodes there are where nobody has to go for it.
+/// It is found among any number of nodes where preemption does not help.
 #[test]
 fn the_only_node_that_helps_is_found() {
     let name = |n: usize| format!("n{n:03}");
@@ -58,7 +63,7 @@ fn the_only_node_that_helps_is_found() {
 }
 
 #[test]
-fn room_is_kept_until_the_others_are_gone() {
+fn reserves_capacity_until_victims_are_gone() {
     let nodes = [node("n1", "4", json!({}))];
     let low = there("low", "n1", "4", 0);
     let mut view = view(&nodes, &[low.clone(), wants("2", json!({})), pod("late", "2", json!({"priority": 5}))]);
@@ -73,7 +78,7 @@ fn room_is_kept_until_the_others_are_gone() {
         };
         all.map(read).collect()
     };
-    // The second needs the room that is free beside the first when the same pod is gone.
+    // The second pod needs the capacity left over once the same victim is gone.
     assert_eq!(decide(&mut scheduler, 0), ["1 for new", "1 for late"]);
     let mut ending = low;
     ending["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -84,14 +89,14 @@ fn room_is_kept_until_the_others_are_gone() {
     assert!(decide(&mut scheduler, 1).is_empty(), "it is ending, and there still");
     let change = view.apply(&pods, &key, None).unwrap();
     scheduler.update(&view, &[change]);
-    // No more than there is room to carry out.
+    // No more are bound than the budget allows.
     let mut round = |budget| scheduler.place(Duration::from_secs(2), budget, &mut || 1).len();
     assert_eq!((round(0), round(1)), (0, 1));
     assert_eq!(decide(&mut scheduler, 2), ["new n1"]);
 }
 
 #[test]
-fn budgets_are_kept_where_that_can_be() {
+fn respects_disruption_budgets_where_possible() {
     let nodes = three();
     let mut view = view(
         &nodes,

@@ -1,5 +1,6 @@
-//! The rules of placing, one table each: where a pod goes among four nodes in two zones. Sources: Kubernetes documentation, "Assigning Pods to Nodes",
-//! "Taints and Tolerations", "Pod Topology Spread Constraints"; API reference, `PodAffinityTerm`, `TopologySpreadConstraint`.
+//! Table tests of the placement rules, with four nodes in two zones. Sources: Kubernetes documentation, "Assigning Pods
+//! to Nodes", "Taints and Tolerations", "Pod Topology Spread Constraints"; API reference, `PodAffinityTerm`,
+//! `TopologySpreadConstraint`.
 
 use super::*;
 
@@ -34,7 +35,7 @@ fn with(mut pod: Value, path: &str, value: Value) -> Value {
     pod
 }
 
-/// Where a pod with this spec goes, beside these.
+/// Asserts the node for a pod with this spec, given the other pods.
 #[track_caller]
 fn check(what: &str, nodes: &[Value], others: &[&Value], spec: Value, expect: &str) {
     let mut all: Vec<_> = others.iter().map(|o| (*o).clone()).collect();
@@ -64,15 +65,15 @@ fn apart(terms: &[Value]) -> Value {
 fn required_pod_affinity() {
     let b = there("b", "n3", json!({"app": "b"}));
     let (zone, host) = ("zone", "kubernetes.io/hostname");
-    check("near what is there", &four(), &[&b], near(&[term(json!({"app": "b"}), host)]), "n3");
+    check("affinity to an existing pod", &four(), &[&b], near(&[term(json!({"app": "b"}), host)]), "n3");
     check("in its zone, the emptier node", &four(), &[&b], near(&[term(json!({"app": "b"}), zone)]), "n4");
     check("the first of a group", &four(), &[], near(&[term(json!({"app": "a"}), zone)]), "n1");
     let none = "0/4 nodes are available: 4 node(s) didn't match pod affinity rules";
-    check("nobody to be near to", &four(), &[], near(&[term(json!({"app": "b"}), zone)]), none);
+    check("no pod matches the affinity", &four(), &[], near(&[term(json!({"app": "b"}), zone)]), none);
     check("no such label on any node", &four(), &[], near(&[term(json!({"app": "a"}), "rack")]), none);
     let c = there("c", "n1", json!({"app": "c"}));
     let both = [term(json!({"app": "b"}), zone), term(json!({"app": "c"}), zone)];
-    check("one pod must be what all terms mean", &four(), &[&b, &c], near(&both), none);
+    check("one pod must match all terms", &four(), &[&b, &c], near(&both), none);
     let d = there("d", "n2", json!({"app": "b", "tier": "x"}));
     let both = [term(json!({"app": "b"}), zone), term(json!({"tier": "x"}), host)];
     check("and one is", &four(), &[&b, &d], near(&both), "n2");
@@ -98,7 +99,7 @@ fn required_pod_anti_affinity() {
 }
 
 #[test]
-fn which_pods_a_term_means() {
+fn affinity_term_selects_pods() {
     let host = "kubernetes.io/hostname";
     let of =
         |ns: &str, rev: &str| with(there("x", "n1", json!({"app": "a", "rev": rev})), "/metadata/namespace", json!(ns));
@@ -148,7 +149,7 @@ fn which_pods_a_term_means() {
 }
 
 #[test]
-fn wishes() {
+fn preferred_affinity() {
     let (zone, host) = ("zone", "kubernetes.io/hostname");
     let wish = |side: &str, weight: i32, t: Value| json!({"affinity": {side: {PREFERRED: [{"weight": weight, "podAffinityTerm": t}]}}});
     let b = there("b", "n3", json!({"app": "b"}));
@@ -227,7 +228,7 @@ fn spreading() {
     let soft = json!({"whenUnsatisfiable": "ScheduleAnyway"});
     check("the other zone", &four(), &[&a1], spread(json!({})), "n3");
     let ending = with(a1.clone(), "/metadata/deletionTimestamp", json!("2020-01-01T00:00:00Z"));
-    check("who is ending counts no more", &four(), &[&ending], spread(json!({})), "n2");
+    check("terminating pods are not counted", &four(), &[&ending], spread(json!({})), "n2");
     let elsewhere = with(a1.clone(), "/metadata/namespace", json!("e"));
     check("nor does another namespace", &four(), &[&elsewhere], spread(json!({})), "n2");
     check("only the same revision counts", &four(), &[&a1], spread(json!({"matchLabelKeys": ["rev"]})), "n2");
@@ -238,7 +239,7 @@ fn spreading() {
     let mut nodes = four();
     nodes[3]["metadata"]["labels"].as_object_mut().unwrap().remove("zone");
     nodes[2]["metadata"]["labels"].as_object_mut().unwrap().remove("zone");
-    check("nodes without the label take none", &nodes[1..], &[], spread(json!({})), "n2");
+    check("nodes without the label get no pods", &nodes[1..], &[], spread(json!({})), "n2");
     check(
         "soft: they come last",
         &nodes[1..],
@@ -247,7 +248,7 @@ fn spreading() {
         "n2",
     );
 
-    // Zone b is there, and the pod cannot go to it.
+    // Zone b exists, but the pod cannot be placed there.
     let only_a = |policy: &str| {
         let mut spec = spread(json!({"nodeAffinityPolicy": policy}));
         spec["nodeSelector"] = json!({"zone": "a"});
@@ -255,7 +256,7 @@ fn spreading() {
     };
     check("zones out of reach do not count", &four(), &[&a1], only_a("Honor"), "n2");
     let mixed = "0/4 nodes are available: 2 node(s) didn't match Pod's node affinity/selector, 2 node(s) didn't match pod topology spread constraints";
-    check("unless it is said that they do", &four(), &[&a1], only_a("Ignore"), mixed);
+    check("unless the policy includes them", &four(), &[&a1], only_a("Ignore"), mixed);
     let mut nodes = four();
     nodes[2..].iter_mut().for_each(|n| n["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]));
     check(
@@ -285,7 +286,7 @@ fn pods_of_a_daemon_find_their_node() {
     );
 }
 
-/// Racks are many, so an order is kept by them: what is placed on one node of a rack concerns the others there.
+/// Racks are a fine-grained key, so a placement on one node must update the ranking of the others in its rack.
 #[test]
 fn equal_pods_keep_apart_by_rack() {
     let racks = (1..=9).map(|i| {

@@ -1,14 +1,15 @@
-//! Long random sequences of news and decisions, under a seed: nodes and pods come, change and go, bindings succeed, fail and are seen late, news are
-//! missed. After each step, what the scheduler kept equals what one that begins now would build; and each decision passes the [`super::oracle`].
+//! Seeded random sequences of changes and decisions. Nodes and pods are added, changed and removed, bindings succeed,
+//! fail or are observed late, and changes are missed. After each step the incremental state must equal a rebuilt one,
+//! and each decision must pass the [`super::oracle`].
 //!
-//! `SKIFF_SEED` replays one sequence, `SKIFF_SEQUENCES` says how many are run.
+//! `SKIFF_SEED` replays one sequence, and `SKIFF_SEQUENCES` sets how many are run.
 
 use super::*;
 use std::collections::BTreeMap;
 
-struct Numbers(u64);
+struct Rng(u64);
 
-impl Numbers {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -28,17 +29,17 @@ impl Numbers {
 }
 
 struct Sim {
-    random: Numbers,
+    random: Rng,
     view: View,
     pods: BTreeMap<Key, Value>,
     nodes: BTreeMap<Key, Value>,
-    /// What happened and was not told yet.
-    news: Vec<Change>,
-    /// Decisions whose binding is under way.
+    /// Changes not yet delivered to the scheduler.
+    changes: Vec<Change>,
+    /// Bindings in flight.
     bindings: Vec<(Key, String, String)>,
     scheduler: Scheduler,
     now: Duration,
-    made: u64,
+    created: u64,
     placed: usize,
 }
 
@@ -46,7 +47,7 @@ impl Sim {
     fn set(&mut self, resource: &str, key: &Key, object: Option<Value>) {
         let text = object.as_ref().map(Value::to_string);
         let resource_of = Resource::new("", "v1", resource);
-        self.news.push(self.view.apply(&resource_of, key, text.as_deref().map(str::as_bytes)).unwrap());
+        self.changes.push(self.view.apply(&resource_of, key, text.as_deref().map(str::as_bytes)).unwrap());
         let table = match resource {
             "pods" => &mut self.pods,
             "nodes" => &mut self.nodes,
@@ -125,8 +126,8 @@ impl Sim {
     fn new_pod(&mut self, key: &Key) -> Value {
         let app = self.random.of(&["a", "b", "c"]);
         let mut pod = pod(&key.name, self.random.of(&["100m", "100m", "500m"]), json!({}));
-        self.made += 1;
-        pod["metadata"]["uid"] = json!(format!("u{}", self.made));
+        self.created += 1;
+        pod["metadata"]["uid"] = json!(format!("u{}", self.created));
         pod["metadata"]["namespace"] = json!(key.namespace);
         pod["metadata"]["labels"] = json!({"app": app, "rev": self.random.of(&["1", "2"])});
         pod["metadata"]["ownerReferences"][0]["uid"] = json!(app);
@@ -215,7 +216,7 @@ impl Sim {
         }
     }
 
-    /// One of the bindings under way ends: as the API server would have it, or in a failure.
+    /// Completes one in-flight binding, either as the API server would or with a failure.
     fn end_binding(&mut self) {
         if self.bindings.is_empty() {
             return;
@@ -232,7 +233,7 @@ impl Sim {
                 pod["spec"]["nodeName"] = json!(node);
                 self.set("pods", &key, Some(pod));
                 if self.random.one_in(8) {
-                    // Bound, and the answer was lost.
+                    // The pod was bound, but the response was lost.
                     self.scheduler.forget(&key, &uid, self.now);
                 }
             }
@@ -240,12 +241,12 @@ impl Sim {
         }
     }
 
-    fn hear(&mut self) {
-        let news = std::mem::take(&mut self.news);
+    fn deliver_changes(&mut self) {
+        let changes = std::mem::take(&mut self.changes);
         if self.random.one_in(12) {
             self.scheduler.reset(&self.view);
         } else {
-            self.scheduler.update(&self.view, &news);
+            self.scheduler.update(&self.view, &changes);
         }
     }
 
@@ -253,24 +254,24 @@ impl Sim {
         let mut fresh = Scheduler::default();
         fresh.reset(&self.view);
         fresh.assume_as(&self.scheduler);
-        let (kept, built) = (self.scheduler.portrait(), fresh.portrait());
+        let (kept, built) = (self.scheduler.snapshot(), fresh.snapshot());
         for (key, value) in kept.iter().chain(&built) {
-            assert_eq!(kept.get(key), built.get(key), "{what}: kept and built anew: {key} ({value})");
+            assert_eq!(kept.get(key), built.get(key), "{what}: incremental and rebuilt state differ: {key} ({value})");
         }
     }
 }
 
 fn run(seed: u64, steps: usize) -> usize {
     let mut sim = Sim {
-        random: Numbers(seed),
+        random: Rng(seed),
         view: View::default(),
         pods: BTreeMap::new(),
         nodes: BTreeMap::new(),
-        news: Vec::new(),
+        changes: Vec::new(),
         bindings: Vec::new(),
         scheduler: Scheduler::default(),
         now: Duration::ZERO,
-        made: 0,
+        created: 0,
         placed: 0,
     };
     for step in 0..steps {
@@ -283,7 +284,7 @@ fn run(seed: u64, steps: usize) -> usize {
             _ => sim.now += Duration::from_millis(700),
         }
         if !sim.random.one_in(3) {
-            sim.hear();
+            sim.deliver_changes();
             sim.compare(&format!("SKIFF_SEED={seed}, step {step}"));
         }
     }
@@ -291,7 +292,7 @@ fn run(seed: u64, steps: usize) -> usize {
 }
 
 #[test]
-fn what_is_kept_is_what_would_be_built() {
+fn incremental_state_equals_rebuilt_state() {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let seeds = match number("SKIFF_SEED") {
         Some(seed) => seed..seed + 1,
@@ -299,5 +300,5 @@ fn what_is_kept_is_what_would_be_built() {
     };
     let wanted = seeds.end - seeds.start;
     let placed: usize = seeds.map(|seed| run(seed, 250)).sum();
-    assert!(placed as u64 > 20 * wanted, "{placed} decisions are too few to say anything");
+    assert!(placed as u64 > 20 * wanted, "{placed} decisions are too few to be meaningful");
 }

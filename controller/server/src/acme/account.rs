@@ -1,4 +1,4 @@
-//! The cluster's account with an authority: made once, and kept in a Secret for whichever server leads.
+//! The cluster's ACME account, created once and stored in a Secret for any leader to use.
 
 use super::retry_after::RetryAfter;
 use super::secrets;
@@ -13,10 +13,10 @@ use skiff_view::Key;
 use std::time::Duration;
 
 pub const SYSTEM: &str = "kube-system";
-/// The ConfigMap that names the authority.
+/// The ConfigMap that specifies the ACME server.
 pub const CONFIG: &str = "skiff-acme";
 const ACCOUNTS: &str = "skiff-acme-accounts";
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 struct Https(reqwest::Client, RetryAfter);
 
@@ -29,45 +29,47 @@ impl HttpClient for Https {
             let Ok(body) = body.collect().await;
             let response = request.body(body.to_bytes()).send().await.map_err(|error| Error::Other(error.into()))?;
             retry_after.record(response.status(), response.headers(), jiff::Timestamp::now());
-            Ok(http::Response::from(response).map(|body| Limited::new(body, ANSWER_BYTES_MAX)).into())
+            Ok(http::Response::from(response).map(|body| Limited::new(body, RESPONSE_BYTES_MAX)).into())
         })
     }
 }
 
-/// Without `authorities` it trusts those of this machine.
-fn https(authorities: &str, retry_after: &RetryAfter) -> reqwest::Result<Https> {
+/// Builds an HTTPS client. With an empty `ca_bundle`, it trusts the host's root CAs.
+fn https(ca_bundle: &str, retry_after: &RetryAfter) -> reqwest::Result<Https> {
     let mut builder = reqwest::Client::builder().https_only(true).timeout(Duration::from_secs(30));
-    if !authorities.is_empty() {
-        builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?);
+    if !ca_bundle.is_empty() {
+        builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(ca_bundle.as_bytes())?);
     }
     builder.build().map(|client| Https(client, retry_after.clone()))
 }
 
 pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<Account> {
     let config = client.find(&*secrets::kind("configmaps")?, SYSTEM, CONFIG).await?.unwrap_or_default();
-    let said = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
-    let (directory, email) = (said("directory"), said("email"));
+    let setting = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
+    let (directory, email) = (setting("directory"), setting("email"));
     ensure!(
-        directory.starts_with("https://") && directory.parse::<http::Uri>().is_ok() && said("agree-to-terms") == "true",
-        "no authority is named; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
+        directory.starts_with("https://")
+            && directory.parse::<http::Uri>().is_ok()
+            && setting("agree-to-terms") == "true",
+        "no ACME server is configured; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
     );
     let builder = Account::builder_with_http(Box::new(
-        https(said("ca.crt"), retry_after).context("reading whom to trust (ca.crt)")?,
+        https(setting("ca.crt"), retry_after).context("reading the trusted CAs (ca.crt)")?,
     ));
-    // One for each authority and address: who tries another and comes back has the old one again.
+    // One account per directory and email, so switching back reuses the old account.
     let name: String = hex::encode(&Sha256::digest(format!("{directory} {email}"))[..8]);
     let key = Key::new(SYSTEM, ACCOUNTS);
-    if let Some(kept) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
-        // The reader's own words could quote the key, and tenants read these.
-        let kept =
-            serde_json::from_slice(&kept).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
-        return builder.from_credentials(kept).await.with_context(|| format!("asking {directory}"));
+    if let Some(stored) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
+        // Drop the parser's error, which could quote the key in events that tenants read.
+        let stored =
+            serde_json::from_slice(&stored).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
+        return builder.from_credentials(stored).await.with_context(|| format!("contacting {directory}"));
     }
     let contact = format!("mailto:{email}");
     let contact = (!email.is_empty()).then_some(contact.as_str());
     let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
     let made = builder.create(&new, directory.into(), None).await;
-    let (account, credentials) = made.with_context(|| format!("making an account with {directory}"))?;
+    let (account, credentials) = made.with_context(|| format!("creating an account with {directory}"))?;
     secrets::write(client, &key, "Opaque", &[(&name, &serde_json::to_string(&credentials)?)]).await?;
     Ok(account)
 }

@@ -1,13 +1,14 @@
-//! The `Retry-After` header of an ACME server that rate-limits or is unavailable (RFC 8555, section 6.6). The ACME library drops it, so the HTTP client records it.
+//! The `Retry-After` header of an ACME server that rate-limits or is unavailable (RFC 8555, section 6.6). The ACME
+//! library drops it, so the HTTP client records it.
 
 use http::{HeaderMap, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Let's Encrypt's longest window. A wrong header must not stop renewals for good.
+/// Let's Encrypt's longest rate limit window. A wrong header must not stop renewals permanently.
 const WAIT_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// The time that the last such response named. Clones share it.
+/// The deadline from the latest such response. Clones share it.
 #[derive(Clone, Default)]
 pub struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 

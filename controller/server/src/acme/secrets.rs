@@ -1,4 +1,5 @@
-//! The Secrets that ACME keeps. They bear its annotation, and no other is written over: naming a Secret in an Ingress must not be a way to destroy it.
+//! Secrets managed by the ACME controller. Only Secrets with its annotation are overwritten, so that naming a Secret in
+//! an Ingress cannot destroy it.
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ pub fn kind(plural: &str) -> anyhow::Result<Arc<Kind>> {
 pub async fn read(client: &Client, key: &Key) -> anyhow::Result<Option<Value>> {
     let found = client.find(&*kind("secrets")?, &key.namespace, &key.name).await?;
     let is_own = found.as_ref().is_none_or(|secret| meta::annotation(secret, ANNOTATION) == Some("true"));
-    ensure!(is_own, "the Secret {key} was made by somebody else; delete it, or annotate it with {ANNOTATION}=true");
+    ensure!(is_own, "the Secret {key} is not managed by ACME; delete it, or annotate it with {ANNOTATION}=true");
     Ok(found)
 }
 
@@ -23,7 +24,7 @@ pub fn entry(secret: &Value, name: &str) -> Option<Vec<u8>> {
     base64::decode(secret["data"][name].as_str()?)
 }
 
-/// Sets these entries, and gives the revision in which they stand.
+/// Sets these entries and returns the resulting revision.
 pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &str)]) -> anyhow::Result<u64> {
     let (kind, found) = (kind("secrets")?, read(client, key).await?);
     let (is_new, metadata) = (found.is_none(), json!({"name": key.name, "annotations": {ANNOTATION: "true"}}));
@@ -39,7 +40,7 @@ pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &s
     Ok(meta::resource_version(&written.with_context(|| format!("writing the Secret {key}"))?).parse()?)
 }
 
-/// For one that does no harm if it stays.
+/// Deletes a Secret, ignoring errors.
 pub async fn remove(client: &Client, key: &Key) {
     if let Ok(kind) = kind("secrets") {
         let _ = client.delete(&kind, &key.namespace, &key.name, &DeleteOptions::default()).await;

@@ -1,67 +1,69 @@
-//! What a server does next about sealing keys. It looks at what all have written and does one thing; then it looks again.
+//! Decides a server's next step in distributing and rotating encryption-at-rest keys, from the key state of all
+//! servers.
 //!
-//! A key is used only once every server has it, so whatever a server writes, every other can read. A rotation goes through these states, each of which is seen, not
-//! hoped for: one server has the new key; every server has it; every server seals with it; everything in the store is sealed with it. A server that is away holds
-//! the rotation up, and it goes on when that server is back or was removed.
+//! A key is used only once every server has it, so any server can read what another writes. A rotation passes through
+//! four observed states: one server has the new key; all have it; all encrypt with it; all stored data is encrypted
+//! with it. An unavailable server blocks the rotation until it returns or is removed.
 
-use super::records::{Held, Plan, Records};
+use super::records::{KeyPlan, KeyRecords, ServerKeyRecord};
 use skiff_identity::sealing::{KeyId, SealingKeys};
 use skiff_store::MemberId;
 
-/// What one server sees.
+/// The inputs of one server's decision.
 #[derive(Debug)]
-pub struct Seen<'a> {
+pub struct KeySyncInput<'a> {
     pub me: MemberId,
     pub leads: bool,
     /// Every server of the cluster.
     pub members: &'a [MemberId],
-    pub records: &'a Records,
+    pub records: &'a KeyRecords,
     /// The keys that this server has.
     pub keys: &'a SealingKeys,
-    /// The public key with which it asks for one that it lacks.
-    pub asks: Option<&'a [u8]>,
-    /// The prefixes below which this server seals.
+    /// The public key of its pending request for a missing key.
+    pub request_key: Option<&'a [u8]>,
+    /// The store prefixes that this server encrypts.
     pub prefixes: &'a [String],
 }
 
-/// The next step.
+/// A key management action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
-    /// Take the key that was given to us.
+pub enum KeyAction {
+    /// Accept a key that was sent to this server.
     Take(KeyId),
-    /// Remove an answer to a question that we no longer ask.
+    /// Delete a response to an obsolete key request.
     Drop(KeyId),
-    /// Make a public key, to be given a key that we lack.
-    Ask,
-    /// Seal with this key from now on.
+    /// Generate a key pair to request a missing key.
+    Request,
+    /// Encrypt with this key from now on.
     Use(KeyId),
     Forget(KeyId),
-    /// Say what we have.
-    Report(Held),
-    /// Give a key to a member who asks with this public key.
+    /// Publish this server's key record.
+    Report(ServerKeyRecord),
+    /// Send a key to a member, encrypted to its request key.
     Give {
         id: KeyId,
         member: MemberId,
         to: Vec<u8>,
     },
-    /// Make the cluster's first key.
-    Make,
-    Plan(Plan),
-    /// The plan's key is lost: no server has it. Unless something is sealed with it, another takes its place.
-    Replace(Plan),
-    /// Seal everything anew that is not sealed with the plan's key, below every prefix.
-    Rewrite(Plan),
-    /// Remove what a member left that there is no more.
+    /// Generate the cluster's first key.
+    Generate,
+    Plan(KeyPlan),
+    /// No server has the plan's key. Replace it, unless data is encrypted with it.
+    Replace(KeyPlan),
+    /// Re-encrypt everything under all prefixes that is not encrypted with the plan's key.
+    Rewrite(KeyPlan),
+    /// Delete the records of a removed member.
     Clear(MemberId),
 }
 
-/// The next step; None while there is nothing to do.
-pub fn next(seen: &Seen<'_>) -> Option<Act> {
+/// Returns the next action, or `None` if there is nothing to do.
+pub fn next(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
     own(seen).or_else(|| give(seen)).or_else(|| if seen.leads { lead(seen) } else { None })
 }
 
-/// Whether this server's keys are what the plan asks for: then it may seal, and not before. Once a key is in use nothing is written in the clear any more.
-pub fn follows(plan: Option<&Plan>, keys: &SealingKeys) -> bool {
+/// Whether this server's keys satisfy the plan, which it needs before it may encrypt. Once a key is in use, nothing is
+/// written in plaintext.
+pub fn follows(plan: Option<&KeyPlan>, keys: &SealingKeys) -> bool {
     plan.is_none_or(|plan| {
         let current = keys.current;
         let forgotten = current.is_some_and(|id| plan.forgotten.contains(&id));
@@ -69,38 +71,39 @@ pub fn follows(plan: Option<&Plan>, keys: &SealingKeys) -> bool {
     })
 }
 
-/// What concerns this server's own keys.
-fn own(seen: &Seen<'_>) -> Option<Act> {
-    let Seen { me, records, keys, .. } = *seen;
+/// Returns an action on this server's keys.
+fn own(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { me, records, keys, .. } = *seen;
     if let Some(plan) = &records.plan {
-        if let Some(id) = plan.forgotten.iter().find(|id| keys.holds(**id) && keys.current != Some(**id)) {
-            return Some(Act::Forget(*id));
+        if let Some(id) = plan.forgotten.iter().find(|id| keys.contains(**id) && keys.current != Some(**id)) {
+            return Some(KeyAction::Forget(*id));
         }
-        if plan.in_use && keys.current != Some(plan.key) && keys.holds(plan.key) {
-            return Some(Act::Use(plan.key));
+        if plan.in_use && keys.current != Some(plan.key) && keys.contains(plan.key) {
+            return Some(KeyAction::Use(plan.key));
         }
     }
     let lacking = lacking(seen, keys.ids().collect());
-    if let Some(asks) = seen.asks {
-        let answer = lacking.iter().find(|id| records.given.get(&(me, **id)).is_some_and(|given| given.to == asks));
-        if let Some(id) = answer {
-            return Some(Act::Take(*id));
+    if let Some(request_key) = seen.request_key {
+        let response =
+            lacking.iter().find(|id| records.given.get(&(me, **id)).is_some_and(|given| given.to == request_key));
+        if let Some(id) = response {
+            return Some(KeyAction::Take(*id));
         }
     } else if !lacking.is_empty() {
-        return Some(Act::Ask);
+        return Some(KeyAction::Request);
     }
-    let asks = seen.asks.filter(|_| !lacking.is_empty()).map(<[u8]>::to_vec);
-    let held = Held::of(keys, seen.prefixes, asks);
+    let request_key = seen.request_key.filter(|_| !lacking.is_empty()).map(<[u8]>::to_vec);
+    let held = ServerKeyRecord::of(keys, seen.prefixes, request_key);
     if records.servers.get(&me) != Some(&held) {
-        return Some(Act::Report(held));
+        return Some(KeyAction::Report(held));
     }
     let ours = records.given.iter().filter(|((member, _), _)| *member == me);
     let mut late = ours.filter(|(_, given)| Some(&given.to) != held.asks.as_ref());
-    late.next().map(|((_, id), _)| Act::Drop(*id))
+    late.next().map(|((_, id), _)| KeyAction::Drop(*id))
 }
 
-/// The keys that a server who has `has` should have: those that others have, and the one of the plan.
-fn lacking(seen: &Seen<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
+/// Returns the keys missing from `has`, out of the plan's key and those that other servers have.
+fn lacking(seen: &KeySyncInput<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
     let records = seen.records;
     let known = records.servers.values().flat_map(|held| held.keys.iter().copied());
     let wanted = known.chain(records.plan.iter().map(|plan| plan.key));
@@ -111,9 +114,9 @@ fn lacking(seen: &Seen<'_>, has: Vec<KeyId>) -> Vec<KeyId> {
     wanted
 }
 
-/// Gives one key to a member who asks, if it is on us: of those who have the key, the one with the lowest id.
-fn give(seen: &Seen<'_>) -> Option<Act> {
-    let Seen { me, members, records, keys, .. } = *seen;
+/// Sends a requested key if this server is the lowest-numbered member that has it.
+fn give(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { me, members, records, keys, .. } = *seen;
     for member in members.iter().filter(|member| **member != me) {
         let Some(held) = records.servers.get(member) else { continue };
         let Some(to) = &held.asks else { continue };
@@ -121,48 +124,51 @@ fn give(seen: &Seen<'_>) -> Option<Act> {
             continue;
         };
         let given = records.given.get(&(*member, id)).is_some_and(|given| given.to == *to);
-        if !given && keys.holds(id) && giver(seen, id) == Some(me) {
-            return Some(Act::Give { id, member: *member, to: to.clone() });
+        if !given && keys.contains(id) && giver(seen, id) == Some(me) {
+            return Some(KeyAction::Give { id, member: *member, to: to.clone() });
         }
     }
     None
 }
 
-fn giver(seen: &Seen<'_>, id: KeyId) -> Option<MemberId> {
+fn giver(seen: &KeySyncInput<'_>, id: KeyId) -> Option<MemberId> {
     let has = |member: &&MemberId| seen.records.servers.get(member).is_some_and(|held| held.keys.contains(&id));
     seen.members.iter().filter(has).min().copied()
 }
 
-/// What the leader does for all.
-fn lead(seen: &Seen<'_>) -> Option<Act> {
-    let Seen { members, records, keys, .. } = *seen;
+/// Returns the leader's cluster-wide action.
+fn lead(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
+    let KeySyncInput { members, records, keys, .. } = *seen;
     let gone = records.servers.keys().chain(records.given.keys().map(|(member, _)| member));
     if let Some(gone) = gone.into_iter().find(|member| !members.contains(member)) {
-        return Some(Act::Clear(*gone));
+        return Some(KeyAction::Clear(*gone));
     }
     let Some(plan) = &records.plan else {
-        // Every member says what it has before a key is made: one may have a key already.
+        // Wait for all members' records before generating a key, because one may already have a key.
         if !members.iter().all(|member| records.servers.contains_key(member)) {
             return None;
         }
-        let Some(key) = keys.current.or_else(|| keys.ids().last()) else { return Some(Act::Make) };
-        return Some(Act::Plan(Plan { key, in_use: false, rewritten: Vec::new(), forgotten: Vec::new() }));
+        let Some(key) = keys.current.or_else(|| keys.ids().last()) else { return Some(KeyAction::Generate) };
+        return Some(KeyAction::Plan(KeyPlan { key, in_use: false, rewritten: Vec::new(), forgotten: Vec::new() }));
     };
     let reported = members.iter().all(|member| records.servers.contains_key(member));
-    let lost = reported && giver(seen, plan.key).is_none() && !keys.holds(plan.key);
+    let lost = reported && giver(seen, plan.key).is_none() && !keys.contains(plan.key);
     if lost {
-        return Some(Act::Replace(plan.clone()));
+        return Some(KeyAction::Replace(plan.clone()));
     }
-    let all = |is: &dyn Fn(&Held) -> bool| members.iter().all(|member| records.servers.get(member).is_some_and(is));
+    let all = |is: &dyn Fn(&ServerKeyRecord) -> bool| {
+        members.iter().all(|member| records.servers.get(member).is_some_and(is))
+    };
     if !plan.in_use {
         let everywhere = all(&|held| held.keys.contains(&plan.key));
-        return everywhere.then(|| Act::Plan(Plan { in_use: true, ..plan.clone() }));
+        return everywhere.then(|| KeyAction::Plan(KeyPlan { in_use: true, ..plan.clone() }));
     }
-    // Nobody writes with another key while this plan stands. But who joined with older keys, or was away, is told of as not complete.
+    // No server writes with another key under this plan. One that joined with older keys or was down shows as
+    // incomplete.
     if !all(&|held| held.seals_with == Some(plan.key)) {
         return None;
     }
-    (!plan.covers(&records.prefixes(seen.prefixes))).then(|| Act::Rewrite(plan.clone()))
+    (!plan.covers(&records.prefixes(seen.prefixes))).then(|| KeyAction::Rewrite(plan.clone()))
 }
 
 #[cfg(test)]

@@ -1,48 +1,48 @@
-//! A server's encryption keys, and their records in the store.
+//! A server's encryption-at-rest keys, and the records in the store that track them.
 
-use super::super::Files;
+use super::super::ServerFiles;
 use super::records;
-use super::records::{Plan, Records};
-use skiff_apiserver::Following;
+use super::records::{KeyPlan, KeyRecords};
+use skiff_apiserver::PlanGuard;
 use skiff_identity::sealing::{Keyring, SealingKeys};
 use skiff_store::{Compare, Op, Revision, Term, Txn};
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
 
-/// This server's keys, in use and on its disk: the disk first.
-pub struct Keeper {
-    pub(super) files: Files,
+/// This server's encryption keys. Changes are written to disk before they take effect.
+pub struct KeyManager {
+    pub(super) files: ServerFiles,
     pub ring: Keyring,
-    /// The revision of the plan that the keys in use follow; None while one is lacking.
+    /// The revision of the plan that the active keys satisfy; `None` while a key is missing.
     pub follows: watch::Sender<Option<Revision>>,
-    /// One change at a time.
+    /// Serializes key changes.
     pub(super) changing: Mutex<()>,
 }
 
-impl Keeper {
+impl KeyManager {
     /// # Errors
-    /// The file cannot be read.
-    pub fn open(files: &Files) -> anyhow::Result<Keeper> {
+    /// Fails if the key file cannot be read.
+    pub fn open(files: &ServerFiles) -> anyhow::Result<KeyManager> {
         let ring = Keyring::new(files.sealing_keys()?)?;
-        Ok(Keeper { files: files.clone(), ring, follows: watch::Sender::new(None), changing: Mutex::default() })
+        Ok(KeyManager { files: files.clone(), ring, follows: watch::Sender::new(None), changing: Mutex::default() })
     }
 
-    /// By which plan this server may seal.
-    pub fn following(&self) -> Following {
-        Following { plan: records::PLAN, follows: self.follows.subscribe() }
+    /// Returns the plan revision under which this server may encrypt.
+    pub fn following(&self) -> PlanGuard {
+        PlanGuard { plan: records::PLAN, follows: self.follows.subscribe() }
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut SealingKeys)) -> anyhow::Result<()> {
         let _one = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut keys = self.ring.keys();
         change(&mut keys);
-        self.files.keep_sealing_keys(&keys)?;
+        self.files.save_sealing_keys(&keys)?;
         Ok(self.ring.replace(keys)?)
     }
 }
 
-/// Writes a plan if the one that was read still stands.
-pub(super) fn plan_txn(plan: &Plan, records: &Records, fence: Option<Term>) -> anyhow::Result<Txn> {
+/// Builds a transaction that writes a plan if the stored one is unchanged.
+pub(super) fn plan_txn(plan: &KeyPlan, records: &KeyRecords, fence: Option<Term>) -> anyhow::Result<Txn> {
     Ok(Txn {
         compare: vec![Compare::mod_revision(records::PLAN, records.plan_revision)],
         success: vec![Op::put(records::PLAN, serde_json::to_vec(plan)?)],

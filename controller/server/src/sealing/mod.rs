@@ -1,42 +1,43 @@
-//! The sealing keys of a cluster: that every server has them, which of them seals, and that they can be exchanged while everything runs.
+//! Encryption-at-rest key management: distributes keys to all servers, selects the active key, and rotates it online.
 //!
 //! ```text
 //!   server/sealing.keys --> keyring --> the API's objects (skiff_apiserver::Objects)
-//!          ^                               store: /registry/core/secrets/... sealed
-//!          |  act                          store: /skiff/sealing/...        who has which key, never a key
+//!          ^                               store: /registry/core/secrets/... encrypted
+//!          |  act                          store: /skiff/sealing/...        key IDs per server, never a plaintext key
 //!        decide  <---------------------------------'
 //! ```
 //!
-//! `decide` looks at what all servers wrote, and this task acts. `orders` answers what an administrator asks over the API.
+//! `decide` chooses an action from all servers' records, and this task executes it. `admin` serves administrators' API
+//! requests.
 
+pub mod admin;
 mod decide;
 mod keeper;
-pub mod orders;
 mod records;
 mod rewrite;
 
-use super::Shared;
+use super::ServerState;
 use anyhow::Context as _;
-use decide::{Act, Seen};
-pub use keeper::Keeper;
+use decide::{KeyAction, KeySyncInput};
+pub use keeper::KeyManager;
 use keeper::plan_txn;
-use records::{Held, Plan, Records};
-use skiff_identity::handover::{self, Ask};
+use records::{KeyPlan, KeyRecords, ServerKeyRecord};
+use skiff_identity::handover::{self, KeyRequest};
 use skiff_identity::sealing::SealingKey;
 use skiff_store::{KeyRange, MemberId, Op, Term, Txn, WatchRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Members that come and go are seen within this.
+/// Polling interval for membership changes.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Runs as long as the process.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let mut task = Task { shared, ask: None, told: String::new() };
+/// Runs for the life of the process.
+pub(crate) async fn run(shared: Arc<ServerState>) {
+    let mut task = KeySyncTask { shared, request: None, logged: String::new() };
     loop {
         let range = KeyRange::prefix(records::PREFIX);
         let Ok(mut watcher) = task.shared.store.watch(WatchRequest { range, ..Default::default() }).await else {
-            // Only a store that has stopped refuses a watch of what comes.
+            // Only a stopped store rejects a watch from the current revision.
             return;
         };
         let mut leadership = task.shared.store.leadership();
@@ -47,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             let changed = async {
                 loop {
                     tokio::time::sleep(PERIOD).await;
-                    if task.members() != members || !task.told.is_empty() {
+                    if task.members() != members || !task.logged.is_empty() {
                         return;
                     }
                 }
@@ -61,33 +62,33 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-struct Task {
-    shared: Arc<Shared>,
-    /// The private half of our question for a key.
-    ask: Option<Ask>,
-    /// The trouble that was logged last; not again until it is over.
-    told: String,
+struct KeySyncTask {
+    shared: Arc<ServerState>,
+    /// The private key of this server's pending key request.
+    request: Option<KeyRequest>,
+    /// The last logged error, which is not repeated until it clears.
+    logged: String,
 }
 
-impl Task {
+impl KeySyncTask {
     fn members(&self) -> Vec<MemberId> {
         self.shared.store.members().into_iter().map(|m| m.id).collect()
     }
 
-    /// Acts until there is nothing to do, or something does not work now.
+    /// Executes actions until none is left or one fails.
     async fn settle(&mut self, members: &[MemberId]) {
         loop {
             match self.step(members).await {
-                Ok(true) => self.told.clear(),
+                Ok(true) => self.logged.clear(),
                 Ok(false) => {
-                    self.told.clear();
+                    self.logged.clear();
                     return;
                 }
                 Err(error) => {
                     let text = format!("{error:#}");
-                    if text != self.told {
-                        tracing::warn!("the keys that seal Secrets: {text}; trying again");
-                        self.told = text;
+                    if text != self.logged {
+                        tracing::warn!("syncing the encryption keys: {text}; retrying");
+                        self.logged = text;
                     }
                     return;
                 }
@@ -101,13 +102,13 @@ impl Task {
         let records = records::read(store).await?;
         let leading = store.leadership().borrow().clone();
         let keys = shared.sealing.ring.keys();
-        let seen = Seen {
+        let seen = KeySyncInput {
             me: store.id(),
             leads: leading.is_leader(),
             members,
             records: &records,
             keys: &keys,
-            asks: self.ask.as_ref().map(Ask::public),
+            request_key: self.request.as_ref().map(KeyRequest::public),
             prefixes: shared.objects.sealing().prefixes(),
         };
         let follows = decide::follows(records.plan.as_ref(), &keys).then_some(records.plan_revision);
@@ -117,52 +118,52 @@ impl Task {
         Ok(true)
     }
 
-    async fn act(&mut self, act: Act, records: &Records, term: Term) -> anyhow::Result<()> {
+    async fn act(&mut self, act: KeyAction, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
         let shared = self.shared.clone();
-        let (store, keeper) = (&shared.store, &shared.sealing);
+        let (store, manager) = (&shared.store, &shared.sealing);
         let me = store.id();
         match act {
-            Act::Take(id) => {
-                let given = records.given.get(&(me, id)).context("the answer is gone")?;
-                // A question is good for one answer, whether it opens or not.
-                let key = self.ask.take().context("there was no question")?.take(given);
+            KeyAction::Take(id) => {
+                let given = records.given.get(&(me, id)).context("the key response is gone")?;
+                // A request key is used only once, whether or not decryption succeeds.
+                let key = self.request.take().context("no key request is pending")?.decrypt(given);
                 self.write(Txn::of(Op::delete(records::given_key(me, id)))).await?;
                 let key = key?;
-                keeper.change(|keys| keys.add(key))?;
-                tracing::info!(%id, "this server has another key that seals Secrets");
+                manager.change(|keys| keys.add(key))?;
+                tracing::info!(%id, "this server received an encryption key");
             }
-            Act::Drop(id) => self.write(Txn::of(Op::delete(records::given_key(me, id)))).await?,
-            Act::Ask => self.ask = Some(Ask::new()?),
-            Act::Use(id) => {
-                keeper.change(|keys| keys.current = Some(id))?;
-                tracing::info!(%id, "this server seals with the key from now on");
+            KeyAction::Drop(id) => self.write(Txn::of(Op::delete(records::given_key(me, id)))).await?,
+            KeyAction::Request => self.request = Some(KeyRequest::new()?),
+            KeyAction::Use(id) => {
+                manager.change(|keys| keys.current = Some(id))?;
+                tracing::info!(%id, "this server now encrypts with the key");
             }
-            Act::Forget(id) => {
-                keeper.change(|keys| keys.forget(id))?;
-                tracing::info!(%id, "this server has forgotten the key");
+            KeyAction::Forget(id) => {
+                manager.change(|keys| keys.remove(id))?;
+                tracing::info!(%id, "this server has deleted the key");
             }
-            Act::Report(held) => {
+            KeyAction::Report(held) => {
                 let asks = held.asks.is_some();
                 self.write(Txn::of(Op::put(records::server_key(me), serde_json::to_vec(&held)?))).await?;
                 if !asks {
-                    self.ask = None;
+                    self.request = None;
                 }
             }
-            Act::Give { id, member, to } => {
-                let keys = keeper.ring.keys();
-                let given = handover::give(keys.get(id).context("the key is gone")?, &to)?;
+            KeyAction::Give { id, member, to } => {
+                let keys = manager.ring.keys();
+                let given = handover::respond(keys.get(id).context("the key is gone")?, &to)?;
                 let put = Op::put(records::given_key(member, id), serde_json::to_vec(&given)?);
                 self.write(Txn::of(put)).await?;
-                tracing::info!(%id, member = format_args!("{member:x}"), "the key was given to another server");
+                tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
-            Act::Make => {
+            KeyAction::Generate => {
                 let key = SealingKey::generate()?;
-                keeper.change(|keys| keys.add(key))?;
+                manager.change(|keys| keys.add(key))?;
             }
-            Act::Plan(plan) => self.write(plan_txn(&plan, records, Some(term))?).await?,
-            Act::Replace(plan) => self.replace(plan, records, term).await?,
-            Act::Rewrite(plan) => self.rewrite(plan, records, term).await?,
-            Act::Clear(member) => {
+            KeyAction::Plan(plan) => self.write(plan_txn(&plan, records, Some(term))?).await?,
+            KeyAction::Replace(plan) => self.replace(plan, records, term).await?,
+            KeyAction::Rewrite(plan) => self.rewrite(plan, records, term).await?,
+            KeyAction::Clear(member) => {
                 let given = records.given.keys().filter(|(m, _)| *m == member);
                 let mut ops: Vec<_> = given.map(|(m, id)| Op::delete(records::given_key(*m, *id))).collect();
                 ops.push(Op::delete(records::server_key(member)));
@@ -172,20 +173,19 @@ impl Task {
         Ok(())
     }
 
-    async fn replace(&self, plan: Plan, records: &Records, term: Term) -> anyhow::Result<()> {
+    async fn replace(&self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
         let lost = plan.key;
         let sealed = rewrite::count(&self.shared.store, &[]).await?.sealed;
         if let Some(count) = sealed.get(&lost) {
             anyhow::bail!(
-                "no server has the key {lost}, with which {count} objects are sealed; put it into server/sealing.keys of a server, from a backup, and \
-                 start that server again; or give them up (skiff sealing drop {lost})"
+                "no server has the key {lost}, with which {count} objects are encrypted; restore it from a backup into server/sealing.keys of a server and restart that server, or delete the objects (skiff secrets-encrypt drop {lost})"
             );
         }
         let key = SealingKey::generate()?;
-        let next = Plan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan };
+        let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan };
         self.shared.sealing.change(|keys| keys.add(key))?;
         tracing::warn!(
-            "no server has the key {lost}, and nothing is sealed with it; the key {} takes its place",
+            "no server has the key {lost}, and nothing is encrypted with it; the key {} replaces it",
             next.key
         );
         let mut txn = plan_txn(&next, records, Some(term))?;
@@ -193,13 +193,13 @@ impl Task {
         self.write(txn).await
     }
 
-    async fn rewrite(&self, plan: Plan, records: &Records, term: Term) -> anyhow::Result<()> {
+    async fn rewrite(&self, plan: KeyPlan, records: &KeyRecords, term: Term) -> anyhow::Result<()> {
         let prefixes = records.prefixes(self.shared.objects.sealing().prefixes());
         rewrite::rewrite(&self.shared, records, &plan, &prefixes, term).await?;
-        self.write(plan_txn(&Plan { rewritten: prefixes, ..plan }, records, Some(term))?).await
+        self.write(plan_txn(&KeyPlan { rewritten: prefixes, ..plan }, records, Some(term))?).await
     }
 
-    /// Writes, and waits until this server sees what was written.
+    /// Commits a transaction and waits until this server has applied it.
     async fn write(&self, txn: Txn) -> anyhow::Result<()> {
         let done = self.shared.store.txn(txn).await?;
         self.shared.store.wait_for(done.revision).await?;
@@ -207,10 +207,11 @@ impl Task {
     }
 }
 
-/// Writes what this server has. It goes with a plan that names a key that was just made: a key that no server says it has would count as lost.
-pub(super) fn held(shared: &Shared, records: &Records) -> anyhow::Result<Op> {
+/// Builds a write of this server's key record. It must accompany a plan with a new key, which would otherwise count as
+/// lost.
+pub(super) fn held(shared: &ServerState, records: &KeyRecords) -> anyhow::Result<Op> {
     let (me, keys) = (shared.store.id(), shared.sealing.ring.keys());
     let asks = records.servers.get(&me).and_then(|held| held.asks.clone());
-    let held = Held::of(&keys, shared.objects.sealing().prefixes(), asks);
+    let held = ServerKeyRecord::of(&keys, shared.objects.sealing().prefixes(), asks);
     Ok(Op::put(records::server_key(me), serde_json::to_vec(&held)?))
 }

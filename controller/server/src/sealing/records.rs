@@ -1,70 +1,70 @@
-//! What the servers tell each other of their sealing keys, in the store beside the objects. No key lies there: only names of keys, and keys on their way
-//! to one server, sealed so that only that server opens them, once (`skiff_identity::handover`).
+//! Store records by which servers coordinate their encryption-at-rest keys. They contain only key IDs, and keys in
+//! transit that are encrypted for one-time use by one server (`skiff_identity::handover`).
 
 use serde::{Deserialize, Serialize};
-use skiff_identity::handover::Given;
+use skiff_identity::handover::KeyResponse;
 use skiff_identity::sealing::{KeyId, SealingKeys};
 use skiff_store::{Error, KeyRange, MemberId, RangeRequest, Revision, Store};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Before every record.
+/// The key prefix of all records.
 pub const PREFIX: &str = "/skiff/sealing/";
 pub const PLAN: &str = "/skiff/sealing/plan";
 const SERVERS: &str = "/skiff/sealing/servers/";
 const GIVEN: &str = "/skiff/sealing/given/";
 
-/// Where the cluster is going.
+/// The cluster's desired key state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
-    /// The key that is to seal what is written.
+pub struct KeyPlan {
+    /// The key with which to encrypt writes.
     pub key: KeyId,
     /// Every server has it, so it may be used.
     pub in_use: bool,
-    /// The prefixes below which everything is sealed with it.
+    /// The prefixes under which everything is encrypted with it.
     pub rewritten: Vec<String>,
-    /// Keys that every server is to forget.
+    /// Keys that every server must delete.
     pub forgotten: Vec<KeyId>,
 }
 
-impl Plan {
-    /// Everything below these prefixes is sealed with the key.
+impl KeyPlan {
+    /// Whether everything under these prefixes is encrypted with the key.
     pub fn covers(&self, prefixes: &[String]) -> bool {
         prefixes.iter().all(|prefix| self.rewritten.contains(prefix))
     }
 }
 
-/// What one server says of itself.
+/// One server's report of its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct ServerKeyRecord {
     pub keys: Vec<KeyId>,
-    /// The key with which it seals; None: it seals nothing yet.
+    /// Its active key; `None` if it does not encrypt yet.
     pub seals_with: Option<KeyId>,
-    /// The prefixes below which it seals.
+    /// The store prefixes that it encrypts.
     #[serde(default)]
     pub prefixes: Vec<String>,
-    /// The public key to which it can be given a key that it lacks.
+    /// The public key with which it requests a missing key.
     pub asks: Option<Vec<u8>>,
 }
 
-impl Held {
-    pub fn of(keys: &SealingKeys, prefixes: &[String], asks: Option<Vec<u8>>) -> Held {
-        Held { keys: keys.ids().collect(), seals_with: keys.current, prefixes: prefixes.to_vec(), asks }
+impl ServerKeyRecord {
+    pub fn of(keys: &SealingKeys, prefixes: &[String], asks: Option<Vec<u8>>) -> ServerKeyRecord {
+        ServerKeyRecord { keys: keys.ids().collect(), seals_with: keys.current, prefixes: prefixes.to_vec(), asks }
     }
 }
 
-/// Everything that is written, as of one moment.
+/// A snapshot of all records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Records {
-    pub plan: Option<Plan>,
+pub struct KeyRecords {
+    pub plan: Option<KeyPlan>,
     /// The plan's revision; 0 while there is none.
     pub plan_revision: Revision,
-    pub servers: BTreeMap<MemberId, Held>,
-    /// To whom which key was given.
-    pub given: BTreeMap<(MemberId, KeyId), Given>,
+    pub servers: BTreeMap<MemberId, ServerKeyRecord>,
+    /// Keys in transit, by recipient and key ID.
+    pub given: BTreeMap<(MemberId, KeyId), KeyResponse>,
 }
 
-impl Records {
-    /// The prefixes below which any server seals; `own`: those of the server that asks, which may not have said so yet.
+impl KeyRecords {
+    /// Returns the prefixes that any server encrypts, including the caller's (`own`), which may be unreported.
     pub fn prefixes(&self, own: &[String]) -> Vec<String> {
         let named = self.servers.values().flat_map(|held| &held.prefixes).chain(own);
         named.cloned().collect::<BTreeSet<_>>().into_iter().collect()
@@ -79,11 +79,11 @@ pub fn given_key(member: MemberId, id: KeyId) -> String {
     format!("{GIVEN}{member:x}/{id}")
 }
 
-/// Reads the records as this server has them, which may be a moment old.
-pub async fn read(store: &Store) -> Result<Records, Error> {
+/// Reads the records from local state, which may be slightly stale.
+pub async fn read(store: &Store) -> Result<KeyRecords, Error> {
     let request = RangeRequest { range: KeyRange::prefix(PREFIX), serializable: true, ..Default::default() };
     let found = store.range(request).await?;
-    let mut records = Records::default();
+    let mut records = KeyRecords::default();
     for kv in &found.kvs {
         let Ok(key) = std::str::from_utf8(&kv.key) else { continue };
         if key == PLAN {
@@ -102,6 +102,6 @@ pub async fn read(store: &Store) -> Result<Records, Error> {
 
 fn parse<T: serde::de::DeserializeOwned>(key: &str, value: &[u8]) -> Option<T> {
     serde_json::from_slice(value)
-        .inspect_err(|e| tracing::error!("{key} in the store is not what a server of this version writes: {e}"))
+        .inspect_err(|e| tracing::error!("cannot parse {key} in the store; another version may have written it: {e}"))
         .ok()
 }

@@ -1,18 +1,18 @@
-//! Looks through the store for what is sealed with which key, and seals anew what lies in the clear or sealed with an older key.
+//! Scans the store to count values per encryption key, and re-encrypts those in plaintext or under an older key.
 
-use super::Shared;
-use super::records::{PLAN, Plan, Records};
+use super::ServerState;
+use super::records::{KeyPlan, KeyRecords, PLAN};
 use anyhow::Context as _;
 use skiff_identity::sealing::{KeyId, sealed_with};
 use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Store, Term, Txn};
 use std::collections::BTreeMap;
 
-/// Values that are read at once.
+/// Page size of the scan.
 const PAGE: usize = 200;
-/// Below it lies everything that a cluster keeps.
+/// The prefix of all cluster data.
 const ROOT: &str = "/";
 
-/// Reads the whole store, page by page.
+/// Reads the entire store page by page.
 struct Pages<'s> {
     store: &'s Store,
     rest: Option<KeyRange>,
@@ -35,15 +35,15 @@ impl<'s> Pages<'s> {
     }
 }
 
-/// What is sealed with which key, wherever it lies, and how much is not that should be.
+/// Counts of encrypted values per key, and of plaintext values that should be encrypted.
 #[derive(Debug, Default)]
-pub struct Sealed {
+pub struct EncryptionCounts {
     pub sealed: BTreeMap<KeyId, usize>,
     pub clear: usize,
 }
 
-pub async fn count(store: &Store, prefixes: &[String]) -> Result<Sealed, skiff_store::Error> {
-    let (mut found, mut pages) = (Sealed::default(), Pages::of(store));
+pub async fn count(store: &Store, prefixes: &[String]) -> Result<EncryptionCounts, skiff_store::Error> {
+    let (mut found, mut pages) = (EncryptionCounts::default(), Pages::of(store));
     while let Some(page) = pages.next().await? {
         for kv in page {
             match sealed_with(&kv.value) {
@@ -59,22 +59,24 @@ fn is_named(kv: &KeyValue, prefixes: &[String]) -> bool {
     prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes()))
 }
 
-/// Writes again, with what it holds, whatever is sealed with another key than the plan's, and what lies in the clear below `prefixes`. What is sealed stays sealed, also where
-/// its kind is named no longer. An object's resourceVersion changes with it.
+/// Re-encrypts values under a key other than the plan's, and plaintext values under `prefixes`. Encrypted values stay
+/// encrypted even if their resource is no longer listed. Each rewrite changes the object's resourceVersion.
 ///
-/// Each write holds only if the object did not change meanwhile, and only by this plan and in this term: whoever changed it by this plan has sealed it with its key.
+/// A write is conditional on the object, the plan and the term being unchanged. Any concurrent write under this plan
+/// has already used its key.
 ///
 /// # Errors
-/// The store cannot be reached, this server leads no more, the plan has moved; or something does not open, which is told when everything else is done.
+/// Fails if the store is unavailable, leadership is lost or the plan has changed. Undecryptable values are reported
+/// after everything else is done.
 pub async fn rewrite(
-    shared: &Shared,
-    records: &Records,
-    plan: &Plan,
+    shared: &ServerState,
+    records: &KeyRecords,
+    plan: &KeyPlan,
     prefixes: &[String],
     term: Term,
 ) -> anyhow::Result<()> {
     let ring = &shared.sealing.ring;
-    let (mut unopened, mut pages) = (Vec::new(), Pages::of(&shared.store));
+    let (mut undecryptable, mut pages) = (Vec::new(), Pages::of(&shared.store));
     while let Some(page) = pages.next().await.context("reading the store")? {
         for kv in page {
             let id = sealed_with(&kv.value);
@@ -84,8 +86,8 @@ pub async fn rewrite(
             }
             let plain = match ring.open(&kv.key, &kv.value) {
                 Ok(opened) => opened.map_or_else(|| kv.value.clone(), Into::into),
-                Err(why) => {
-                    unopened.push(format!("{}: {why}", String::from_utf8_lossy(&kv.key)));
+                Err(error) => {
+                    undecryptable.push(format!("{}: {error}", String::from_utf8_lossy(&kv.key)));
                     continue;
                 }
             };
@@ -99,19 +101,22 @@ pub async fn rewrite(
                 fence: Some(term),
                 ..Default::default()
             };
-            shared.store.txn(txn).await.with_context(|| format!("sealing {}", String::from_utf8_lossy(&kv.key)))?;
+            shared.store.txn(txn).await.with_context(|| format!("encrypting {}", String::from_utf8_lossy(&kv.key)))?;
         }
     }
-    match unopened.first() {
+    match undecryptable.first() {
         None => Ok(()),
         Some(first) => {
-            anyhow::bail!("{} values in the store do not open and were left as they are; {first}", unopened.len())
+            anyhow::bail!(
+                "{} values in the store cannot be decrypted and were left unchanged; {first}",
+                undecryptable.len()
+            )
         }
     }
 }
 
-/// Deletes what is sealed with a key and does not open with it, here. Gives how many.
-pub async fn drop_unopened(shared: &Shared, key: KeyId) -> Result<usize, skiff_store::Error> {
+/// Deletes the values under `key` that this server cannot decrypt, and returns their number.
+pub async fn delete_undecryptable(shared: &ServerState, key: KeyId) -> Result<usize, skiff_store::Error> {
     let (mut dropped, mut pages) = (0, Pages::of(&shared.store));
     while let Some(page) = pages.next().await? {
         for kv in page.into_iter().filter(|kv| sealed_with(&kv.value) == Some(key)) {
@@ -124,7 +129,7 @@ pub async fn drop_unopened(shared: &Shared, key: KeyId) -> Result<usize, skiff_s
                 ..Default::default()
             };
             dropped += usize::from(shared.store.txn(txn).await?.succeeded);
-            tracing::warn!(key = %String::from_utf8_lossy(&kv.key), "a value that does not open was given up, by order of an administrator");
+            tracing::warn!(key = %String::from_utf8_lossy(&kv.key), "deleted an undecryptable value at an administrator's request");
         }
     }
     Ok(dropped)

@@ -1,4 +1,4 @@
-//! What every service shares: the store, the limits, and the header of answers.
+//! State shared by all etcd services: the store, the limits and response headers.
 
 use skiff_proto::etcd::etcdserverpb::ResponseHeader;
 use skiff_store::{Revision, Store};
@@ -6,37 +6,37 @@ use std::time::Duration;
 
 /// Limits that an operator may set.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// Bytes of one request; etcd's default is 1.5 MiB.
+pub struct EtcdSettings {
+    /// Maximum request size in bytes; etcd's default is 1.5 MiB.
     pub request_bytes_max: usize,
-    /// Operations in one branch of a transaction, and comparisons; etcd's default is 128.
+    /// Maximum operations per transaction branch, and comparisons; etcd's default is 128.
     pub txn_ops_max: usize,
-    /// How often a watch that asked for it is told how far it has come.
+    /// Interval of watch progress notifications.
     pub progress_every: Duration,
 }
 
-impl Default for Settings {
+impl Default for EtcdSettings {
     fn default() -> Self {
-        Settings { request_bytes_max: 3 << 19, txn_ops_max: 128, progress_every: Duration::from_secs(600) }
+        EtcdSettings { request_bytes_max: 3 << 19, txn_ops_max: 128, progress_every: Duration::from_secs(600) }
     }
 }
 
-/// All services: one value that is cheap to clone.
+/// Implements all etcd services. Cheap to clone.
 #[derive(Clone)]
-pub struct Api {
+pub struct EtcdApi {
     pub(crate) store: Store,
-    pub(crate) settings: Settings,
+    pub(crate) settings: EtcdSettings,
     cluster_id: u64,
     member_id: u64,
 }
 
-impl Api {
-    pub fn new(store: Store, settings: Settings) -> Self {
+impl EtcdApi {
+    pub fn new(store: Store, settings: EtcdSettings) -> Self {
         let (cluster_id, member_id) = (store.cluster_id(), store.id());
-        Api { store, settings, cluster_id, member_id }
+        EtcdApi { store, settings, cluster_id, member_id }
     }
 
-    /// The header of an answer that holds at a revision.
+    /// Builds a response header for a revision.
     pub(crate) fn header_at(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.cluster_id,
@@ -46,7 +46,7 @@ impl Api {
         })
     }
 
-    /// The header of an answer that concerns no revision in particular.
+    /// Builds a response header for the current revision.
     pub(crate) fn header(&self) -> Option<ResponseHeader> {
         self.header_at(self.store.revision())
     }

@@ -1,19 +1,18 @@
-//! The Auth service, as etcd answers while authentication is off. There is nothing to turn on: who may connect is decided by the
-//! certificates of the client listener.
+//! etcd's Auth service with authentication permanently disabled. Access is controlled by client certificates instead.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
 use skiff_proto::etcd::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-fn nothing_kept() -> Status {
-    Status::unimplemented("etcdserver: Skiff's store keeps no users and roles; clients prove themselves by certificate")
+fn unsupported() -> Status {
+    Status::unimplemented("etcdserver: Skiff's store has no users or roles; clients authenticate by certificate")
 }
 
 macro_rules! refused {
     ($($method:ident, $request:ident, $response:ident, $error:expr;)*) => {
         #[tonic::async_trait]
-        impl pb::auth_server::Auth for Api {
+        impl pb::auth_server::Auth for EtcdApi {
             async fn auth_status(
                 &self,
                 _: Request<pb::AuthStatusRequest>,
@@ -49,13 +48,13 @@ macro_rules! refused {
 refused! {
     auth_enable, AuthEnableRequest, AuthEnableResponse, error::root_user_missing();
     authenticate, AuthenticateRequest, AuthenticateResponse, error::auth_not_enabled();
-    user_add, AuthUserAddRequest, AuthUserAddResponse, nothing_kept();
+    user_add, AuthUserAddRequest, AuthUserAddResponse, unsupported();
     user_get, AuthUserGetRequest, AuthUserGetResponse, error::user_not_found();
     user_delete, AuthUserDeleteRequest, AuthUserDeleteResponse, error::user_not_found();
     user_change_password, AuthUserChangePasswordRequest, AuthUserChangePasswordResponse, error::user_not_found();
     user_grant_role, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, error::user_not_found();
     user_revoke_role, AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, error::user_not_found();
-    role_add, AuthRoleAddRequest, AuthRoleAddResponse, nothing_kept();
+    role_add, AuthRoleAddRequest, AuthRoleAddResponse, unsupported();
     role_get, AuthRoleGetRequest, AuthRoleGetResponse, error::role_not_found();
     role_delete, AuthRoleDeleteRequest, AuthRoleDeleteResponse, error::role_not_found();
     role_grant_permission, AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse, error::role_not_found();

@@ -1,4 +1,4 @@
-//! What a request must fulfil before the store sees it: etcd's rules, with etcd's errors.
+//! Validation of etcd KV requests, with etcd's rules and error messages.
 
 use crate::error;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub fn delete(d: &pb::DeleteRangeRequest) -> Result<(), Status> {
     if d.key.is_empty() { Err(error::empty_key()) } else { Ok(()) }
 }
 
-/// A transaction, with those nested in it. What the outer one has used up of `ops_max` the inner ones may not use.
+/// Validates a transaction and its nested ones, which share the `ops_max` budget.
 pub fn txn(t: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
     shape(t, ops_max)?;
     changes(&t.success)?;
@@ -55,21 +55,21 @@ fn shape(t: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
             Some(Request::RequestPut(p)) => put(p)?,
             Some(Request::RequestDeleteRange(d)) => delete(d)?,
             Some(Request::RequestTxn(t)) => shape(t, ops_max - used)?,
-            // An operation of no kind: etcd finds no key in it.
+            // etcd reports an empty operation as a missing key.
             None => return Err(error::key_not_found()),
         }
     }
     Ok(())
 }
 
-/// The keys that a branch may change, whichever way its inner transactions go.
+/// The keys that a branch may change, across all outcomes of its nested transactions.
 #[derive(Default)]
 struct Changes {
     puts: HashSet<Bytes>,
     deletes: Vec<KeyRange>,
 }
 
-/// Refuses a branch that could change a key twice.
+/// Rejects a branch that could change a key twice.
 fn changes(ops: &[pb::RequestOp]) -> Result<Changes, Status> {
     use pb::request_op::Request;
     let mut all = Changes::default();

@@ -1,15 +1,15 @@
-//! The Cluster service, and what it has no call for: many changes at once.
+//! etcd's Cluster service, plus Skiff's Members service for changing several voters at once.
 //!
-//! A member that is added as a voter is in the list at once, and its vote counts from when it has caught up: a member that never
-//! starts cannot cost the group its majority.
+//! A member added as a voter is listed immediately, but votes only once it has caught up, so a member that never starts
+//! cannot break quorum.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_store::{Error, Member, MemberChange};
 use tonic::{Request, Response, Status};
 
-/// An address for peers from etcd's URLs; the store's peers have one each.
+/// Converts etcd's peer URLs to the single address that a store peer has.
 fn address(urls: &[String]) -> Result<String, Status> {
     let first = urls.first().ok_or_else(error::bad_urls)?;
     let rest = first.strip_prefix("http://").or_else(|| first.strip_prefix("https://")).ok_or_else(error::bad_urls)?;
@@ -34,14 +34,14 @@ fn member(m: &Member) -> pb::Member {
     }
 }
 
-impl Api {
+impl EtcdApi {
     fn member_list(&self) -> Vec<pb::Member> {
         self.store.members().iter().map(member).collect()
     }
 }
 
 #[tonic::async_trait]
-impl pb::cluster_server::Cluster for Api {
+impl pb::cluster_server::Cluster for EtcdApi {
     async fn member_add(
         &self,
         request: Request<pb::MemberAddRequest>,
@@ -94,7 +94,7 @@ impl pb::cluster_server::Cluster for Api {
         if request.into_inner().linearizable {
             self.store.barrier().await.map_err(error::status)?;
         }
-        Ok(Response::new(pb::MemberListResponse { header: self.header(), members: Api::member_list(self) }))
+        Ok(Response::new(pb::MemberListResponse { header: self.header(), members: EtcdApi::member_list(self) }))
     }
 
     async fn member_promote(
@@ -107,14 +107,14 @@ impl pb::cluster_server::Cluster for Api {
 }
 
 #[tonic::async_trait]
-impl skiff_proto::store::members_server::Members for Api {
+impl skiff_proto::store::members_server::Members for EtcdApi {
     async fn set_voters(
         &self,
         request: Request<skiff_proto::store::Voters>,
     ) -> Result<Response<skiff_proto::store::Empty>, Status> {
         let changed = self.store.change_members(MemberChange::Voters(request.into_inner().ids)).await;
         changed.map_err(|e| match e {
-            // Etcd's words for these are fixed, and say less.
+            // etcd's fixed messages for these errors are less informative.
             Error::Member { id: 0, problem, .. } => Status::failed_precondition(problem),
             Error::Member { id, problem, .. } => Status::failed_precondition(format!("member {id:x}: {problem}")),
             other => error::status(other),

@@ -1,6 +1,6 @@
-//! etcd's messages to and from the store's types. Bytes are shared, not copied.
+//! Conversions between etcd's protobuf messages and the store's types. Bytes are shared, not copied.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::mvccpb;
 use skiff_store::*;
@@ -23,7 +23,7 @@ fn own_pair(kv: KeyValue) -> mvccpb::KeyValue {
 pub fn range(r: pb::RangeRequest) -> RangeRequest {
     let revision = |r: i64| r.max(0) as Revision;
     let target = r.sort_target();
-    // A sort by anything but the key is ascending unless it says otherwise.
+    // A sort by anything but the key is ascending by default.
     let descending = r.sort_order() == pb::range_request::SortOrder::Descend;
     RangeRequest {
         range: KeyRange { start: r.key, end: r.range_end },
@@ -114,7 +114,7 @@ fn compare(c: pb::Compare) -> Compare {
     Compare { range: KeyRange { start: c.key, end: c.range_end }, op, target }
 }
 
-impl Api {
+impl EtcdApi {
     pub(crate) fn range_response(&self, r: RangeResponse) -> pb::RangeResponse {
         pb::RangeResponse {
             header: self.header_at(r.revision),
@@ -134,7 +134,7 @@ impl Api {
 
     fn op_response(&self, response: OpResponse, revision: Revision) -> pb::ResponseOp {
         use pb::response_op::Response;
-        // Within a transaction only the revision is told in the headers.
+        // Headers within a transaction carry only the revision.
         let header = Some(pb::ResponseHeader { revision: revision as i64, ..Default::default() });
         let response = match response {
             OpResponse::Put { prev } => {
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comparisons_whose_number_is_left_out() {
+    fn omitted_compare_value_defaults_to_zero() {
         use pb::compare::{CompareResult, CompareTarget as Target};
         let check = |target: Target, expect: CompareTarget| {
             let wire = pb::Compare {

@@ -1,7 +1,7 @@
-//! The v3election service: one leader among clients, and what it proclaims.
+//! etcd's v3election service: leader election among clients.
 
-use crate::api::Api;
-use crate::queue::{Waiting, prefix};
+use crate::api::EtcdApi;
+use crate::queue::{WaitGuard, prefix};
 use crate::{convert, error};
 use skiff_proto::etcd::v3electionpb as pb;
 use skiff_store::{KeyRange, KeyValue, WatchRequest};
@@ -17,32 +17,32 @@ fn not_leader() -> Status {
     Status::failed_precondition("election: not leader")
 }
 
-impl Api {
+impl EtcdApi {
     fn leader_response(&self, kv: &KeyValue) -> pb::LeaderResponse {
         pb::LeaderResponse { header: self.header(), kv: Some(convert::pair(kv)) }
     }
 
-    /// Tells everyone who holds the office, whenever that or what they say changes.
-    async fn observe_leaders(&self, name: &[u8], answers: &mpsc::Sender<Result<pb::LeaderResponse, Status>>) {
-        let mut told: Option<KeyValue> = None;
+    /// Streams the current leader whenever it or its proclaimed value changes.
+    async fn observe_leaders(&self, name: &[u8], responses: &mpsc::Sender<Result<pb::LeaderResponse, Status>>) {
+        let mut last_sent: Option<KeyValue> = None;
         loop {
             let (first, revision) = match self.first(name).await {
                 Ok(found) => found,
-                Err(e) => return drop(answers.send(Err(e)).await),
+                Err(e) => return drop(responses.send(Err(e)).await),
             };
-            if let Some(kv) = first.filter(|kv| told.as_ref() != Some(kv)) {
-                if answers.send(Ok(self.leader_response(&kv))).await.is_err() {
+            if let Some(kv) = first.filter(|kv| last_sent.as_ref() != Some(kv)) {
+                if responses.send(Ok(self.leader_response(&kv))).await.is_err() {
                     return;
                 }
-                told = Some(kv);
+                last_sent = Some(kv);
             }
             let request = WatchRequest { range: KeyRange::prefix(prefix(name)), start_revision: revision + 1 };
             let Ok(mut watch) = self.store.watch(request).await else {
-                return drop(answers.send(Err(error::stopped())).await);
+                return drop(responses.send(Err(error::stopped())).await);
             };
             loop {
                 tokio::select! {
-                    () = answers.closed() => return,
+                    () = responses.closed() => return,
                     batch = watch.next() => match batch {
                         Ok(batch) if batch.events.is_empty() => {}
                         _ => break,
@@ -54,14 +54,14 @@ impl Api {
 }
 
 #[tonic::async_trait]
-impl pb::election_server::Election for Api {
+impl pb::election_server::Election for EtcdApi {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let place = self.queue_up(&name, lease, value).await?;
-        let waiting = Waiting::new(self, &place);
-        self.wait_for_turn(&name, &place).await?;
+        let entry = self.enqueue(&name, lease, value).await?;
+        let waiting = WaitGuard::new(self, &entry);
+        self.wait_until_first(&name, &entry).await?;
         waiting.done();
-        let leader = pb::LeaderKey { name, key: place.key, rev: place.revision as i64, lease: place.lease };
+        let leader = pb::LeaderKey { name, key: entry.key, rev: entry.revision as i64, lease: entry.lease };
         Ok(Response::new(pb::CampaignResponse { header: self.header(), leader: Some(leader) }))
     }
 
@@ -83,15 +83,15 @@ impl pb::election_server::Election for Api {
     type ObserveStream = ReceiverStream<Result<pb::LeaderResponse, Status>>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let (answers, stream) = mpsc::channel(16);
+        let (responses, stream) = mpsc::channel(16);
         let (api, name) = (self.clone(), request.into_inner().name);
-        tokio::spawn(async move { api.observe_leaders(&name, &answers).await });
+        tokio::spawn(async move { api.observe_leaders(&name, &responses).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
-        let revision = self.leave(&leader.key, leader.rev.max(0) as u64).await?;
+        let revision = self.dequeue(&leader.key, leader.rev.max(0) as u64).await?;
         Ok(Response::new(pb::ResignResponse { header: self.header_at(revision) }))
     }
 }

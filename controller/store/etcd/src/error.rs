@@ -1,4 +1,4 @@
-//! The store's errors as etcd's: clients compare both the code and the text.
+//! Maps store errors to etcd's gRPC errors. Clients compare both the code and the text.
 
 use skiff_store::{Error, MemberCode};
 use tonic::{Code, Status};
@@ -43,7 +43,7 @@ errors! {
     root_user_missing = FailedPrecondition, "root user does not exist";
 }
 
-/// What a client is told.
+/// The gRPC status for a store error.
 pub fn status(error: Error) -> Status {
     match error {
         Error::Compacted { .. } => compacted(),

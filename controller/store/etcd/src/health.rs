@@ -1,6 +1,6 @@
-//! Whether this member can serve: gRPC's health protocol, and the same over HTTP.
+//! Health checks of an etcd member, over the gRPC health protocol and HTTP.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use skiff_proto::health as pb;
 use skiff_store::AlarmKind;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// A read that takes longer than this says that the member cannot serve.
-const READ_MAX: Duration = Duration::from_secs(2);
+/// A slower read marks the member as unhealthy.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Api {
-    /// None if the member can serve, or why it cannot.
+impl EtcdApi {
+    /// The reason the member cannot serve, or `None` if it is healthy.
     pub(crate) async fn unhealthy(&self) -> Option<String> {
         if let Some(alarm) = self.store.alarms().first() {
             let kind = match alarm.kind {
@@ -24,7 +24,7 @@ impl Api {
         if self.store.leadership().borrow().leader.is_none() {
             return Some("RAFT NO LEADER".into());
         }
-        match tokio::time::timeout(READ_MAX, self.store.barrier()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.store.barrier()).await {
             Ok(Ok(())) => None,
             Ok(Err(e)) => Some(format!("READ {e}")),
             Err(_) => Some("READ took too long".into()),
@@ -47,7 +47,7 @@ impl Api {
 }
 
 #[tonic::async_trait]
-impl pb::health_server::Health for Api {
+impl pb::health_server::Health for EtcdApi {
     async fn check(&self, r: Request<pb::HealthCheckRequest>) -> Result<Response<pb::HealthCheckResponse>, Status> {
         self.check_health(r).await
     }
@@ -55,23 +55,23 @@ impl pb::health_server::Health for Api {
     type WatchStream = ReceiverStream<Result<pb::HealthCheckResponse, Status>>;
 
     async fn watch(&self, _: Request<pb::HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (answers, stream) = mpsc::channel(4);
+        let (responses, stream) = mpsc::channel(4);
         let api = self.clone();
         tokio::spawn(async move {
             let (mut leadership, mut failure) = (api.store.leadership(), api.store.failure());
-            let mut told = None;
+            let mut last_sent = None;
             loop {
                 let now = api.serving();
-                if told != Some(now.status) {
-                    told = Some(now.status);
-                    if answers.send(Ok(now)).await.is_err() {
+                if last_sent != Some(now.status) {
+                    last_sent = Some(now.status);
+                    if responses.send(Ok(now)).await.is_err() {
                         return;
                     }
                 }
                 tokio::select! {
                     changed = leadership.changed() => if changed.is_err() { return },
                     changed = failure.changed() => if changed.is_err() { return },
-                    () = answers.closed() => return,
+                    () = responses.closed() => return,
                 }
             }
         });

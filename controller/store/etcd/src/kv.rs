@@ -1,12 +1,12 @@
-//! The KV service. `server` and `unary` lead its calls here, without gRPC's general way.
+//! etcd's KV service. `server` and `unary` route its calls here directly, bypassing tonic's generated server.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::{check, convert, error};
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_store::{Op, OpResponse, Txn};
 use tonic::{Request, Response, Status};
 
-impl Api {
+impl EtcdApi {
     fn check_size(&self, request: &impl prost::Message) -> Result<(), Status> {
         match request.encoded_len() > self.settings.request_bytes_max {
             true => Err(error::request_too_large()),

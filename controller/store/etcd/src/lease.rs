@@ -1,6 +1,6 @@
-//! The Lease service: how long keys outlive the client that wrote them.
+//! etcd's Lease service: TTLs for keys.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_store::Error;
@@ -8,12 +8,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Seconds; etcd's bounds. A lease shorter than an election would end with every one of those.
+/// etcd's TTL bounds in seconds. A lease shorter than a leader election would expire during each one.
 const TTL_MIN_S: i64 = 1;
 const TTL_MAX_S: i64 = 9_000_000_000;
 
 #[tonic::async_trait]
-impl pb::lease_server::Lease for Api {
+impl pb::lease_server::Lease for EtcdApi {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
@@ -42,20 +42,20 @@ impl pb::lease_server::Lease for Api {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let mut requests = request.into_inner();
-        let (answers, stream) = mpsc::channel(16);
+        let (responses, stream) = mpsc::channel(16);
         let api = self.clone();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let id = request.id;
-                let answer = match api.store.keep_alive(id).await {
+                let response = match api.store.keep_alive(id).await {
                     Ok(time) => Ok(time.granted_s),
-                    // A lease that is gone has no time left: that is an answer, not an error.
+                    // An expired lease is reported as TTL 0, not as an error.
                     Err(Error::LeaseNotFound(_)) => Ok(0),
                     Err(e) => Err(error::status(e)),
                 };
-                let failed = answer.is_err();
-                let answer = answer.map(|ttl| pb::LeaseKeepAliveResponse { header: api.header(), id, ttl });
-                if answers.send(answer).await.is_err() || failed {
+                let failed = response.is_err();
+                let response = response.map(|ttl| pb::LeaseKeepAliveResponse { header: api.header(), id, ttl });
+                if responses.send(response).await.is_err() || failed {
                     return;
                 }
             }

@@ -1,21 +1,21 @@
-//! The v3lock service: one holder of a name at a time.
+//! etcd's v3lock service: named distributed mutexes.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
-use crate::queue::Waiting;
+use crate::queue::WaitGuard;
 use skiff_proto::etcd::v3lockpb as pb;
 use skiff_store::{Op, Txn};
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
-impl pb::lock_server::Lock for Api {
+impl pb::lock_server::Lock for EtcdApi {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let pb::LockRequest { name, lease } = request.into_inner();
-        let place = self.queue_up(&name, lease, Default::default()).await?;
-        let waiting = Waiting::new(self, &place);
-        self.wait_for_turn(&name, &place).await?;
+        let entry = self.enqueue(&name, lease, Default::default()).await?;
+        let waiting = WaitGuard::new(self, &entry);
+        self.wait_until_first(&name, &entry).await?;
         waiting.done();
-        Ok(Response::new(pb::LockResponse { header: self.header(), key: place.key }))
+        Ok(Response::new(pb::LockResponse { header: self.header(), key: entry.key }))
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {

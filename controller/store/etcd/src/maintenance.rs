@@ -1,6 +1,6 @@
-//! The Maintenance service: what an operator asks of one member.
+//! etcd's Maintenance service: alarms, status, hashes, snapshots and leader transfer.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::{ETCD_VERSION, error};
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_store::{Alarm, AlarmKind};
@@ -20,12 +20,12 @@ fn alarm(a: &Alarm) -> pb::AlarmMember {
 }
 
 #[tonic::async_trait]
-impl pb::maintenance_server::Maintenance for Api {
+impl pb::maintenance_server::Maintenance for EtcdApi {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
         let request = request.into_inner();
         let wanted = request.alarm();
-        let there: Vec<_> = {
+        let matching: Vec<_> = {
             self.store.barrier().await.map_err(error::status)?;
             let all = self.store.alarms();
             let fits = |a: &Alarm| {
@@ -35,12 +35,12 @@ impl pb::maintenance_server::Maintenance for Api {
             all.into_iter().filter(fits).collect()
         };
         let alarms = match request.action() {
-            AlarmAction::Get => there,
+            AlarmAction::Get => matching,
             AlarmAction::Deactivate => {
-                for a in &there {
+                for a in &matching {
                     self.store.alarm(*a, false).await.map_err(error::status)?;
                 }
-                there
+                matching
             }
             AlarmAction::Activate => {
                 let kind = match wanted {
@@ -83,7 +83,7 @@ impl pb::maintenance_server::Maintenance for Api {
         }))
     }
 
-    /// The store's memory is given back by compaction itself; there is no file with holes.
+    /// A no-op: compaction frees the store's memory, and there is no fragmented file.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
         Ok(Response::new(pb::DefragmentResponse { header: self.header() }))
     }
@@ -108,12 +108,12 @@ impl pb::maintenance_server::Maintenance for Api {
 
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let mut chunks = self.store.export().await.map_err(error::status)?;
-        let (answers, stream) = mpsc::channel(4);
+        let (responses, stream) = mpsc::channel(4);
         let header = self.header();
         tokio::spawn(async move {
             while let Some(chunk) = chunks.recv().await {
                 let failed = chunk.is_err();
-                let answer = chunk
+                let response = chunk
                     .map(|(remaining_bytes, blob)| pb::SnapshotResponse {
                         header,
                         remaining_bytes,
@@ -121,7 +121,7 @@ impl pb::maintenance_server::Maintenance for Api {
                         version: ETCD_VERSION.into(),
                     })
                     .map_err(|e| Status::internal(format!("etcdserver: taking the snapshot failed: {e}")));
-                if answers.send(answer).await.is_err() || failed {
+                if responses.send(response).await.is_err() || failed {
                     return;
                 }
             }

@@ -1,19 +1,21 @@
-//! A queue of keys under a name, in the order of their creation: whoever's key is the oldest has the lock, or the office.
+//! The wait queue behind etcd's lock and election services: keys under a name, ordered by creation revision. The oldest
+//! key holds the lock or leadership.
 //!
-//! Each key hangs on its owner's lease, so that an owner that dies leaves the queue. Whoever waits watches only the key before its
-//! own. This is the protocol of etcd's clients, so locks taken by the service and by clients exclude each other.
+//! Each key is attached to its owner's lease, so a dead owner leaves the queue. A waiter watches only the key before
+//! its own. This is the protocol of etcd's clients, so locks taken through the service and by clients exclude each
+//! other.
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
 use bytes::Bytes;
 use skiff_store::*;
 use tonic::Status;
 
-/// Seconds that a lock without a lease of its caller's lives.
-const OWN_LEASE_S: i64 = 60;
+/// TTL in seconds of a lock whose caller supplies no lease.
+const DEFAULT_LEASE_S: i64 = 60;
 
-/// A place in a queue.
-pub struct Place {
+/// An entry in a queue.
+pub struct QueueEntry {
     pub key: Bytes,
     /// The revision that created the key.
     pub revision: Revision,
@@ -29,14 +31,14 @@ fn created(key: &Bytes, revision: Revision) -> Compare {
     Compare { range, op: CompareOp::Equal, target: CompareTarget::CreateRevision(revision) }
 }
 
-impl Api {
-    /// Queues up under a name, or finds the place that this lease has there already. The value is written in both cases.
-    pub(crate) async fn queue_up(&self, name: &[u8], lease: LeaseId, value: Bytes) -> Result<Place, Status> {
+impl EtcdApi {
+    /// Enqueues under a name, or finds this lease's existing entry. The value is written in both cases.
+    pub(crate) async fn enqueue(&self, name: &[u8], lease: LeaseId, value: Bytes) -> Result<QueueEntry, Status> {
         if name.is_empty() {
             return Err(error::empty_key());
         }
         let lease = match lease {
-            0 => self.store.grant_lease(0, OWN_LEASE_S).await.map_err(error::status)?.id,
+            0 => self.store.grant_lease(0, DEFAULT_LEASE_S).await.map_err(error::status)?.id,
             lease => lease,
         };
         let key: Bytes = [&prefix(name)[..], format!("{lease:x}").as_bytes()].concat().into();
@@ -59,37 +61,35 @@ impl Api {
             },
             _ => done.revision,
         };
-        Ok(Place { key, revision, lease })
+        Ok(QueueEntry { key, revision, lease })
     }
 
-    /// Waits until the place is the first. An error if it is lost meanwhile.
-    pub(crate) async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Result<(), Status> {
+    /// Waits until the entry is first. Fails if it is deleted meanwhile.
+    pub(crate) async fn wait_until_first(&self, name: &[u8], entry: &QueueEntry) -> Result<(), Status> {
         loop {
             let before = RangeRequest {
                 range: KeyRange::prefix(prefix(name)),
                 limit: 1,
                 sort: SortTarget::CreateRevision,
                 descending: true,
-                bounds: Bounds { max_create: place.revision - 1, ..Default::default() },
+                bounds: Bounds { max_create: entry.revision - 1, ..Default::default() },
                 ..Default::default()
             };
             let found = self.store.range(before).await.map_err(error::status)?;
             let Some(last) = found.kvs.first() else { break };
             self.wait_for_deletion(&last.key, found.revision).await?;
         }
-        let own = RangeRequest { range: KeyRange::key(place.key.clone()), ..Default::default() };
+        let own = RangeRequest { range: KeyRange::key(entry.key.clone()), ..Default::default() };
         let own = self.store.range(own).await.map_err(error::status)?;
         match own.kvs.first() {
-            Some(kv) if kv.create_revision == place.revision => Ok(()),
-            _ => Err(Status::failed_precondition(
-                "etcdserver: the lease of this place in the queue ended while it waited",
-            )),
+            Some(kv) if kv.create_revision == entry.revision => Ok(()),
+            _ => Err(Status::failed_precondition("etcdserver: the lease expired while waiting in the queue")),
         }
     }
 
     async fn wait_for_deletion(&self, key: &Bytes, seen_at: Revision) -> Result<(), Status> {
         let request = WatchRequest { range: KeyRange::key(key.clone()), start_revision: seen_at + 1 };
-        // A watch that cannot begin or go on is no reason to fail: the queue is looked at again.
+        // A failed watch is not an error, because the caller reads the queue again.
         let Ok(mut watch) = self.store.watch(request).await else { return Ok(()) };
         loop {
             match watch.next().await {
@@ -101,7 +101,7 @@ impl Api {
         }
     }
 
-    /// Writes a value into a place that is still the same; false if it is not.
+    /// Updates an entry's value. Returns false if the entry was deleted or recreated.
     pub(crate) async fn proclaim_at(&self, key: &Bytes, revision: Revision, value: Bytes) -> Result<bool, Status> {
         let found = self.store.range(RangeRequest { range: KeyRange::key(key.clone()), ..Default::default() }).await;
         let lease = found.map_err(error::status)?.kvs.first().map_or(0, |kv| kv.lease);
@@ -110,14 +110,14 @@ impl Api {
         Ok(self.store.txn(txn).await.map_err(error::status)?.succeeded)
     }
 
-    /// Gives a place up, if it is still the same; the revision afterwards.
-    pub(crate) async fn leave(&self, key: &Bytes, revision: Revision) -> Result<Revision, Status> {
+    /// Deletes an entry unless it was recreated. Returns the resulting revision.
+    pub(crate) async fn dequeue(&self, key: &Bytes, revision: Revision) -> Result<Revision, Status> {
         let txn =
             Txn { compare: vec![created(key, revision)], success: vec![Op::delete(key.clone())], ..Default::default() };
         Ok(self.store.txn(txn).await.map_err(error::status)?.revision)
     }
 
-    /// The oldest place under a name.
+    /// The oldest entry under a name.
     pub(crate) async fn first(&self, name: &[u8]) -> Result<(Option<KeyValue>, Revision), Status> {
         let request = RangeRequest {
             range: KeyRange::prefix(prefix(name)),
@@ -130,28 +130,28 @@ impl Api {
     }
 }
 
-/// Gives the place up when the caller goes away while it waits.
-pub struct Waiting {
-    api: Api,
-    place: Option<(Bytes, Revision)>,
+/// Removes the entry if the caller is cancelled while waiting.
+pub struct WaitGuard {
+    api: EtcdApi,
+    entry: Option<(Bytes, Revision)>,
 }
 
-impl Waiting {
-    pub fn new(api: &Api, place: &Place) -> Self {
-        Waiting { api: api.clone(), place: Some((place.key.clone(), place.revision)) }
+impl WaitGuard {
+    pub fn new(api: &EtcdApi, entry: &QueueEntry) -> Self {
+        WaitGuard { api: api.clone(), entry: Some((entry.key.clone(), entry.revision)) }
     }
 
-    /// The turn has come: the place is the caller's to give up.
+    /// Disarms the guard once the entry is first; the caller must remove it later.
     pub fn done(mut self) {
-        self.place = None;
+        self.entry = None;
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
-        if let (Some((key, revision)), Ok(runtime)) = (self.place.take(), tokio::runtime::Handle::try_current()) {
+        if let (Some((key, revision)), Ok(runtime)) = (self.entry.take(), tokio::runtime::Handle::try_current()) {
             let api = self.api.clone();
-            runtime.spawn(async move { api.leave(&key, revision).await });
+            runtime.spawn(async move { api.dequeue(&key, revision).await });
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The client listener: all services, and plain HTTP for probes and metrics, on one port.
+//! The etcd client listener: all gRPC services, and plain HTTP for probes and metrics, on one port.
 
-use crate::api::Api;
-use crate::authority::Lenient;
-use crate::unary::{self, Answer};
+use crate::api::EtcdApi;
+use crate::http2_authority::AuthorityFixer;
+use crate::unary::{self, ResponseBody};
 use crate::{ETCD_VERSION, error};
 use anyhow::Context as _;
 use axum::extract::State;
@@ -26,31 +26,31 @@ use tonic::service::Routes;
 
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// A client that is silent for so long is asked whether it is there, and has as long again to answer.
+/// HTTP/2 keepalive ping interval, and the timeout for its acknowledgement.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// Room for what surrounds a request of the largest size.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Allowance for encoding overhead on top of the maximum request size.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
-/// How the listener proves who it is, and whether clients must. PEM, as files hold it.
+/// The listener's TLS certificate, key and optional client CA, in PEM.
 #[derive(Clone)]
 pub struct ClientTls {
     pub certificate: String,
     pub key: String,
-    /// Clients must show a certificate of this authority; None lets everyone in who can connect.
+    /// CA that must have signed client certificates; `None` admits every client.
     pub client_ca: Option<String>,
 }
 
 /// Serves the API until the store stops.
-pub async fn serve(listener: std::net::TcpListener, api: Api, tls: Option<ClientTls>) -> anyhow::Result<()> {
+pub async fn serve(listener: std::net::TcpListener, api: EtcdApi, tls: Option<ClientTls>) -> anyhow::Result<()> {
     let addr = listener.local_addr()?;
     let tls = tls.map(|tls| acceptor(&tls)).transpose().context("the client listener's TLS configuration")?;
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let mut stopped = api.store.stopped();
     let services = Services::new(api);
-    // Dropped when this ends, and every connection with it.
+    // Dropping this on return closes every connection.
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -64,9 +64,9 @@ pub async fn serve(listener: std::net::TcpListener, api: Api, tls: Option<Client
                 connections.spawn(connection(stream, from, tls.clone(), services.clone()));
             }
             Err(e) => {
-                // Out of files, most likely: those that are open will be closed some time.
+                // Most likely out of file descriptors, which frees up as connections close.
                 tracing::warn!("accepting a client at {addr} failed: {e}");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -87,15 +87,17 @@ async fn connection(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
-    // How a connection ends is its client's affair; what went wrong in a call was told to it.
+    // Connection errors are ignored; errors of individual calls were already returned to the client.
     match tls {
-        None => drop(builder.serve_connection(TokioIo::new(Lenient::new(stream)), services).await),
+        None => drop(builder.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), services).await),
         Some(tls) => {
-            match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(stream)).await {
-                Ok(Ok(stream)) => drop(builder.serve_connection(TokioIo::new(Lenient::new(stream)), services).await),
-                // Its client hears no more than that the connection ended.
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+                Ok(Ok(stream)) => {
+                    drop(builder.serve_connection(TokioIo::new(AuthorityFixer::new(stream)), services).await)
+                }
+                // Logged because the client sees only a closed connection.
                 Ok(Err(e)) => tracing::warn!("the TLS handshake with the client at {from} failed: {e}"),
-                Err(_) => tracing::debug!("the client at {from} began no TLS handshake"),
+                Err(_) => tracing::debug!("the TLS handshake with the client at {from} timed out"),
             }
         }
     }
@@ -113,8 +115,8 @@ fn acceptor(tls: &ClientTls) -> anyhow::Result<TlsAcceptor> {
         None => config.with_no_client_auth(),
         Some(ca) => {
             let mut roots = rustls::RootCertStore::empty();
-            for certificate in certificates(ca).context("the clients' authority")? {
-                roots.add(certificate).context("the clients' authority")?;
+            for certificate in certificates(ca).context("the client CA")? {
+                roots.add(certificate).context("the client CA")?;
             }
             let verifier =
                 rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
@@ -126,17 +128,17 @@ fn acceptor(tls: &ClientTls) -> anyhow::Result<TlsAcceptor> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// All services. Those that are called most are found by their path at once, the others by a router.
+/// All services. The most frequent calls are matched directly by path, the others by a router.
 #[derive(Clone)]
 struct Services {
     others: axum::Router,
-    api: Api,
-    /// Bytes of the largest message.
+    api: EtcdApi,
+    /// Maximum message size in bytes.
     limit: usize,
 }
 
 impl Services {
-    fn new(api: Api) -> Self {
+    fn new(api: EtcdApi) -> Self {
         let limit = api.settings.request_bytes_max + OVERHEAD_BYTES;
         let others = Routes::from(probes(api.clone()))
             .add_service(HealthServer::new(api.clone()))
@@ -153,14 +155,14 @@ impl Services {
     }
 }
 
-type Answering = Pin<Box<dyn Future<Output = Result<http::Response<Answer>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<http::Response<ResponseBody>, Infallible>> + Send>>;
 
 impl hyper::service::Service<http::Request<Incoming>> for Services {
-    type Response = http::Response<Answer>;
+    type Response = http::Response<ResponseBody>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
-    fn call(&self, request: http::Request<Incoming>) -> Answering {
+    fn call(&self, request: http::Request<Incoming>) -> ResponseFuture {
         use tower::Service as _;
         let (api, limit) = (self.api.clone(), self.limit);
         macro_rules! unary {
@@ -176,19 +178,19 @@ impl hyper::service::Service<http::Request<Incoming>> for Services {
             "/etcdserverpb.KV/Compact" => unary!(compact),
             "/grpc.health.v1.Health/Check" => unary!(check_health),
             crate::watch::PATH => {
-                let answer = crate::watch::serve(api, request, limit).map(Answer::General);
-                Box::pin(std::future::ready(Ok(answer)))
+                let reply = crate::watch::serve(api, request, limit).map(ResponseBody::General);
+                Box::pin(std::future::ready(Ok(reply)))
             }
             _ => {
-                let answer = self.others.clone().call(request);
-                let general = |body| Answer::General(tonic::body::Body::new(body));
-                Box::pin(async move { answer.await.map(|response| response.map(general)) })
+                let reply = self.others.clone().call(request);
+                let general = |body| ResponseBody::General(tonic::body::Body::new(body));
+                Box::pin(async move { reply.await.map(|response| response.map(general)) })
             }
         }
     }
 }
 
-fn probes(api: Api) -> axum::Router {
+fn probes(api: EtcdApi) -> axum::Router {
     axum::Router::new()
         .route("/health", get(health))
         .route("/readyz", get(health))
@@ -202,22 +204,22 @@ fn json(code: StatusCode, body: String) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-async fn health(State(api): State<Api>) -> Response {
+async fn health(State(api): State<EtcdApi>) -> Response {
     match api.unhealthy().await {
         None => json(StatusCode::OK, r#"{"health":"true","reason":""}"#.into()),
-        Some(why) => {
-            let why = why.replace(['"', '\\'], "'");
-            json(StatusCode::SERVICE_UNAVAILABLE, format!(r#"{{"health":"false","reason":"{why}"}}"#))
+        Some(reason) => {
+            let reason = reason.replace(['"', '\\'], "'");
+            json(StatusCode::SERVICE_UNAVAILABLE, format!(r#"{{"health":"false","reason":"{reason}"}}"#))
         }
     }
 }
 
-/// Alive while the replica has not stopped, whoever leads.
-async fn live(State(api): State<Api>) -> Response {
+/// Liveness: succeeds unless the replica has failed, regardless of leadership.
+async fn live(State(api): State<EtcdApi>) -> Response {
     match &*api.store.failure().borrow() {
         None => "ok\n".into_response(),
-        Some(why) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("{}: {why}\n", error::corrupt().message())).into_response()
+        Some(reason) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{}: {reason}\n", error::corrupt().message())).into_response()
         }
     }
 }
@@ -226,7 +228,7 @@ async fn version() -> Response {
     json(StatusCode::OK, format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}"}}"#))
 }
 
-async fn metrics(State(api): State<Api>) -> Response {
+async fn metrics(State(api): State<EtcdApi>) -> Response {
     let mut text = api.store.metrics();
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     if let Some(pages) = statm.split(' ').nth(1).and_then(|p| p.parse::<u64>().ok()) {

@@ -1,7 +1,8 @@
-//! gRPC calls with one message each way, by hand: the calls that are made most.
+//! Fast path for the most frequent unary etcd gRPC calls, bypassing tonic's generated server.
 //!
-//! What it saves beside gRPC's general way are buffers of 8 KiB each way and the moving of large futures, a third of an empty call. A request
-//! is decoded in the buffer that it was received in; an answer is one piece of exactly its size.
+//! Compared with tonic's generated server, it avoids an 8 KiB buffer in each direction and moving large futures, a
+//! third of the cost of an empty call. A request is decoded in its receive buffer, and a response is one exactly sized
+//! chunk.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -11,47 +12,47 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use tonic::{Request, Response, Status};
 
-/// Bytes before a message: one that says whether it is compressed, and its length.
-const HEAD: usize = 5;
+/// Size of the gRPC message prefix: a compression flag and the length.
+const PREFIX_BYTES: usize = 5;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// The body of an answer, of this file's kind or of gRPC's general one.
-pub enum Answer {
+/// A response body from the fast path or from tonic.
+pub enum ResponseBody {
     Unary { message: Option<Bytes>, ended: bool },
     General(tonic::body::Body),
 }
 
-/// Answers a call whose message has at most `limit` bytes.
+/// Serves a call whose message has at most `limit` bytes.
 pub async fn serve<Q, A, F>(
     request: http::Request<Incoming>,
     limit: usize,
     call: impl FnOnce(Request<Q>) -> F,
-) -> http::Response<Answer>
+) -> http::Response<ResponseBody>
 where
     Q: prost::Message + Default,
     A: prost::Message,
     F: Future<Output = Result<Response<A>, Status>>,
 {
-    let answered = async {
+    let handled = async {
         let message = receive(request.into_body(), limit).await?;
         let message = Q::decode(message).map_err(|e| Status::internal(format!("decoding the request: {e}")))?;
         call(Request::new(message)).await
     };
-    match answered.await {
-        Ok(answer) => {
-            let answer = answer.into_inner();
-            let len = answer.encoded_len();
-            let mut bytes = BytesMut::with_capacity(HEAD + len);
+    match handled.await {
+        Ok(reply) => {
+            let reply = reply.into_inner();
+            let len = reply.encoded_len();
+            let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + len);
             bytes.put_u8(0);
             bytes.put_u32(len as u32);
-            answer.encode_raw(&mut bytes);
-            let mut response = http::Response::new(Answer::Unary { message: Some(bytes.freeze()), ended: false });
+            reply.encode_raw(&mut bytes);
+            let mut response = http::Response::new(ResponseBody::Unary { message: Some(bytes.freeze()), ended: false });
             let grpc = HeaderValue::from_static("application/grpc");
             response.headers_mut().insert(header::CONTENT_TYPE, grpc);
             response
         }
-        Err(status) => status.into_http::<tonic::body::Body>().map(Answer::General),
+        Err(status) => status.into_http::<tonic::body::Body>().map(ResponseBody::General),
     }
 }
 
@@ -69,7 +70,7 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
             more.extend_from_slice(&std::mem::take(&mut first));
             more.extend_from_slice(&data);
         }
-        if first.len().max(more.len()) > limit + HEAD {
+        if first.len().max(more.len()) > limit + PREFIX_BYTES {
             return Err(Status::out_of_range(format!("the request is larger than the limit of {limit} bytes")));
         }
         if body.is_end_stream() {
@@ -84,21 +85,21 @@ async fn receive(body: Incoming, limit: usize) -> Result<Bytes, Status> {
         return Err(Status::unimplemented("compressed requests are not supported"));
     }
     let len = u32::from_be_bytes([a, b, c, d]) as usize;
-    let message = message.split_off(HEAD);
+    let message = message.split_off(PREFIX_BYTES);
     match message.len() == len {
         true => Ok(message),
         false => Err(Status::internal("the request does not hold exactly one message")),
     }
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match self.get_mut() {
-            Answer::General(body) => Pin::new(body).poll_frame(cx),
-            Answer::Unary { message, ended } => {
+            ResponseBody::General(body) => Pin::new(body).poll_frame(cx),
+            ResponseBody::Unary { message, ended } => {
                 if let Some(message) = message.take() {
                     return Poll::Ready(Some(Ok(Frame::data(message))));
                 }
@@ -114,15 +115,15 @@ impl Body for Answer {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Answer::General(body) => body.is_end_stream(),
-            Answer::Unary { message, ended } => message.is_none() && *ended,
+            ResponseBody::General(body) => body.is_end_stream(),
+            ResponseBody::Unary { message, ended } => message.is_none() && *ended,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::General(body) => body.size_hint(),
-            Answer::Unary { .. } => SizeHint::default(),
+            ResponseBody::General(body) => body.size_hint(),
+            ResponseBody::Unary { .. } => SizeHint::default(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The requests that a kube-apiserver (1.36) makes of its etcd, one test a pattern, in the shape that its client gives them.
+//! kube-apiserver (1.36) compatibility: one test per etcd request pattern, in the form that its client sends.
 
 #[allow(dead_code, reason = "the etcdctl tests use all of it")]
 #[path = "etcdctl/support.rs"]
@@ -10,7 +10,7 @@ use skiff_proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use skiff_proto::etcd::etcdserverpb::watch_client::WatchClient;
 use skiff_proto::etcd::mvccpb::{self, event::EventType};
-use support::{Dir, Member, WAIT_MAX};
+use support::{Member, TempDir, WAIT_MAX};
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 
@@ -18,12 +18,12 @@ use tonic::transport::{Channel, Endpoint};
 struct Server {
     member: Member,
     channel: Channel,
-    _dir: Dir,
+    _dir: TempDir,
 }
 
 impl Server {
     async fn new() -> Server {
-        let dir = Dir::new().unwrap();
+        let dir = TempDir::new().unwrap();
         let member = Member::alone(&dir).await.unwrap();
         let channel = Endpoint::from_shared(format!("http://{}", member.endpoint)).unwrap().connect().await.unwrap();
         Server { member, channel, _dir: dir }
@@ -41,7 +41,7 @@ impl Server {
         self.kv().range(range).await.unwrap().into_inner()
     }
 
-    /// Writes if the key's last change was at this revision; else reads it. (Whether it was written, the revision, what was read.)
+    /// Writes if the key's mod revision is `expected`, and otherwise reads it. Returns (written, revision, value read).
     async fn put_if(&self, key: &str, value: &str, expected: i64, lease: i64) -> (bool, i64, Option<mvccpb::KeyValue>) {
         let put = pb::PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() };
         self.write_if(key, expected, pb::request_op::Request::RequestPut(put)).await
@@ -63,40 +63,40 @@ impl Server {
             success: vec![op(write)],
             failure: vec![op(pb::request_op::Request::RequestRange(get(key)))],
         };
-        let answer = self.txn(txn).await;
-        let revision = answer.header.as_ref().unwrap().revision;
-        (answer.succeeded, revision, read(&answer))
+        let txn_response = self.txn(txn).await;
+        let revision = txn_response.header.as_ref().unwrap().revision;
+        (txn_response.succeeded, revision, read(&txn_response))
     }
 
-    fn watch(&self) -> Watching {
-        let (asks, requests) = mpsc::channel(16);
+    fn watch(&self) -> WatchStream {
+        let (sender, requests) = mpsc::channel(16);
         let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(requests));
         request.metadata_mut().insert("hasleader", "true".parse().unwrap());
         let mut client = WatchClient::new(self.channel.clone());
-        let (answers, receiver) = mpsc::channel(16);
+        let (responses, receiver) = mpsc::channel(16);
         tokio::spawn(async move {
             let mut stream = client.watch(request).await.unwrap().into_inner();
-            while let Ok(Some(answer)) = stream.message().await {
-                if answers.send(answer).await.is_err() {
+            while let Ok(Some(txn_response)) = stream.message().await {
+                if responses.send(txn_response).await.is_err() {
                     return;
                 }
             }
         });
-        Watching { asks, answers: receiver }
+        WatchStream { sender, responses: receiver }
     }
 }
 
-struct Watching {
-    asks: mpsc::Sender<pb::WatchRequest>,
-    answers: mpsc::Receiver<pb::WatchResponse>,
+struct WatchStream {
+    sender: mpsc::Sender<pb::WatchRequest>,
+    responses: mpsc::Receiver<pb::WatchResponse>,
 }
 
-impl Watching {
-    async fn ask(&self, request: pb::watch_request::RequestUnion) {
-        self.asks.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
+impl WatchStream {
+    async fn send(&self, request: pb::watch_request::RequestUnion) {
+        self.sender.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
     }
 
-    /// Watches everything below a prefix, with what was there before each change.
+    /// Watches a prefix with `prev_kv`.
     async fn create(&mut self, prefix: &str, start_revision: i64) -> i64 {
         let create = pb::WatchCreateRequest {
             key: bytes(prefix),
@@ -106,14 +106,14 @@ impl Watching {
             progress_notify: true,
             ..Default::default()
         };
-        self.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;
-        let answer = self.next().await;
-        assert!(answer.created && !answer.canceled, "{answer:?}");
-        answer.watch_id
+        self.send(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+        let txn_response = self.next().await;
+        assert!(txn_response.created && !txn_response.canceled, "{txn_response:?}");
+        txn_response.watch_id
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        tokio::time::timeout(WAIT_MAX, self.answers.recv()).await.expect("no answer").expect("the stream ended")
+        tokio::time::timeout(WAIT_MAX, self.responses.recv()).await.expect("no response").expect("the stream ended")
     }
 }
 
@@ -150,9 +150,9 @@ fn compare_mod(key: &str, revision: i64) -> pb::Compare {
     }
 }
 
-/// What the range in a transaction's branch found.
-fn read(answer: &pb::TxnResponse) -> Option<mvccpb::KeyValue> {
-    answer.responses.iter().find_map(|r| match r.response.as_ref()? {
+/// The result of the range in a transaction's branch.
+fn read(txn_response: &pb::TxnResponse) -> Option<mvccpb::KeyValue> {
+    txn_response.responses.iter().find_map(|r| match r.response.as_ref()? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.first().cloned(),
         _ => None,
     })
@@ -164,10 +164,10 @@ async fn objects_are_created_updated_and_deleted_by_their_last_revision() {
     let key = "/registry/configmaps/default/a";
     let (created, first, _) = server.put_if(key, "1", 0, 0).await;
     assert!(created);
-    // It is there already: told with what is there.
+    // The key already exists, so the current value is returned.
     let (created, revision, there) = server.put_if(key, "other", 0, 0).await;
     let there = there.unwrap();
-    assert!(!created && revision == first, "a refused write takes no revision");
+    assert!(!created && revision == first, "a rejected write consumes no revision");
     assert_eq!((&there.value[..], there.mod_revision, there.version), (&b"1"[..], first, 1));
     let (updated, second, _) = server.put_if(key, "2", first, 0).await;
     assert!(updated && second == first + 1);
@@ -185,13 +185,13 @@ async fn objects_are_created_updated_and_deleted_by_their_last_revision() {
         success: vec![op(pb::request_op::Request::RequestRange(get(key)))],
         failure: vec![op(pb::request_op::Request::RequestRange(get(key)))],
     };
-    let answer = server.txn(both).await;
-    assert!(answer.succeeded && read(&answer).is_none());
+    let txn_response = server.txn(both).await;
+    assert!(txn_response.succeeded && read(&txn_response).is_none());
     server.member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_comes_in_pages_of_one_revision_and_says_what_is_left() {
+async fn paginates_at_one_revision_with_remaining_count() {
     let server = Server::new().await;
     let prefix = "/registry/pods/";
     for i in 0..25 {
@@ -201,7 +201,7 @@ async fn a_list_comes_in_pages_of_one_revision_and_says_what_is_left() {
     let first = server.range(page(prefix.as_bytes(), prefix, 10, 0)).await;
     let revision = first.header.as_ref().unwrap().revision;
     assert_eq!((first.kvs.len(), first.more, first.count), (10, true, 25));
-    // What changes meanwhile does not show in the pages that follow.
+    // Concurrent changes do not appear in later pages.
     server.put_if(&format!("{prefix}p20a"), "new", 0, 0).await;
     let there = server.range(get(&format!("{prefix}p15"))).await.kvs.remove(0);
     server.delete_if(&format!("{prefix}p15"), there.mod_revision).await;
@@ -210,7 +210,7 @@ async fn a_list_comes_in_pages_of_one_revision_and_says_what_is_left() {
         let mut from = last.kvs.last().unwrap().key.to_vec();
         from.push(0);
         last = server.range(page(&from, prefix, 10, revision)).await;
-        assert_eq!(last.count as usize, 25 - names, "what is left, this page too");
+        assert_eq!(last.count as usize, 25 - names, "the remaining count includes this page");
         assert!(last.header.as_ref().unwrap().revision > revision, "the header is the store's revision");
         names += last.kvs.len();
     }
@@ -218,7 +218,7 @@ async fn a_list_comes_in_pages_of_one_revision_and_says_what_is_left() {
     let count = pb::RangeRequest { count_only: true, ..page(prefix.as_bytes(), prefix, 0, 0) };
     let counted = server.range(count).await;
     assert_eq!((counted.count, counted.kvs.len()), (25, 0));
-    // A page at a revision that was compacted, or is not there yet.
+    // A page at a compacted or future revision.
     let compact = pb::CompactionRequest { revision: revision + 1, physical: false };
     server.kv().compact(compact).await.unwrap();
     let gone = server.kv().range(page(prefix.as_bytes(), prefix, 10, revision)).await.unwrap_err();
@@ -230,7 +230,7 @@ async fn a_list_comes_in_pages_of_one_revision_and_says_what_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_brings_what_was_there_before_and_answers_how_far_it_is() {
+async fn watch_reports_prev_kv_and_progress() {
     let server = Server::new().await;
     let (_, first, _) = server.put_if("/registry/pods/a", "1", 0, 0).await;
     let mut watch = server.watch();
@@ -240,9 +240,9 @@ async fn a_watch_brings_what_was_there_before_and_answers_how_far_it_is() {
     let (_, fourth, _) = server.put_if("/registry/other", "x", 0, 0).await;
     let mut events = Vec::new();
     while events.len() < 2 {
-        let answer = watch.next().await;
-        assert_eq!(answer.watch_id, id);
-        events.extend(answer.events);
+        let txn_response = watch.next().await;
+        assert_eq!(txn_response.watch_id, id);
+        events.extend(txn_response.events);
     }
     let (put, delete) = (&events[0], &events[1]);
     assert_eq!(put.r#type(), EventType::Put);
@@ -250,15 +250,15 @@ async fn a_watch_brings_what_was_there_before_and_answers_how_far_it_is() {
     assert_eq!(delete.r#type(), EventType::Delete);
     assert_eq!(delete.kv.as_ref().map(|kv| kv.mod_revision), Some(third));
     assert_eq!(delete.prev_kv.as_ref().map(|kv| (&kv.value[..], kv.mod_revision)), Some((&b"2"[..], second)));
-    // A watch that is quiet learns that it has missed nothing: a consistent read from a cache waits for this.
-    watch.ask(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    // An idle watch confirms that it is up to date; consistent reads from the watch cache wait for this.
+    watch.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     let progress = watch.next().await;
     assert_eq!((progress.watch_id, progress.events.len(), progress.canceled), (-1, 0, false));
     assert!(progress.header.unwrap().revision >= fourth);
-    // From a revision that is gone: the watch ends with the word from where one can begin, the stream goes on.
+    // From a compacted revision, the watch is cancelled with the oldest available revision and the stream stays open.
     server.kv().compact(pb::CompactionRequest { revision: fourth, physical: false }).await.unwrap();
     let create = pb::WatchCreateRequest { key: bytes("/registry/pods/a"), start_revision: first, ..Default::default() };
-    watch.ask(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+    watch.send(pb::watch_request::RequestUnion::CreateRequest(create)).await;
     let mut ended = watch.next().await;
     while !ended.canceled {
         ended = watch.next().await;
@@ -275,7 +275,7 @@ async fn a_watch_brings_what_was_there_before_and_answers_how_far_it_is() {
 async fn one_of_several_servers_compacts() {
     let server = Server::new().await;
     const KEY: &str = "compact_rev_key";
-    // Each remembers how often the key was written, and what it should have compacted.
+    // Each server tracks the key's version and the revision to compact.
     let attempt = |version: i64, revision: i64| {
         let same = pb::Compare {
             result: pb::compare::CompareResult::Equal as i32,
@@ -295,7 +295,7 @@ async fn one_of_several_servers_compacts() {
     assert!(won.succeeded);
     let lost = server.txn(attempt(0, 0)).await;
     assert!(!lost.succeeded);
-    assert_eq!(read(&lost).unwrap().version, 1, "who comes too late learns where it stands");
+    assert_eq!(read(&lost).unwrap().version, 1, "the losing writer gets the current version");
     let (_, revision, _) = server.put_if("/registry/x", "1", 0, 0).await;
     let won = server.txn(attempt(1, revision)).await;
     assert!(won.succeeded);
@@ -308,7 +308,7 @@ async fn one_of_several_servers_compacts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_share_a_lease_and_end_together() {
+async fn events_sharing_a_lease_expire_together() {
     let server = Server::new().await;
     let mut leases = LeaseClient::new(server.channel.clone());
     let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 0 }).await.unwrap().into_inner();
@@ -317,14 +317,14 @@ async fn events_share_a_lease_and_end_together() {
     for i in 0..3 {
         assert!(server.put_if(&format!("/registry/events/e{i}"), "v", 0, granted.id).await.0);
     }
-    // One that is written again without the lease stays.
+    // A key rewritten without the lease survives.
     let kept = server.range(get("/registry/events/e1")).await.kvs.remove(0);
     assert_eq!(kept.lease, granted.id);
     server.put_if("/registry/events/e1", "kept", kept.mod_revision, 0).await;
     let mut deleted = Vec::new();
     while deleted.len() < 2 {
-        let answer = watch.next().await;
-        let gone = answer.events.into_iter().filter(|e| e.r#type() == EventType::Delete);
+        let txn_response = watch.next().await;
+        let gone = txn_response.events.into_iter().filter(|e| e.r#type() == EventType::Delete);
         deleted.extend(gone.map(|e| (e.kv.unwrap().key, e.prev_kv.is_some())));
     }
     deleted.sort();
@@ -343,7 +343,7 @@ async fn events_share_a_lease_and_end_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn its_version_says_that_progress_can_be_asked_for() {
+async fn reported_version_supports_progress_requests() {
     let server = Server::new().await;
     let mut maintenance = MaintenanceClient::new(server.channel.clone());
     let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();

@@ -1,8 +1,8 @@
-//! Work beside the store's threads: a thread of its own for each piece, or, in a simulation, a turn that the simulator gives.
+//! Runs the store's background disk jobs, each on a thread or as a step scheduled by the simulator.
 
 use std::sync::mpsc::Receiver;
 
-/// Runs `work` on a thread of its own.
+/// Runs `work` on a new thread.
 pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     #[cfg(feature = "simulation")]
     let work = match crate::simulation::postpone(work) {
@@ -12,12 +12,12 @@ pub fn run(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<
     std::thread::Builder::new().name(name.into()).spawn(work).map(|_| ())
 }
 
-/// What such work has sent; None if it came to nothing.
-pub fn wait<T>(answer: &Receiver<T>) -> Option<T> {
-    // One thread cannot wait for itself: work that had no turn yet counts as not done.
+/// Waits for a job's result; `None` if it produced none.
+pub fn wait<T>(receiver: &Receiver<T>) -> Option<T> {
+    // The simulation is single-threaded, so a job that has not run yet counts as failed.
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {
-        return answer.try_recv().ok();
+        return receiver.try_recv().ok();
     }
-    answer.recv().ok()
+    receiver.recv().ok()
 }

@@ -1,7 +1,7 @@
-//! The disk as the store sees it: a folder of files that are appended to, synced, read whole, and removed.
+//! The store's disk abstraction: a directory of files that are appended to, synced, read and removed.
 //!
-//! It is a parameter so that a simulation can tear, flip and stall it; [`RealDisk`] is the one that machines have, [`MemoryDisk`]
-//! is for a store that need not survive.
+//! It is injectable, so that a simulation can add torn writes, bit flips and stalls. [`RealDisk`] is the production
+//! implementation, and [`MemoryDisk`] is for stores that need no durability.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, OpenOptions};
@@ -10,16 +10,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// A file that is larger is made smaller step by step before it is removed.
+/// Larger files are truncated in steps before removal.
 const SHRINK_FROM_BYTES: u64 = 32 << 20;
 const SHRINK_STEP_BYTES: u64 = 8 << 20;
 
-/// A folder of files. Names are plain file names. Appended bytes are safe only after `sync`.
+/// A flat directory of files. Appended bytes are durable only after `sync`.
 pub trait Disk: Send + Sync + 'static {
     fn list(&self) -> io::Result<Vec<String>>;
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
     fn open_read(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
-    /// The same, from a byte on.
+    /// Opens a file for reading at an offset.
     fn open_read_at(&self, name: &str, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         let mut file = self.open_read(name)?;
         io::copy(&mut file.by_ref().take(offset), &mut io::sink())?;
@@ -27,17 +27,17 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Bytes in the file.
     fn size(&self, name: &str) -> io::Result<u64>;
-    /// Appends; makes the file if it is not there (and then syncs the folder, so that the name is safe too).
+    /// Appends, creating the file if needed (and then syncing the directory, so that the name is durable).
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()>;
-    /// Makes a file of this many zeros, safe on the medium when this returns: writes into it change no metadata, so syncing them
-    /// waits for no journal.
-    fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()>;
-    /// Writes over what is there; the file grows if need be.
+    /// Creates a durable, zero-filled file. Writes into it change no metadata, so syncing them does not wait for the
+    /// journal.
+    fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()>;
+    /// Overwrites at an offset, extending the file if needed.
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()>;
-    /// Data of the file to the medium. An error is final: nobody knows what was written, so it is never tried again.
+    /// Makes the file's data durable. An error is fatal and never retried, because it is unknown what was written.
     fn sync(&self, name: &str) -> io::Result<()>;
-    /// Has the data of the file written out, without the word that it is safe: a later sync of all of it then waits little, and those of other
-    /// files wait for no large write. An error is as final as one of `sync`.
+    /// Writes dirty pages back without guaranteeing durability, so that a later sync is short and other files' syncs do
+    /// not wait for a large write. An error is fatal, as with `sync`.
     fn write_out(&self, name: &str) -> io::Result<()> {
         self.sync(name)
     }
@@ -46,8 +46,8 @@ pub trait Disk: Send + Sync + 'static {
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 
-/// Makes a large file small before it is removed: a file system that tells the device at once what it may forget (mount option `discard`)
-/// would otherwise hold up the log's syncs for as long as that takes, tens of milliseconds for a snapshot. If it cannot, the removal says why.
+/// Truncates a large file in steps before removal. With the `discard` mount option, removing it at once would stall the
+/// log's syncs, by tens of milliseconds for a snapshot. Errors are left for the removal to report.
 fn shrink(path: &Path) {
     let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
     let mut left = file.metadata().map_or(0, |m| m.len());
@@ -59,7 +59,7 @@ fn shrink(path: &Path) {
     }
 }
 
-/// An error that says what was tried on which file; of the same kind.
+/// Adds the operation and path to an error, preserving its kind.
 fn explain(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |e| io::Error::new(e.kind(), format!("{what} {}: {e}", path.display()))
 }
@@ -67,13 +67,13 @@ fn explain(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Err
 /// Files in a directory.
 pub struct RealDisk {
     dir: PathBuf,
-    /// Open to be appended to, and to be written over.
+    /// Handles opened for appending, and for overwriting.
     open: Mutex<HashMap<String, Arc<File>>>,
     writable: Mutex<HashMap<String, Arc<File>>>,
 }
 
 impl RealDisk {
-    /// Uses `dir`, which is made if it is not there.
+    /// Uses `dir`, creating it if needed.
     pub fn new(dir: PathBuf) -> io::Result<Self> {
         std::fs::create_dir_all(&dir)?;
         Ok(RealDisk { dir, open: Mutex::default(), writable: Mutex::default() })
@@ -106,8 +106,8 @@ impl RealDisk {
         let mut left = len;
         while left > 0 {
             let part = left.min(zeros.len());
-            (&file).write_all(&zeros[..part]).map_err(explain("taking room for", &path))?;
-            // A little at a time: a large sync would hold up those of the log.
+            (&file).write_all(&zeros[..part]).map_err(explain("preallocating", &path))?;
+            // Syncs in small steps, because a large sync would stall those of the log.
             file.sync_data().map_err(explain("syncing", &path))?;
             left -= part;
         }
@@ -149,9 +149,9 @@ impl Disk for RealDisk {
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()> {
         (&*self.file(name)?).write_all(data).map_err(explain("appending to", &self.dir.join(name)))
     }
-    fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
+    fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
         self.remove(name)?;
-        // On a full disk, a part of it would take the room that others need.
+        // On a full disk, a partial file would waste space that others need.
         self.fill_with_zeros(name, len).inspect_err(|_| drop(self.remove(name)))
     }
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -209,7 +209,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Files in memory: gone with the process.
+/// In-memory files, lost when the process exits.
 #[derive(Default, Clone)]
 pub struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
@@ -238,7 +238,7 @@ impl Disk for MemoryDisk {
         self.with(|files| files.entry(name.to_owned()).or_default().extend_from_slice(data));
         Ok(())
     }
-    fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
+    fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
         self.with(|files| files.insert(name.to_owned(), vec![0; len]));
         Ok(())
     }
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_which_file_and_stays_of_its_kind() {
+    fn errors_name_the_file_and_preserve_kind() {
         let dir = std::env::temp_dir().join(format!("skiff-disk-{}", std::process::id()));
         let disk = RealDisk::new(dir.clone()).unwrap();
         let error = disk.write_at("log-1", 0, b"x").unwrap_err();

@@ -1,15 +1,16 @@
-//! The log on disk: segments of checksummed records, each the whole of a batch, and synced once.
+//! The Raft write-ahead log: segments of checksummed records, with one record and one sync per batch.
 //!
-//! A batch holds Raft entries and perhaps the hard state. An entry at an index that is there already replaces it and all that follow, so
-//! nothing that was written is ever written over. Every segment begins with the hard state, which lets old ones simply go.
+//! A batch holds Raft entries and optionally the hard state. An entry at an existing index replaces it and all later
+//! ones, so written data is never overwritten. Every segment starts with the hard state, so old segments can simply be
+//! deleted.
 //!
-//! Segments are made of zeros ahead of time, by a thread of their own: writing into them changes no metadata, and a sync then waits
-//! for this file's data only. That a batch is one record is what makes a crash readable: pages of one batch may reach the
-//! medium in any order, so a record that is not whole is a batch that was never acknowledged, and nothing can follow it.
+//! A background thread preallocates segments with zeros. Writing into them changes no metadata, so a sync waits only
+//! for this file's data. One record per batch makes crashes recoverable: a batch's pages may reach the disk in any
+//! order, so an incomplete record is a batch that was never acknowledged, and nothing can follow it.
 
 use crate::disk::background;
 use crate::disk::files::Disk;
-use crate::disk::record::{self, Next};
+use crate::disk::record::{self, ReadResult};
 use crate::sizes::Sizes;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
@@ -17,35 +18,35 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError};
 
-/// What surrounds an entry's data, about.
+/// Approximate encoding overhead per entry.
 const ITEM_BYTES: usize = 32;
-/// Memory that the writer keeps between batches.
+/// Buffer capacity retained between batches.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The next segment, while it is being made.
-const AHEAD: &str = "tmp-segment";
+/// File name of the next segment while it is preallocated.
+const NEXT_SEGMENT_FILE: &str = "tmp-segment";
 const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
 const PREFIX: &str = "log-";
 
-/// Why a log could not be read back.
+/// An error while reading the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("reading {file}: {source}")]
     Io { file: String, source: io::Error },
     #[error(
-        "{file} is damaged at byte {offset} and whole records follow: this is not a torn write. Remove this server's data directory and let it join again, or restore a backup"
+        "{file} is damaged at byte {offset} and valid records follow: this is not a torn write. Remove this server's data directory and let it join again, or restore a backup"
     )]
     Damaged { file: String, offset: usize },
     #[error("{file} has no entries between {last}, where the newest snapshot ends, and {next}: part of it is missing")]
     Gap { file: String, last: u64, next: u64 },
 }
 
-/// What the log held when it was opened.
-pub struct Recovered {
+/// The contents of the log when it was opened.
+pub struct RecoveredLog {
     pub hard_state: HardState,
     /// Contiguous, ascending.
     pub entries: Vec<Entry>,
-    /// Bytes of a torn tail that were cut off.
+    /// Bytes of a torn tail that were truncated.
     pub torn_bytes: usize,
 }
 
@@ -53,8 +54,8 @@ struct Segment {
     name: String,
     number: u64,
     bytes: usize,
-    /// Bytes that were made of zeros: writing beyond them makes the file grow.
-    made: usize,
+    /// Preallocated bytes; writing beyond them extends the file.
+    preallocated: usize,
     last_index: u64,
 }
 
@@ -63,78 +64,77 @@ pub struct Log {
     disk: Arc<dyn Disk>,
     segments: Vec<Segment>,
     hard_state: HardState,
-    /// The segment that is being made ready.
-    ahead: Ahead,
-    /// There was no room for it.
-    short: bool,
+    next_segment: NextSegment,
+    /// Preallocation failed because the disk is full.
+    out_of_space: bool,
     buffer: Vec<u8>,
     sizes: Sizes,
 }
 
-/// The next segment.
-enum Ahead {
-    /// Not begun, or it could not be made.
+/// Preallocation state of the next segment.
+enum NextSegment {
+    /// Not started, or failed.
     None,
-    Making(Receiver<io::Result<()>>),
+    Preallocating(Receiver<io::Result<()>>),
     Ready,
 }
 
 impl Log {
-    /// Reads every segment and cuts off a torn tail.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<(Log, Recovered), LogError> {
+    /// Reads every segment and truncates a torn tail.
+    pub fn open(disk: Arc<dyn Disk>) -> Result<(Log, RecoveredLog), LogError> {
         Log::read(disk, true)
     }
 
     /// As [`Log::open`], with segments of other sizes.
     #[cfg(feature = "simulation")]
-    pub fn open_sized(disk: Arc<dyn Disk>, sizes: Sizes) -> Result<(Log, Recovered), LogError> {
+    pub fn open_sized(disk: Arc<dyn Disk>, sizes: Sizes) -> Result<(Log, RecoveredLog), LogError> {
         Log::open(disk).map(|(log, found)| (Log { sizes, ..log }, found))
     }
 
-    /// Reads every segment and changes nothing.
-    pub fn look(disk: Arc<dyn Disk>) -> Result<Recovered, LogError> {
+    /// Reads every segment without modifying anything.
+    pub fn inspect(disk: Arc<dyn Disk>) -> Result<RecoveredLog, LogError> {
         Log::read(disk, false).map(|(_, found)| found)
     }
 
-    fn read(disk: Arc<dyn Disk>, cut: bool) -> Result<(Log, Recovered), LogError> {
+    fn read(disk: Arc<dyn Disk>, cut: bool) -> Result<(Log, RecoveredLog), LogError> {
         let io_error = |file: &str| {
             let file = file.to_owned();
             move |source| LogError::Io { file, source }
         };
         let names: Vec<_> =
-            disk.list().map_err(io_error("the folder"))?.into_iter().filter(|n| n.starts_with(PREFIX)).collect();
+            disk.list().map_err(io_error("the directory"))?.into_iter().filter(|n| n.starts_with(PREFIX)).collect();
         let mut log = Log {
             disk: disk.clone(),
             segments: Vec::new(),
             hard_state: HardState::default(),
-            ahead: Ahead::None,
-            short: false,
+            next_segment: NextSegment::None,
+            out_of_space: false,
             buffer: Vec::new(),
             sizes: Sizes::default(),
         };
-        let mut found = Recovered { hard_state: HardState::default(), entries: Vec::new(), torn_bytes: 0 };
+        let mut found = RecoveredLog { hard_state: HardState::default(), entries: Vec::new(), torn_bytes: 0 };
         for (i, name) in names.iter().enumerate() {
             let data = disk.read(name).map_err(io_error(name))?;
             let number = u64::from_str_radix(&name[PREFIX.len()..], 16).unwrap_or(0);
-            let mut segment = Segment { name: name.clone(), number, bytes: 0, made: data.len(), last_index: 0 };
+            let mut segment = Segment { name: name.clone(), number, bytes: 0, preallocated: data.len(), last_index: 0 };
             let mut at = 0;
             loop {
                 match record::next(&data, at) {
-                    Next::End => break,
-                    Next::Record(payload, after) => {
-                        if !found.take(payload, &mut segment, name)? {
+                    ReadResult::End => break,
+                    ReadResult::Record(payload, after) => {
+                        if !found.replay_batch(payload, &mut segment, name)? {
                             return Err(LogError::Damaged { file: name.clone(), offset: at });
                         }
                         at = after;
                     }
-                    Next::Bad if i + 1 == names.len() && record::is_torn_tail(&data, at) => {
+                    ReadResult::Bad if i + 1 == names.len() && record::is_torn_tail(&data, at) => {
                         found.torn_bytes = data.len() - at;
                         if cut && !bug!("torn_tail_kept") {
                             disk.truncate(name, at as u64).map_err(io_error(name))?;
                         }
                         break;
                     }
-                    Next::Bad => return Err(LogError::Damaged { file: name.clone(), offset: at }),
+                    ReadResult::Bad => return Err(LogError::Damaged { file: name.clone(), offset: at }),
                 }
             }
             segment.bytes = if bug!("torn_tail_kept") { at + found.torn_bytes } else { at };
@@ -144,10 +144,10 @@ impl Log {
         Ok((log, found))
     }
 
-    /// Appends and syncs: when this returns, all of it is on the medium. After an error that [`is_full`] the same may be tried
-    /// again: nothing counts as written yet. Any other error is final.
+    /// Appends and syncs; everything is durable on return. After an [`is_full`] error nothing counts as written, and
+    /// the call may be retried. Any other error is fatal.
     pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> io::Result<()> {
-        // The bug: term and vote stand where they changed only, so that they go with the segment.
+        // The injected bug: term and vote are written only when they change, so they are lost with the segment.
         let known = (self.hard_state.term, self.hard_state.vote);
         let hard_state = hard_state.filter(|hs| !bug!("hard_state_not_in_new_segment") || (hs.term, hs.vote) != known);
         if let Some(hs) = hard_state {
@@ -174,9 +174,9 @@ impl Log {
         let Some(segment) = self.segments.last_mut() else { return Ok(()) };
         if let Err(e) = self.disk.write_at(&segment.name, segment.bytes as u64, &self.buffer) {
             if is_full(&e) && !bug!("part_of_a_batch_left_behind") {
-                // What did fit must not stand there if the next attempt goes into another segment.
+                // Removes the partial write, in case the next attempt goes to another segment.
                 self.disk.truncate(&segment.name, segment.bytes as u64).map_err(uncertain)?;
-                segment.made = segment.bytes;
+                segment.preallocated = segment.bytes;
             }
             return Err(e);
         }
@@ -184,7 +184,7 @@ impl Log {
             self.disk.sync(&segment.name).map_err(uncertain)?;
         }
         segment.bytes += self.buffer.len();
-        // One large batch must not keep its memory for ever.
+        // Releases the memory of an unusually large batch.
         self.buffer.shrink_to(BUFFER_BYTES);
         if let Some(last) = entries.last() {
             segment.last_index = last.index;
@@ -192,70 +192,74 @@ impl Log {
         Ok(())
     }
 
-    /// Whether `bytes` more belong into a new segment: when this one's zeros are used up, as soon as the next one is ready; however
-    /// that is, when this one has grown too large.
+    /// Whether appending `bytes` should start a new segment: once this one's preallocated space is used up and the next
+    /// is ready, or in any case once this one is too large.
     fn is_next_due(&mut self, bytes: usize) -> bool {
         if self.segments.is_empty() {
             return true;
         }
-        // A full disk must be noticed while this segment still has room: that room is the reserve for deletions.
-        if !self.short || matches!(self.ahead, Ahead::Making(_)) {
-            self.look_for_room();
+        // A full disk must be detected while this segment still has space, which is the reserve for deletions.
+        if !self.out_of_space || matches!(self.next_segment, NextSegment::Preallocating(_)) {
+            self.poll_preallocation();
         }
         self.segments.last().is_some_and(|segment| {
-            segment.bytes + bytes > segment.made
-                && (matches!(self.ahead, Ahead::Ready) || segment.bytes >= self.sizes.segment_bytes())
+            segment.bytes + bytes > segment.preallocated
+                && (matches!(self.next_segment, NextSegment::Ready) || segment.bytes >= self.sizes.segment_bytes())
         })
     }
 
-    /// Whether the disk has no room for the next segment. What is left of this one still takes batches.
-    pub fn is_short(&self) -> bool {
-        self.short
+    /// Whether the disk has no space for the next segment. The rest of the current one still accepts batches.
+    pub fn is_out_of_space(&self) -> bool {
+        self.out_of_space
     }
 
-    /// Starts to make the next segment unless it is ready or in progress; the outcome shows in a later call.
-    pub fn look_for_room(&mut self) {
-        match &self.ahead {
-            Ahead::Making(made) => match made.try_recv() {
-                Ok(Ok(())) => (self.ahead, self.short) = (Ahead::Ready, false),
-                Ok(Err(e)) => (self.ahead, self.short) = (Ahead::None, is_full(&e)),
-                Err(TryRecvError::Disconnected) => self.ahead = Ahead::None,
+    /// Starts preallocating the next segment unless it is ready or in progress; a later call picks up the result.
+    pub fn poll_preallocation(&mut self) {
+        match &self.next_segment {
+            NextSegment::Preallocating(preallocated) => match preallocated.try_recv() {
+                Ok(Ok(())) => (self.next_segment, self.out_of_space) = (NextSegment::Ready, false),
+                Ok(Err(e)) => (self.next_segment, self.out_of_space) = (NextSegment::None, is_full(&e)),
+                Err(TryRecvError::Disconnected) => self.next_segment = NextSegment::None,
                 Err(TryRecvError::Empty) => {}
             },
-            Ahead::None => self.prepare_ahead(),
-            Ahead::Ready => self.short = false,
+            NextSegment::None => self.start_preallocation(),
+            NextSegment::Ready => self.out_of_space = false,
         }
     }
 
     fn begin_segment(&mut self) -> io::Result<()> {
         let number = self.segments.last().map_or(1, |s| s.number + 1);
         let name = format!("{PREFIX}{number:016x}");
-        let ready = match std::mem::replace(&mut self.ahead, Ahead::None) {
-            Ahead::Ready => true,
-            Ahead::Making(made) => background::wait(&made).is_some_and(|made| made.is_ok()),
-            Ahead::None => false,
+        let ready = match std::mem::replace(&mut self.next_segment, NextSegment::None) {
+            NextSegment::Ready => true,
+            NextSegment::Preallocating(preallocated) => {
+                background::wait(&preallocated).is_some_and(|preallocated| preallocated.is_ok())
+            }
+            NextSegment::None => false,
         };
-        let made = if ready { self.sizes.segment_bytes() } else { self.sizes.first_segment_bytes };
+        let preallocated = if ready { self.sizes.segment_bytes() } else { self.sizes.first_segment_bytes };
         if ready {
-            self.disk.rename(AHEAD, &name)?;
+            self.disk.rename(NEXT_SEGMENT_FILE, &name)?;
         } else {
-            // The first of all, or one that could not be made ahead.
-            self.disk.make_zeroed(&name, self.sizes.first_segment_bytes).inspect_err(|e| self.short = is_full(e))?;
+            // The first segment, or one whose preallocation failed.
+            self.disk
+                .create_zeroed(&name, self.sizes.first_segment_bytes)
+                .inspect_err(|e| self.out_of_space = is_full(e))?;
         }
-        self.segments.push(Segment { name, number, bytes: 0, made, last_index: 0 });
-        self.prepare_ahead();
+        self.segments.push(Segment { name, number, bytes: 0, preallocated, last_index: 0 });
+        self.start_preallocation();
         Ok(())
     }
 
-    fn prepare_ahead(&mut self) {
-        let (done, made) = std::sync::mpsc::channel();
+    fn start_preallocation(&mut self) {
+        let (done, preallocated) = std::sync::mpsc::channel();
         let disk = self.disk.clone();
         let bytes = self.sizes.segment_bytes();
         let started = background::run("store-segment", move || {
-            let _ = done.send(disk.make_zeroed(AHEAD, bytes));
+            let _ = done.send(disk.create_zeroed(NEXT_SEGMENT_FILE, bytes));
         });
         if started.is_ok() {
-            self.ahead = Ahead::Making(made);
+            self.next_segment = NextSegment::Preallocating(preallocated);
         }
     }
 
@@ -270,9 +274,9 @@ impl Log {
         Ok(())
     }
 
-    /// Forgets everything: a snapshot from the leader took the place of the whole log. May be tried again as [`Log::append`] may.
+    /// Discards all entries after a snapshot from the leader has replaced the log. Retryable like [`Log::append`].
     pub fn reset(&mut self) -> io::Result<()> {
-        // A fresh segment first, so that a crash in between never leaves a folder without the hard state.
+        // Creates a new segment first, so that a crash never leaves the directory without the hard state.
         if self.segments.last().is_none_or(|segment| segment.bytes > 0) {
             self.begin_segment()?;
         }
@@ -296,17 +300,17 @@ impl Log {
     }
 }
 
-/// Whether an error says that the disk is full, and nothing worse.
+/// Whether an error only means that the disk is full.
 pub fn is_full(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }
 
-/// An error after which nobody knows what is on the medium, whatever its reason.
+/// Marks an error as fatal, whatever its kind, because the state on disk is unknown.
 fn uncertain(e: io::Error) -> io::Error {
     io::Error::other(e)
 }
 
-/// Appends an item to a batch: its length, its kind, itself.
+/// Appends an item to a batch: length, kind and message.
 fn push(buffer: &mut Vec<u8>, kind: u8, message: &impl prost::Message) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; 4]);
@@ -316,9 +320,9 @@ fn push(buffer: &mut Vec<u8>, kind: u8, message: &impl prost::Message) {
     buffer[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
-impl Recovered {
-    /// Whether the log goes on where the newest snapshot ends, or before.
-    pub fn check_joins(&self, snapshot_index: u64) -> Result<(), LogError> {
+impl RecoveredLog {
+    /// Checks that there is no gap between the newest snapshot and the log.
+    pub fn check_no_gap(&self, snapshot_index: u64) -> Result<(), LogError> {
         match self.entries.first().map(|e| e.index) {
             Some(next) if next > snapshot_index + 1 => {
                 Err(LogError::Gap { file: "the log".into(), last: snapshot_index, next })
@@ -327,12 +331,12 @@ impl Recovered {
         }
     }
 
-    /// Takes in one batch; false if it makes no sense.
-    fn take(&mut self, mut payload: &[u8], segment: &mut Segment, file: &str) -> Result<bool, LogError> {
+    /// Replays one batch. Returns false if it is malformed.
+    fn replay_batch(&mut self, mut payload: &[u8], segment: &mut Segment, file: &str) -> Result<bool, LogError> {
         while !payload.is_empty() {
             let Some((len, rest)) = payload.split_first_chunk::<4>() else { return Ok(false) };
             let Some((item, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize) else { return Ok(false) };
-            if !self.take_item(item, segment, file)? {
+            if !self.replay_item(item, segment, file)? {
                 return Ok(false);
             }
             payload = rest;
@@ -340,7 +344,7 @@ impl Recovered {
         Ok(true)
     }
 
-    fn take_item(&mut self, payload: &[u8], segment: &mut Segment, file: &str) -> Result<bool, LogError> {
+    fn replay_item(&mut self, payload: &[u8], segment: &mut Segment, file: &str) -> Result<bool, LogError> {
         match payload.split_first() {
             Some((&KIND_HARD_STATE, body)) => match HardState::decode(body) {
                 Ok(hs) => self.hard_state = hs,
@@ -359,7 +363,7 @@ impl Recovered {
                     if bug!("log_gap_under_snapshot_refused") {
                         return Err(LogError::Gap { file: file.to_owned(), last: 0, next: entry.index });
                     }
-                    // A snapshot from the leader took the place of what stands before; a crash may keep that log from being removed.
+                    // A snapshot from the leader replaced the earlier entries, and a crash prevented their removal.
                     self.entries.clear();
                 }
                 self.entries.push(entry);
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_is_read_back_and_a_new_suffix_replaces_the_old() {
+    fn entries_round_trip_and_new_suffix_replaces_old() {
         let disk = MemoryDisk::default();
         let (mut log, _) = Log::open(Arc::new(disk.clone())).unwrap();
         let hs = HardState { term: 3, vote: 1, commit: 2 };
@@ -408,13 +412,13 @@ mod tests {
         for (from, to) in [(end - 5, end), (first, first + 20), (first + 60, first + 70)] {
             let mut torn = whole.clone();
             torn[from..to].fill(0);
-            disk.make_zeroed(&name, 0).unwrap();
+            disk.create_zeroed(&name, 0).unwrap();
             disk.append(&name, &torn).unwrap();
             assert_eq!(indexes(&disk), [(1, 1)], "{from}..{to}");
         }
         let mut damaged = whole;
         damaged[30] ^= 1;
-        disk.make_zeroed(&name, 0).unwrap();
+        disk.create_zeroed(&name, 0).unwrap();
         disk.append(&name, &damaged).unwrap();
         assert!(matches!(Log::open(Arc::new(disk)), Err(LogError::Damaged { .. })));
     }

@@ -1,7 +1,7 @@
-//! The data directory: files that tear and fill up, records in them, the log, and whose it is.
+//! The data directory: file access, checksummed records, the write-ahead log and the directory lock.
 
 pub mod background;
-pub mod claim;
+pub mod dir_lock;
 pub mod files;
 pub mod log;
 pub mod record;

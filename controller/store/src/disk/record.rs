@@ -1,13 +1,13 @@
-//! Records in a file: a length and a checksum before each payload, and what a damaged file means.
+//! Record framing: a length and a checksum before each payload, and how to distinguish torn writes from corruption.
 //!
-//! A crash can tear the tail of the file that was being written: that part was never acknowledged and is cut off. Damage anywhere
-//! else is not a crash's doing; then the replica stops rather than guess.
+//! A crash can tear the tail of the file being written. That part was never acknowledged and is truncated. Damage
+//! anywhere else is corruption, and the replica stops rather than guess.
 
 use std::io::{self, Read};
 
 /// Bytes before each payload: length (4, little-endian) and CRC-32 of the payload (4).
 pub const HEADER: usize = 8;
-/// No payload is larger: a length above it is damage.
+/// Maximum payload size; a larger length indicates corruption.
 const PAYLOAD_MAX: usize = 256 << 20;
 
 /// Appends a record to a buffer.
@@ -28,40 +28,41 @@ pub fn push_with(buffer: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     buffer[start + 4..start + HEADER].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// What stands at an offset.
+/// The result of reading at an offset.
 #[derive(Debug, PartialEq)]
-pub enum Next<'a> {
-    /// A whole record, and the offset after it.
+pub enum ReadResult<'a> {
+    /// A valid record, and the offset after it.
     Record(&'a [u8], usize),
     /// Nothing was written from here on.
     End,
-    /// Not a whole record: too short, or its checksum is wrong.
+    /// An invalid record: too short, or with a wrong checksum.
     Bad,
 }
 
 /// Reads the record at `offset`.
-pub fn next(data: &[u8], offset: usize) -> Next<'_> {
+pub fn next(data: &[u8], offset: usize) -> ReadResult<'_> {
     let rest = &data[offset.min(data.len())..];
-    // Files are made of zeros before they are written.
+    // Files are preallocated with zeros.
     if rest.iter().take(HEADER).all(|b| *b == 0) && rest.iter().all(|b| *b == 0) {
-        return Next::End;
+        return ReadResult::End;
     }
-    match whole(rest) {
-        Some(payload) => Next::Record(payload, offset + HEADER + payload.len()),
-        None => Next::Bad,
+    match valid_payload(rest) {
+        Some(payload) => ReadResult::Record(payload, offset + HEADER + payload.len()),
+        None => ReadResult::Bad,
     }
 }
 
-/// Whether the bad record at `offset` can be a torn tail: then nothing readable follows it. Whole records behind it mean that
-/// something in the middle was damaged. Its length is not believed: that may be the damaged part.
+/// Whether the bad record at `offset` can be a torn tail, meaning that no valid record follows it. Its length field is
+/// not trusted, since that may be the corrupt part.
 pub fn is_torn_tail(data: &[u8], offset: usize) -> bool {
-    // Whoever is mistaken for damage (a torn batch with a record among its values) stops; whoever is mistaken for torn loses what follows.
+    // Errs towards corruption: a torn batch that contains a record as a value stops the replica, whereas the opposite
+    // mistake would lose data.
     let last = data.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1);
-    !(offset + 1..last).any(|at| whole(&data[at..]).is_some())
+    !(offset + 1..last).any(|at| valid_payload(&data[at..]).is_some())
 }
 
-/// The payload of the record that `rest` begins with, if it is whole.
-fn whole(rest: &[u8]) -> Option<&[u8]> {
+/// The payload of the record at the start of `rest`, if it is valid.
+fn valid_payload(rest: &[u8]) -> Option<&[u8]> {
     let (header, rest) = rest.split_at_checked(HEADER)?;
     let len = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
     let sum = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
@@ -70,8 +71,8 @@ fn whole(rest: &[u8]) -> Option<&[u8]> {
     (crc32fast::hash(payload) == sum || bug!("checksum_not_checked")).then_some(payload)
 }
 
-/// Reads the next record of a stream into `buffer`, its length and checksum in front; whether it is whole. If it is not, an empty buffer
-/// means that the stream ended there.
+/// Reads the next record of a stream, including its header, into `buffer`, and returns whether it is valid. If not, an
+/// empty buffer means end of stream.
 pub fn read_next(from: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> {
     buffer.clear();
     from.take(HEADER as u64).read_to_end(buffer)?;
@@ -81,7 +82,7 @@ pub fn read_next(from: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> 
         return Ok(false);
     }
     from.take(len as u64).read_to_end(buffer)?;
-    Ok(whole(buffer).is_some())
+    Ok(valid_payload(buffer).is_some())
 }
 
 #[cfg(test)]
@@ -96,14 +97,14 @@ mod tests {
 
     fn count(data: &[u8]) -> (usize, usize) {
         let (mut at, mut count) = (0, 0);
-        while let Next::Record(_, after) = next(data, at) {
+        while let ReadResult::Record(_, after) = next(data, at) {
             (at, count) = (after, count + 1);
         }
         (count, at)
     }
 
     #[test]
-    fn a_tail_torn_at_any_byte_is_seen_as_one() {
+    fn detects_torn_tail_at_any_byte() {
         let data = file(&[b"one", b"twotwo", b"three"]);
         let second_ends = count(&data[..data.len() - 1]).1;
         for cut in second_ends + 1..data.len() {
@@ -125,26 +126,26 @@ mod tests {
         }
     }
 
-    /// As log segments are: zeros follow, so that a damaged length still points into the file.
+    /// As in log segments, zeros follow, so a corrupt length still points into the file.
     #[test]
-    fn a_flipped_bit_anywhere_before_the_last_record_of_a_segment_is_damage() {
+    fn flipped_bit_before_last_record_is_corruption() {
         let mut clean = file(&[b"one", b"twotwo", b"three"]);
         let (first_ends, last) = (HEADER + 3, 2 * HEADER + 9);
         clean.resize(5000, 0);
         for bit in first_ends * 8..last * 8 {
             let mut data = clean.clone();
             data[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(next(&data, first_ends), Next::Bad, "bit {bit}");
+            assert_eq!(next(&data, first_ends), ReadResult::Bad, "bit {bit}");
             assert!(!is_torn_tail(&data, first_ends), "bit {bit}");
         }
     }
 
     #[test]
     fn zeros_are_not_records() {
-        assert_eq!(next(&[0; 64], 0), Next::End);
+        assert_eq!(next(&[0; 64], 0), ReadResult::End);
         let mut late = [0; 64];
         late[40] = 1;
-        assert_eq!(next(&late, 0), Next::Bad);
+        assert_eq!(next(&late, 0), ReadResult::Bad);
         assert!(is_torn_tail(&late, 0));
     }
 }

@@ -1,7 +1,7 @@
-//! Who belongs to the group: whoever is asked for a change, the leader carries it out (see `reconfigure`); members announce themselves when
-//! they start, and stop when they were removed.
+//! Raft membership change requests: any member accepts a change and forwards it to the leader (see `reconfigure`).
+//! Members announce themselves at startup, and stop once removed.
 
-use crate::command::{Kind, member_from_pb, member_to_pb};
+use crate::command::{CommandKind, member_from_pb, member_to_pb};
 use crate::error::{Error, MemberCode};
 use crate::peers::keys::removed;
 use crate::peers::transport;
@@ -13,41 +13,41 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A member that starts and hears of no leader for so long asks around. Longer than an election takes.
-const UNHEARD_MAX: Duration = Duration::from_millis(1500);
-const CALL_MAX: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A starting member that sees no leader for this long contacts its peers directly. Longer than an election takes.
+const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A change that an operator asks for.
+/// A membership change requested by an operator.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MemberChange {
-    /// Its id is the caller's choice. It gets its vote when it has caught up, unless it is to stay a learner.
+    /// The caller chooses its id. It gets its vote once it has caught up, unless it is a learner.
     Add(Member),
     Remove(MemberId),
     Promote(MemberId),
-    /// From now on exactly these vote, all at once: learners among them are promoted, and voters that are not among them removed.
+    /// Atomically sets the voters: listed learners are promoted, and unlisted voters are removed.
     Voters(Vec<MemberId>),
-    /// Other names or addresses for a member that is there.
+    /// Changes an existing member's name or addresses.
     Update(Member),
 }
 
-pub(crate) fn refuse(id: MemberId, code: MemberCode, problem: impl Into<String>) -> Error {
+pub(crate) fn member_error(id: MemberId, code: MemberCode, problem: impl Into<String>) -> Error {
     Error::Member { id, code, problem: problem.into() }
 }
 
 impl Store {
-    /// The members as they vote: `learner` is true for those that do not vote yet, too.
+    /// The members by current voting status: `learner` is also true for those that are still catching up.
     pub fn members(&self) -> Vec<Member> {
-        let machine = self.shared().look();
+        let machine = self.shared().read_machine();
         let votes = |id| machine.conf_state.voters.contains(id) || machine.conf_state.voters_outgoing.contains(id);
         machine.members.values().map(|m| Member { learner: !votes(&m.id), ..m.clone() }).collect()
     }
 
     pub(crate) fn record(&self, id: MemberId) -> Option<Member> {
-        self.shared().look().members.get(&id).cloned()
+        self.shared().read_machine().members.get(&id).cloned()
     }
 
-    /// Changes the membership, through the leader wherever it is; this member shows the change when it returns.
+    /// Changes the membership through the leader. The change is visible on this member on return.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), Error> {
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
         let mut leadership = self.leadership();
@@ -60,7 +60,7 @@ impl Store {
             };
             match done {
                 Err(Error::NoLeader | Error::NotLeader) if tokio::time::Instant::now() < deadline => {
-                    let _ = tokio::time::timeout(LOOK_EVERY, leadership.changed()).await;
+                    let _ = tokio::time::timeout(POLL_INTERVAL, leadership.changed()).await;
                 }
                 done => return done,
             }
@@ -77,19 +77,19 @@ impl Store {
             MemberChange::Voters(ids) => Change::Voters(pb::Voters { ids: ids.clone() }),
             MemberChange::Update(member) => Change::Update(member_to_pb(member)),
         };
-        let answer = transport::client(channel).change(pb::ChangeRequest { change: Some(change) }).await;
-        let answer = answer.map_err(|_| Error::NoLeader)?.into_inner();
-        if answer.refused {
+        let response = transport::client(channel).change(pb::ChangeRequest { change: Some(change) }).await;
+        let response = response.map_err(|_| Error::NoLeader)?.into_inner();
+        if response.refused {
             return Err(Error::NotLeader);
         }
-        if !answer.code.is_empty() {
-            return Err(refuse(0, MemberCode::from_word(&answer.code), answer.problem));
+        if !response.code.is_empty() {
+            return Err(member_error(0, MemberCode::from_name(&response.code), response.problem));
         }
-        self.wait_index(answer.index).await
+        self.wait_index(response.index).await
     }
 
-    /// Answers another member's request for a change.
-    pub(crate) async fn answer_change(&self, request: pb::ChangeRequest) -> pb::ChangeAnswer {
+    /// Handles a change forwarded by another member.
+    pub(crate) async fn handle_change(&self, request: pb::ChangeRequest) -> pb::ChangeAnswer {
         use pb::change_request::Change;
         let change = match request.change {
             Some(Change::Add(member)) => MemberChange::Add(member_from_pb(member)),
@@ -102,59 +102,60 @@ impl Store {
         match self.lead_change(change).await {
             Ok(()) => pb::ChangeAnswer { index: self.status().applied_index, ..Default::default() },
             Err(Error::Member { code, problem, .. }) => {
-                pb::ChangeAnswer { problem, code: code.word().to_owned(), ..Default::default() }
+                pb::ChangeAnswer { problem, code: code.as_str().to_owned(), ..Default::default() }
             }
             Err(_) => pb::ChangeAnswer { refused: true, ..Default::default() },
         }
     }
 
-    /// Who was added by this address and has not been started: whoever comes from there is that member.
-    pub(crate) fn awaited(&self, peer_addr: &str) -> Option<Member> {
-        let machine = self.shared().look();
+    /// The member that was added with this address and has not started yet. A server joining from that address becomes
+    /// it.
+    pub(crate) fn unstarted_member(&self, peer_addr: &str) -> Option<Member> {
+        let machine = self.shared().read_machine();
         machine.members.values().find(|m| m.peer_addr == peer_addr && m.name.is_empty()).cloned()
     }
 
-    /// Tells the other members, wherever this one knows them, at which address it is now. Whoever leads may be dialling the one of before
-    /// its restart, so that this member hears of no leader that it could tell in the usual way.
-    async fn call_out(&self, this: &Member) {
+    /// Sends this member's current address directly to the known peers. The leader may still be dialling its old
+    /// address, in which case this member never learns of a leader to announce itself to.
+    async fn announce_to_peers(&self, this: &Member) {
         for other in self.members().into_iter().filter(|m| m.id != this.id) {
             let Some(channel) = self.transport().channel_to(other.id) else { continue };
             let change = Some(pb::change_request::Change::Update(member_to_pb(this)));
             let mut client = transport::client(channel);
-            let told = tokio::time::timeout(CALL_MAX, client.change(pb::ChangeRequest { change })).await;
-            // Only the leader takes it.
-            let Some(answer) = told.ok().and_then(Result::ok).map(tonic::Response::into_inner) else { continue };
-            if answer.code == MemberCode::NotFound.word() {
+            let result = tokio::time::timeout(CALL_TIMEOUT, client.change(pb::ChangeRequest { change })).await;
+            // Only the leader accepts it.
+            let Some(response) = result.ok().and_then(Result::ok).map(tonic::Response::into_inner) else { continue };
+            if response.code == MemberCode::NotFound.as_str() {
                 return self.shared().fail(removed(&format!("member {:x}", other.id)));
             }
-            if !answer.refused {
+            if !response.refused {
                 return;
             }
         }
     }
 
-    /// Whether a member that still sends messages has been removed, as far as this one can be sure: only a leader is, and one that
-    /// has seen all that came before it.
+    /// Whether a member that still sends messages is known to be removed. Only a leader that has applied all committed
+    /// entries can be sure.
     pub(crate) fn was_removed(&self, id: MemberId) -> bool {
         let shared = self.shared();
         let sure = shared.has_lease() && shared.has_applied(shared.committed_index.load(Ordering::Acquire));
-        let machine = shared.look();
-        sure && !machine.members.contains_key(&id) && !in_any_half(&machine.conf_state, id)
+        let machine = shared.read_machine();
+        sure && !machine.members.contains_key(&id) && !in_conf_state(&machine.conf_state, id)
     }
 }
 
-/// Stops a member that finds its own removal in the log: it hears of nothing any more, and would wait for a leader for ever.
-pub async fn leave_when_removed(store: Store) {
+/// Stops a member that finds its own removal in the log; it would otherwise wait for a leader forever.
+pub async fn stop_when_removed(store: Store) {
     let mut stopped = store.stopped();
     let mut belonged = false;
     loop {
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let belongs = {
-            let machine = store.shared().look();
-            machine.members.contains_key(&store.id()) || in_any_half(&machine.conf_state, store.id())
+            let machine = store.shared().read_machine();
+            machine.members.contains_key(&store.id()) || in_conf_state(&machine.conf_state, store.id())
         };
         if belonged && !belongs {
             return store.shared().fail(removed("its own log"));
@@ -163,79 +164,80 @@ pub async fn leave_when_removed(store: Store) {
     }
 }
 
-fn in_any_half(conf: &ConfState, id: MemberId) -> bool {
+fn in_conf_state(conf: &ConfState, id: MemberId) -> bool {
     [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next]
         .into_iter()
         .any(|half| half.contains(&id))
 }
 
-/// Tells the group this member's name and addresses, where they changed with this start; and by which key it is known (`bound`), in any case and
-/// again (see [`say_key_again`]): a member of an older version may have kept nothing of it.
+/// Announces this member's name and addresses if they changed with this start. With a `bound` key, always announces its
+/// key hash, and repeats that (see [`reannounce_key`]) because older members may have dropped it.
 pub async fn announce(store: Store, mut this: Member, bound: bool) {
     let (mut leadership, mut stopped) = (store.leadership(), store.stopped());
     loop {
         let led = tokio::select! {
             _ = stopped.wait_for(|s| *s) => return,
-            led = tokio::time::timeout(UNHEARD_MAX, leadership.wait_for(|l| l.leader.is_some())) => led.map(|led| led.is_ok()),
+            led = tokio::time::timeout(NO_LEADER_TIMEOUT, leadership.wait_for(|l| l.leader.is_some())) => led.map(|led| led.is_ok()),
         };
         match led {
             Ok(true) => {}
             Ok(false) => return,
             Err(_) => {
-                store.call_out(&this).await;
+                store.announce_to_peers(&this).await;
                 continue;
             }
         }
-        let occasion = Occasion::look(&store);
+        let trigger = AnnounceTrigger::current(&store);
         if let Some(known) = store.record(this.id) {
             this.learner = known.learner;
             if !bound {
                 this.key_hash = known.key_hash.clone();
             }
-            if (known == this && !bound) || store.submit(0, Kind::Member(this.clone())).await.is_ok() {
+            if (known == this && !bound) || store.submit(0, CommandKind::Member(this.clone())).await.is_ok() {
                 if bound {
-                    say_key_again(store, this, occasion).await;
+                    reannounce_key(store, this, trigger).await;
                 }
                 return;
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// When a member says its key again: another term, and other keys that are known.
+/// The state whose change triggers a new key announcement: the term and the known keys.
 #[derive(PartialEq)]
-struct Occasion {
+struct AnnounceTrigger {
     term: Term,
     keys: BTreeMap<MemberId, String>,
 }
 
-impl Occasion {
-    fn look(store: &Store) -> Occasion {
-        let machine = store.shared().look();
+impl AnnounceTrigger {
+    fn current(store: &Store) -> AnnounceTrigger {
+        let machine = store.shared().read_machine();
         let keys = machine.members.values().map(|m| (m.id, m.key_hash.clone())).collect();
-        Occasion { term: store.term(), keys }
+        AnnounceTrigger { term: store.term(), keys }
     }
 }
 
-/// Says this member's key on every [`Occasion`] from now on, until the member stops. What its own record holds does not matter: a member that ran an
-/// older version when the key was said last has dropped it, from its snapshots too. Such a member says its own key once it is upgraded, which the
-/// others see as news. Where all know the key it changes nothing, so members that answer each other come to an end.
-async fn say_key_again(store: Store, this: Member, mut last: Occasion) {
+/// Announces this member's key whenever the [`AnnounceTrigger`] changes, until the member stops. Its own record is not
+/// enough: a member that ran an older version during the last announcement has dropped the key, from its snapshots too.
+/// Once upgraded, that member announces its own key, which triggers the others. Announcing a known key changes nothing,
+/// so the exchange terminates.
+async fn reannounce_key(store: Store, this: Member, mut last: AnnounceTrigger) {
     let mut stopped = store.stopped();
     loop {
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        let now = Occasion::look(&store);
+        let now = AnnounceTrigger::current(&store);
         if now == last {
             continue;
         }
-        // The rest as it is known now: an operator may have changed it since the start.
+        // Takes the other fields from the current record, since an operator may have changed them.
         let Some(known) = store.record(this.id) else { continue };
-        let said = Kind::Member(Member { key_hash: this.key_hash.clone(), ..known });
-        if store.submit(0, said).await.is_ok() {
+        let command = CommandKind::Member(Member { key_hash: this.key_hash.clone(), ..known });
+        if store.submit(0, command).await.is_ok() {
             last = now;
         }
     }
@@ -248,35 +250,35 @@ mod tests {
     async fn known(store: &Store, what: impl Fn(&Member) -> bool) {
         let until = async {
             while !store.record(store.id()).is_some_and(|m| what(&m)) {
-                tokio::time::sleep(LOOK_EVERY / 10).await;
+                tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(20), until).await.expect("the group never knew it");
     }
 
-    /// A member that was upgraded last has dropped what it was told before, and says its own key then.
+    /// The member that was upgraded last has dropped earlier announcements, and then announces its own key.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_key_is_said_again_to_whoever_did_not_keep_it() {
+    async fn reannounces_key_after_it_was_dropped() {
         let store = Store::in_memory().await;
         let this = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
         tokio::spawn(announce(store.clone(), this.clone(), true));
         known(&store, |m| m.key_hash == "mine").await;
-        // Not empty, as it was at first: that it changed twice between two looks would be no news.
+        // Not empty as at first, because two changes between polls would go unnoticed.
         let dropped = Member { key_hash: "dropped".into(), client_addr: "changed since".into(), ..this };
-        store.submit(0, Kind::Member(dropped)).await.unwrap();
+        store.submit(0, CommandKind::Member(dropped)).await.unwrap();
         known(&store, |m| m.key_hash == "mine" && m.client_addr == "changed since").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_key_is_said_once_where_nothing_changes() {
+    async fn stops_announcing_key_when_nothing_changes() {
         let store = Store::in_memory().await;
         let this = Member { key_hash: "mine".into(), ..store.record(store.id()).unwrap() };
         tokio::spawn(announce(store.clone(), this, true));
         known(&store, |m| m.key_hash == "mine").await;
-        // That its own key is known now is news to it, once.
-        tokio::time::sleep(LOOK_EVERY * 4).await;
-        let said = store.status().applied_index;
-        tokio::time::sleep(LOOK_EVERY * 4).await;
-        assert_eq!(store.status().applied_index, said);
+        // Its own announcement triggers exactly one more.
+        tokio::time::sleep(POLL_INTERVAL * 4).await;
+        let command = store.status().applied_index;
+        tokio::time::sleep(POLL_INTERVAL * 4).await;
+        assert_eq!(store.status().applied_index, command);
     }
 }

@@ -1,5 +1,5 @@
-//! What a member does for its group beside requests: changes of members, and what the leader keeps in order.
+//! Raft group management: membership changes and the leader's maintenance tasks.
 
-pub mod keeper;
+pub mod maintenance;
 pub mod membership;
 pub mod reconfigure;

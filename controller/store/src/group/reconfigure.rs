@@ -1,26 +1,26 @@
-//! Changes of membership, as the leader carries them out; and it makes new members voters by itself once they have caught up.
+//! Leader side of membership changes, including automatic promotion of new members that have caught up.
 //!
-//! Whatever changes at once is one step of Raft's joint consensus, so that there is no moment between in which the group stands on fewer
-//! members than before and after.
+//! A multi-member change is one step of Raft's joint consensus, so the group never passes through a smaller
+//! intermediate configuration.
 
-use crate::command::Kind;
+use crate::command::CommandKind;
 use crate::error::{Error, MemberCode};
-use crate::group::membership::{LOOK_EVERY, MemberChange, refuse};
-use crate::raft::replica::{Input, change_of, foremost};
+use crate::group::membership::{MemberChange, POLL_INTERVAL, member_error};
+use crate::raft::replica::{Input, conf_change, most_up_to_date};
 use crate::serving::store::Store;
 use crate::types::*;
 use raft::eraftpb::ConfChangeType;
 use std::time::Duration;
 
-/// A learner may vote once it lacks no more than this many entries.
+/// A learner may be promoted once it lags by at most this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
-/// A change that is not agreed on by then is given up.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
-/// A member that runs answers sooner.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Time limit for committing a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time within which a running member acknowledges an entry.
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn unknown(id: MemberId) -> Error {
-    refuse(id, MemberCode::NotFound, "there is no such member")
+    member_error(id, MemberCode::NotFound, "there is no such member")
 }
 
 impl Store {
@@ -37,7 +37,7 @@ impl Store {
                 let old = match self.record(member.id) {
                     Some(old) => old,
                     None if self.was_removed(member.id) => return Err(unknown(member.id)),
-                    // It may be in what this leader has not seen yet.
+                    // The member may be in entries that this leader has not applied yet.
                     None => return Err(Error::NotLeader),
                 };
                 self.check_address(&member)?;
@@ -48,40 +48,40 @@ impl Store {
                 if self.record(member.id).as_ref() == Some(&member) {
                     return Ok(());
                 }
-                self.submit(0, Kind::Member(member)).await.map(|_| ())
+                self.submit(0, CommandKind::Member(member)).await.map(|_| ())
             }
         }
     }
 
     fn check_address(&self, member: &Member) -> Result<(), Error> {
-        let machine = self.shared().look();
+        let machine = self.shared().read_machine();
         let taken = |m: &&Member| m.id != member.id && m.peer_addr == member.peer_addr && !m.peer_addr.is_empty();
         match machine.members.values().find(taken) {
             Some(other) => {
                 let problem = format!("the address {} belongs to member {:x}", other.peer_addr, other.id);
-                Err(refuse(member.id, MemberCode::AddressTaken, problem))
+                Err(member_error(member.id, MemberCode::AddressTaken, problem))
             }
             None => Ok(()),
         }
     }
 
-    /// Takes a member in; it becomes a voter when it has caught up. Done again for a member that is there already (its last attempt
-    /// may have been cut off).
+    /// Adds a member as a learner; it becomes a voter once it has caught up. Idempotent, because an earlier attempt may
+    /// have been interrupted.
     pub(crate) async fn add_member(&self, member: Member) -> Result<(), Error> {
         let taken = |m: &Member| m.id != member.id && m.name == member.name && !m.name.is_empty();
         if let Some(other) = self.members().into_iter().find(taken) {
             let problem = format!("the name {:?} belongs to member {:x}; choose another name", other.name, other.id);
-            return Err(refuse(member.id, MemberCode::NameTaken, problem));
+            return Err(member_error(member.id, MemberCode::NameTaken, problem));
         }
         self.check_address(&member)?;
         let id = member.id;
-        self.submit(0, Kind::Member(member)).await?;
+        self.submit(0, CommandKind::Member(member)).await?;
         self.change(&[(id, ConfChangeType::AddLearnerNode)]).await
     }
 
     async fn remove(&self, id: MemberId) -> Result<(), Error> {
         let voters = {
-            let machine = self.shared().look();
+            let machine = self.shared().read_machine();
             if !machine.members.contains_key(&id) {
                 return Err(unknown(id));
             }
@@ -89,74 +89,74 @@ impl Store {
         };
         if voters == [id] {
             let problem = "it is the only voter: add another and wait until it has caught up, then remove this one";
-            return Err(refuse(id, MemberCode::NotEnoughStarted, problem));
+            return Err(member_error(id, MemberCode::NotEnoughStarted, problem));
         }
         let left: Vec<_> = voters.iter().filter(|voter| **voter != id).copied().collect();
         if left.len() < voters.len() {
             self.check_majority(&left).await?;
         }
         if id == self.id() {
-            // Whoever leads next removes this member: a leader that is no member could not say that it is done.
-            self.hand_over(&left).await?;
+            // The next leader removes this member, because a removed leader could not confirm the change.
+            self.transfer_to_best(&left).await?;
             return Err(Error::NotLeader);
         }
         self.change(&[(id, ConfChangeType::RemoveNode)]).await?;
-        self.settle().await;
+        self.commit_noop().await;
         Ok(())
     }
 
     async fn promote(&self, id: MemberId) -> Result<(), Error> {
         self.record(id).ok_or_else(|| unknown(id))?;
-        if self.shows(id, ConfChangeType::AddNode) {
-            return Err(refuse(id, MemberCode::NotLearner, "it votes already"));
+        if self.conf_reflects(id, ConfChangeType::AddNode) {
+            return Err(member_error(id, MemberCode::NotLearner, "it is already a voter"));
         }
         self.check_caught_up(id).await?;
         self.change(&[(id, ConfChangeType::AddNode)]).await?;
-        self.note_promoted(id).await
+        self.mark_promoted(id).await
     }
 
-    async fn set_voters(&self, mut wanted: Vec<MemberId>) -> Result<(), Error> {
-        wanted.sort_unstable();
-        wanted.dedup();
-        let now = self.shared().look().conf_state.voters.clone();
-        for id in &wanted {
+    async fn set_voters(&self, mut desired: Vec<MemberId>) -> Result<(), Error> {
+        desired.sort_unstable();
+        desired.dedup();
+        let now = self.shared().read_machine().conf_state.voters.clone();
+        for id in &desired {
             self.record(*id).ok_or_else(|| unknown(*id))?;
             if !now.contains(id) {
                 self.check_caught_up(*id).await?;
             }
         }
-        self.check_majority(&wanted).await?;
-        let stay: Vec<_> = now.iter().filter(|id| wanted.contains(id)).copied().collect();
-        if !wanted.contains(&self.id()) && !stay.is_empty() {
-            // Whoever leads next carries it out: a leader that is no member could not say that it is done.
-            self.hand_over(&stay).await?;
+        self.check_majority(&desired).await?;
+        let stay: Vec<_> = now.iter().filter(|id| desired.contains(id)).copied().collect();
+        if !desired.contains(&self.id()) && !stay.is_empty() {
+            // The next leader applies the change, because a removed leader could not confirm it.
+            self.transfer_to_best(&stay).await?;
             return Err(Error::NotLeader);
         }
-        let leaves_last = (!wanted.contains(&self.id())).then(|| self.id());
-        let new = wanted.iter().filter(|id| !now.contains(id)).map(|id| (*id, ConfChangeType::AddNode));
-        let old = now.iter().filter(|id| !wanted.contains(id) && Some(**id) != leaves_last);
+        let leaves_last = (!desired.contains(&self.id())).then(|| self.id());
+        let new = desired.iter().filter(|id| !now.contains(id)).map(|id| (*id, ConfChangeType::AddNode));
+        let old = now.iter().filter(|id| !desired.contains(id) && Some(**id) != leaves_last);
         let steps: Vec<_> = new.chain(old.map(|id| (*id, ConfChangeType::RemoveNode))).collect();
         if !steps.is_empty() {
             self.change(&steps).await?;
-            self.settle().await;
+            self.commit_noop().await;
         }
-        for id in wanted {
-            self.note_promoted(id).await?;
+        for id in desired {
+            self.mark_promoted(id).await?;
         }
-        // Those that are new have a vote now, so one of them can lead, and removes this one.
+        // The new members can vote now, so one of them can become leader and remove this one.
         if leaves_last.is_some() { Err(Error::NotLeader) } else { Ok(()) }
     }
 
-    /// An entry of those who are left, behind the change on their disks: from now on none of them needs those that left, not even after a
-    /// restart. If it is not answered the removal has been agreed on all the same.
-    async fn settle(&self) {
-        let _ = self.submit(0, Kind::Nothing).await;
+    /// Commits a no-op after the change, so that the remaining members have it on disk and never need the removed ones,
+    /// even after a restart. The removal is committed even if this fails.
+    async fn commit_noop(&self) {
+        let _ = self.submit(0, CommandKind::Noop).await;
     }
 
-    /// The list says that it votes, too.
-    async fn note_promoted(&self, id: MemberId) -> Result<(), Error> {
+    /// Clears the learner flag in the member's record.
+    async fn mark_promoted(&self, id: MemberId) -> Result<(), Error> {
         match self.record(id).filter(|m| m.learner) {
-            Some(member) => self.submit(0, Kind::Member(Member { learner: false, ..member })).await.map(|_| ()),
+            Some(member) => self.submit(0, CommandKind::Member(Member { learner: false, ..member })).await.map(|_| ()),
             None => Ok(()),
         }
     }
@@ -164,7 +164,9 @@ impl Store {
     async fn check_caught_up(&self, id: MemberId) -> Result<(), Error> {
         match self.has_caught_up(id).await {
             true => Ok(()),
-            false => Err(refuse(id, MemberCode::NotInSync, "it lacks too much of the log still; try again later")),
+            false => {
+                Err(member_error(id, MemberCode::NotInSync, "it has not caught up with the log yet; try again later"))
+            }
         }
     }
 
@@ -174,46 +176,46 @@ impl Store {
         progress.iter().any(|m| m.id == id && m.matched > 0 && m.matched + CAUGHT_UP_ENTRIES >= newest)
     }
 
-    /// Refuses to make voters of these alone unless a majority of them answers: without one, nothing could be agreed on afterwards, this
-    /// mistake's undoing included. Who has an entry that was written just now has answered just now.
+    /// Rejects a voter set unless a majority of it responds, since otherwise nothing could be committed afterwards, not
+    /// even a rollback. A member responds if it acknowledges a new no-op entry.
     async fn check_majority(&self, voters: &[MemberId]) -> Result<(), Error> {
-        self.submit(0, Kind::Nothing).await?;
+        self.submit(0, CommandKind::Noop).await?;
         let newest = self.progress().await.iter().map(|m| m.matched).max().unwrap_or(0);
-        let deadline = tokio::time::Instant::now() + ANSWER_MAX;
+        let deadline = tokio::time::Instant::now() + ACK_TIMEOUT;
         loop {
             let progress = self.progress().await;
-            let answered = |id: &&MemberId| progress.iter().any(|m| m.id == **id && m.matched >= newest);
-            let count = voters.iter().filter(answered).count();
+            let acknowledged = |id: &&MemberId| progress.iter().any(|m| m.id == **id && m.matched >= newest);
+            let count = voters.iter().filter(acknowledged).count();
             if count > voters.len() / 2 {
                 return Ok(());
             }
             if tokio::time::Instant::now() > deadline {
                 let problem = format!(
-                    "of the {} voters that there would be {count} answer, which is no majority: start the others first",
+                    "only {count} of the {} resulting voters respond, which is no majority: start the others first",
                     voters.len()
                 );
-                return Err(refuse(0, MemberCode::NotEnoughStarted, problem));
+                return Err(member_error(0, MemberCode::NotEnoughStarted, problem));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Hands the leadership to the best of these.
-    async fn hand_over(&self, heirs: &[MemberId]) -> Result<(), Error> {
+    /// Transfers leadership to the most up-to-date of these members.
+    async fn transfer_to_best(&self, candidates: &[MemberId]) -> Result<(), Error> {
         let progress = self.progress().await;
-        match foremost(&progress, |m| heirs.contains(&m.id)) {
-            Some(heir) => self.move_leader(heir).await,
+        match most_up_to_date(&progress, |m| candidates.contains(&m.id)) {
+            Some(transferee) => self.move_leader(transferee).await,
             None => Err(Error::NotLeader),
         }
     }
 
-    /// Hands the leadership to another voter. Only the leader can.
+    /// Transfers leadership to another voter. Must be called on the leader.
     pub async fn move_leader(&self, to: MemberId) -> Result<(), Error> {
         if !self.leadership().borrow().is_leader() {
             return Err(Error::NotLeader);
         }
-        if !self.shows(to, ConfChangeType::AddNode) {
-            return Err(refuse(to, MemberCode::BadTransferee, "it is not a voting member"));
+        if !self.conf_reflects(to, ConfChangeType::AddNode) {
+            return Err(member_error(to, MemberCode::BadTransferee, "it is not a voting member"));
         }
         if to == self.id() {
             return Ok(());
@@ -223,18 +225,18 @@ impl Store {
         let moved = leadership.wait_for(|l| l.leader.is_some_and(|id| id != self.id()));
         match tokio::time::timeout(Duration::from_secs(3), moved).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(refuse(to, MemberCode::Undecided, "it did not take over within 3 s")),
+            _ => Err(member_error(to, MemberCode::Undecided, "it did not take over within 3 s")),
         }
     }
 
-    /// Proposes a change (again, while another one is under way) until the membership shows it.
+    /// Proposes a change until the configuration reflects it, retrying while another change is in progress.
     async fn change(&self, steps: &[(MemberId, ConfChangeType)]) -> Result<(), Error> {
         let mut applied = self.shared().applied.subscribe();
-        let deadline = tokio::time::Instant::now() + CHANGE_MAX;
+        let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
-            self.shared().input(Input::Change(change_of(steps)));
-            let done = applied.wait_for(|_| steps.iter().all(|(id, change)| self.shows(*id, *change)));
-            if tokio::time::timeout(LOOK_EVERY, done).await.is_ok() {
+            self.shared().input(Input::Change(conf_change(steps)));
+            let done = applied.wait_for(|_| steps.iter().all(|(id, change)| self.conf_reflects(*id, *change)));
+            if tokio::time::timeout(POLL_INTERVAL, done).await.is_ok() {
                 return Ok(());
             }
             if !self.leadership().borrow().is_leader() {
@@ -242,26 +244,26 @@ impl Store {
             }
         }
         let id = steps.first().map_or(0, |(id, _)| *id);
-        let problem = format!("the change of membership was not agreed on within {} s", CHANGE_MAX.as_secs());
-        Err(refuse(id, MemberCode::Undecided, problem))
+        let problem = format!("the membership change was not committed within {} s", CHANGE_TIMEOUT.as_secs());
+        Err(member_error(id, MemberCode::Undecided, problem))
     }
 
-    /// Whether the membership is so, in both halves of it.
-    fn shows(&self, id: MemberId, change: ConfChangeType) -> bool {
-        let machine = self.shared().look();
+    /// Whether the configuration reflects the change and has left joint consensus.
+    fn conf_reflects(&self, id: MemberId, change: ConfChangeType) -> bool {
+        let machine = self.shared().read_machine();
         let conf = &machine.conf_state;
         let (votes, learns) = (conf.voters.contains(&id), conf.learners.contains(&id));
-        let is_so = match change {
+        let matches_change = match change {
             ConfChangeType::AddNode => votes,
             ConfChangeType::AddLearnerNode => votes || learns,
             ConfChangeType::RemoveNode => !votes && !learns,
         };
-        is_so && conf.voters_outgoing.is_empty()
+        matches_change && conf.voters_outgoing.is_empty()
     }
 }
 
-/// Runs on every member; acts only while this one leads.
-pub async fn lead(store: Store) {
+/// Promotes members that have caught up. Runs on every member, but acts only on the leader.
+pub async fn auto_promote(store: Store) {
     let mut leadership = store.leadership();
     let mut stopped = store.stopped();
     loop {
@@ -275,10 +277,10 @@ pub async fn lead(store: Store) {
         }
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let ready: Vec<_> = {
-            let machine = store.shared().look();
+            let machine = store.shared().read_machine();
             let learners = machine.conf_state.learners.iter();
             learners.filter(|id| machine.members.get(id).is_some_and(|m| !m.learner)).copied().collect()
         };

@@ -1,16 +1,16 @@
-//! The memory of all versions: records packed into blocks, so that a version costs its bytes and a few more.
+//! Arena allocator for the MVCC store's key-value revisions, packed into blocks with only a few bytes of overhead each.
 //!
 //! ```text
 //!   settled blocks, in no order                  the history, in order of revision
 //!   [ ... ][ ... ][ open ]   <- cleaning    [ passed | not yet ][ ... ][ ... ][ open ]  <- new versions
 //! ```
 //!
-//! What is written goes to the end of the history, which is thereby what a watch of the past reads: there is no second list of changes. When
-//! compaction has passed a block of the history, it is settled: its place in the order means nothing any more. A settled block of which little
-//! is still referred to is cleaned: what is left moves to another, and it is freed. Nothing in a block changes once it is written, so a
-//! full block is shared with readers, who slice it; it lives as long as the last of them.
+//! Writes are appended to the history, which doubles as the change list for watches. Once compaction has passed a
+//! history block, it is settled: its position no longer matters. A sparse settled block is cleaned: its live records
+//! move to another block, and it is freed. Written data is immutable, so readers share slices of a full block, which
+//! lives as long as the last of them.
 //!
-//! Whoever holds an [`At`] must give it back by [`Blocks::release`], or the block stays.
+//! Every [`RecordRef`] must be returned through [`Blocks::release`], or its block leaks.
 
 use super::record::{NUMBERS_MAX, Record, split_key};
 use super::slab::Slab;
@@ -18,36 +18,37 @@ use crate::types::{KeyValue, Revision};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Where a version lies.
+/// The location of a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct At {
+pub struct RecordRef {
     pub block: u32,
     pub offset: u16,
-    /// The index's own, in its leaves; elsewhere 0. It fits in what would be lost between one place and the next.
+    /// Used by the index in its leaves; 0 elsewhere. It fits in what would be padding.
     pub list: u16,
 }
 
-impl At {
+impl RecordRef {
     fn new(block: u32, offset: usize) -> Self {
-        At { block, offset: offset as u16, list: 0 }
+        RecordRef { block, offset: offset as u16, list: 0 }
     }
 }
 
-/// Bytes of a block: large beside most records, so that little is wasted at its end, and small enough to be cleaned at once.
+/// Block size: large compared with most records, so that little is wasted at the end, and small enough to clean in one
+/// step.
 const BLOCK_BYTES: usize = 64 << 10;
 const _: () = assert!(BLOCK_BYTES <= 1 << 16, "an offset takes two bytes");
-/// A record that takes more than this part of a block has one of its own.
+/// A record larger than this fraction of a block gets a dedicated block.
 const LARGE_PART: usize = 4;
 
 pub struct Blocks {
     blocks: Slab<Block>,
     /// Blocks that watches of the past read, in order of revision.
     history: VecDeque<u32>,
-    /// How far compaction has passed the first of them.
+    /// Offset that compaction has reached in the first of them.
     passed: usize,
-    /// The block at the end of the history that takes new versions.
+    /// The last history block, which receives new versions.
     newest: Option<u32>,
-    /// The settled block that takes what cleaning moves.
+    /// The settled block that receives relocated records.
     settling: Option<u32>,
     /// Blocks to be cleaned.
     sparse: VecDeque<u32>,
@@ -56,7 +57,7 @@ pub struct Blocks {
 
 struct Block {
     memory: Memory,
-    /// Bytes of records that are referred to.
+    /// Bytes of referenced records.
     live: usize,
     in_history: bool,
     is_sparse: bool,
@@ -79,7 +80,7 @@ impl Memory {
 
 impl Default for Blocks {
     fn default() -> Self {
-        // So small that they are full, settled and cleaned all the time.
+        // Tiny blocks, so that filling, settling and cleaning happen constantly.
         #[cfg(feature = "simulation")]
         if crate::simulation::is_running() {
             return Blocks::with_block_bytes(512);
@@ -102,22 +103,22 @@ impl Blocks {
     }
 
     /// Adds the newest version to the history.
-    pub fn push(&mut self, record: &Record) -> At {
-        let room = record.size() + NUMBERS_MAX;
-        if let Some(open) = self.newest.filter(|open| !self.has_room(*open, room)) {
+    pub fn push(&mut self, record: &Record) -> RecordRef {
+        let needed = record.size() + NUMBERS_MAX;
+        if let Some(open) = self.newest.filter(|open| !self.has_space(*open, needed)) {
             self.newest = None;
             self.close(open);
         }
         let block = match self.newest {
             Some(open) => open,
             None => {
-                let block = self.open(room, true);
+                let block = self.open(needed, true);
                 self.history.push_back(block);
                 block
             }
         };
         let at = self.append(block, record);
-        self.newest = (!self.is_large(room)).then_some(block);
+        self.newest = (!self.is_large(needed)).then_some(block);
         if self.newest.is_none() {
             self.close(block);
         }
@@ -125,105 +126,105 @@ impl Blocks {
     }
 
     /// Adds a version that is no longer part of the history.
-    pub fn settle(&mut self, record: &Record) -> At {
-        let room = record.size() + NUMBERS_MAX;
-        if self.is_large(room) {
-            let block = self.open(room, false);
+    pub fn settle(&mut self, record: &Record) -> RecordRef {
+        let needed = record.size() + NUMBERS_MAX;
+        if self.is_large(needed) {
+            let block = self.open(needed, false);
             let at = self.append(block, record);
             self.close(block);
             return at;
         }
-        if let Some(open) = self.settling.filter(|open| !self.has_room(*open, room)) {
+        if let Some(open) = self.settling.filter(|open| !self.has_space(*open, needed)) {
             self.close(open);
             self.settling = None;
         }
         let block = match self.settling {
             Some(open) => open,
-            None => self.open(room, false),
+            None => self.open(needed, false),
         };
         self.settling = Some(block);
         self.append(block, record)
     }
 
-    fn is_large(&self, room: usize) -> bool {
-        room > self.block_bytes / LARGE_PART
+    fn is_large(&self, needed: usize) -> bool {
+        needed > self.block_bytes / LARGE_PART
     }
 
-    fn open(&mut self, room: usize, in_history: bool) -> u32 {
-        let bytes = if self.is_large(room) { room } else { self.block_bytes };
+    fn open(&mut self, needed: usize, in_history: bool) -> u32 {
+        let bytes = if self.is_large(needed) { needed } else { self.block_bytes };
         let memory = Memory::Open(Vec::with_capacity(bytes));
         self.blocks.insert(Block { memory, live: 0, in_history, is_sparse: false })
     }
 
-    fn has_room(&self, block: u32, room: usize) -> bool {
+    fn has_space(&self, block: u32, needed: usize) -> bool {
         match self.blocks.get(block).map(|block| &block.memory) {
-            Some(Memory::Open(bytes)) => bytes.capacity() - bytes.len() >= room,
+            Some(Memory::Open(bytes)) => bytes.capacity() - bytes.len() >= needed,
             _ => false,
         }
     }
 
-    fn append(&mut self, block: u32, record: &Record) -> At {
+    fn append(&mut self, block: u32, record: &Record) -> RecordRef {
         let mut offset = 0;
         if let Some(Block { memory: Memory::Open(bytes), live, .. }) = self.blocks.get_mut(block) {
             offset = bytes.len();
             record.encode(bytes);
             *live += bytes.len() - offset;
         }
-        At::new(block, offset)
+        RecordRef::new(block, offset)
     }
 
-    /// Nothing more is appended to a block: readers may share it.
+    /// Makes a block immutable, so that readers can share it.
     fn close(&mut self, number: u32) {
         let Some(block) = self.blocks.get_mut(number) else { return };
         if let Memory::Open(bytes) = &mut block.memory {
             let mut bytes = std::mem::take(bytes);
-            // Giving back a little would only leave a hole that nothing fits in.
+            // Shrinking by a little would only leave an unusable hole.
             if bytes.capacity() - bytes.len() > self.block_bytes / 16 {
                 bytes.shrink_to_fit();
             }
             block.memory = Memory::Full(bytes.into());
         }
         self.settle_passed();
-        self.look_at(number);
+        self.free_or_queue(number);
     }
 
-    fn bytes_at(&self, at: At) -> &[u8] {
+    fn bytes_at(&self, at: RecordRef) -> &[u8] {
         self.blocks.get(at.block).map_or(&[], |block| &block.memory.bytes()[at.offset as usize..])
     }
 
-    pub fn get(&self, at: At) -> Record<'_> {
+    pub fn get(&self, at: RecordRef) -> Record<'_> {
         Record::decode(self.bytes_at(at)).0
     }
 
     /// The last of these versions of a key, which are in order, unless it is a deletion.
-    pub fn newest(&self, versions: &[At]) -> Option<(At, Record<'_>)> {
+    pub fn newest(&self, versions: &[RecordRef]) -> Option<(RecordRef, Record<'_>)> {
         let at = *versions.last()?;
         Some((at, self.get(at))).filter(|(_, record)| !record.is_tombstone())
     }
 
-    pub fn key(&self, at: At) -> &[u8] {
+    pub fn key(&self, at: RecordRef) -> &[u8] {
         split_key(self.bytes_at(at)).0
     }
 
-    /// The pair at a place. It shares the block's memory, unless that is still appended to.
-    pub fn pair(&self, at: At, record: Record<'_>) -> KeyValue {
+    /// The pair at a location. It shares the block's memory, unless the block is still open.
+    pub fn pair(&self, at: RecordRef, record: Record<'_>) -> KeyValue {
         match self.blocks.get(at.block).map(|block| &block.memory) {
             Some(Memory::Full(bytes)) => record.slice_of(bytes),
             _ => record.to_pair(),
         }
     }
 
-    /// A version is no longer referred to.
-    pub fn release(&mut self, at: At) {
+    /// Releases a version that is no longer referenced.
+    pub fn release(&mut self, at: RecordRef) {
         let length = Record::decode(self.bytes_at(at)).1;
         if let Some(block) = self.blocks.get_mut(at.block) {
             block.live = block.live.saturating_sub(length);
         }
-        self.look_at(at.block);
+        self.free_or_queue(at.block);
     }
 
-    /// Frees a block that nobody needs, and notes one that is to be cleaned: a third of it is dead.
-    fn look_at(&mut self, number: u32) {
+    /// Frees an unreferenced block, or queues it for cleaning once a third of it is dead.
+    fn free_or_queue(&mut self, number: u32) {
         let Some(block) = self.blocks.get_mut(number) else { return };
         let Memory::Full(bytes) = &block.memory else { return };
         if block.in_history || block.is_sparse {
@@ -238,10 +239,10 @@ impl Blocks {
     }
 
     /// The oldest change of the history that compaction has not passed.
-    pub fn oldest(&self) -> Option<(At, Record<'_>)> {
+    pub fn oldest(&self) -> Option<(RecordRef, Record<'_>)> {
         let block = *self.history.front()?;
         let data = self.blocks.get(block)?.memory.bytes().get(self.passed..).filter(|rest| !rest.is_empty())?;
-        Some((At::new(block, self.passed), Record::decode(data).0))
+        Some((RecordRef::new(block, self.passed), Record::decode(data).0))
     }
 
     /// Takes the oldest change out of the history. The version itself stays while it is referred to.
@@ -264,38 +265,39 @@ impl Blocks {
             block.in_history = false;
             self.history.pop_front();
             self.passed = 0;
-            self.look_at(number);
+            self.free_or_queue(number);
         }
     }
 
     /// The changes from a revision on, in order.
-    pub fn history_from(&self, start: Revision) -> impl Iterator<Item = (At, Record<'_>)> {
+    pub fn history_from(&self, start: Revision) -> impl Iterator<Item = (RecordRef, Record<'_>)> {
         let first = |number: &u32| self.blocks.get(*number).map(|block| Record::decode(block.memory.bytes()).0);
-        // A revision may begin at the end of the block before the first that begins with it.
+        // A revision's records may start at the end of the block preceding the first block that starts with that
+        // revision.
         let later = self.history.partition_point(|block| first(block).is_some_and(|r| r.mod_revision < start));
         let blocks = self.history.range(later.saturating_sub(1)..);
         blocks.flat_map(move |block| self.records(*block)).skip_while(move |(_, record)| record.mod_revision < start)
     }
 
-    /// All that was written to a block, whether it is referred to or not.
+    /// All records of a block, referenced or not.
     fn records(&self, block: u32) -> Records<'_> {
         let bytes = self.blocks.get(block).map_or(&[][..], |block| block.memory.bytes());
         Records { block, bytes, offset: 0 }
     }
 
-    /// Whether there is a block to be cleaned.
+    /// Whether no block is waiting to be cleaned.
     pub fn is_clean(&self) -> bool {
         self.sparse.is_empty()
     }
 
-    /// The places in the block that is to be cleaned next. What is still referred to among them is to be moved by [`Blocks::relocate`], and then
-    /// the block is freed by [`Blocks::cleaned`].
-    pub fn to_clean(&self) -> Vec<At> {
+    /// The locations in the next block to clean. Move the referenced ones with [`Blocks::relocate`], then free the
+    /// block with [`Blocks::cleaned`].
+    pub fn to_clean(&self) -> Vec<RecordRef> {
         self.sparse.front().map_or_else(Vec::new, |block| self.records(*block).map(|(at, _)| at).collect())
     }
 
     /// Copies a version to a settled block.
-    pub fn relocate(&mut self, at: At) -> At {
+    pub fn relocate(&mut self, at: RecordRef) -> RecordRef {
         let Some(Memory::Full(bytes)) = self.blocks.get(at.block).map(|block| &block.memory) else { return at };
         let bytes = bytes.slice(at.offset as usize..);
         self.settle(&Record::decode(&bytes).0)
@@ -309,7 +311,7 @@ impl Blocks {
     }
 }
 
-/// The records of a block, one after the other.
+/// Iterator over a block's records.
 struct Records<'a> {
     block: u32,
     bytes: &'a [u8],
@@ -317,11 +319,11 @@ struct Records<'a> {
 }
 
 impl<'a> Iterator for Records<'a> {
-    type Item = (At, Record<'a>);
+    type Item = (RecordRef, Record<'a>);
     fn next(&mut self) -> Option<Self::Item> {
         let rest = self.bytes.get(self.offset..).filter(|rest| !rest.is_empty())?;
         let (record, length) = Record::decode(rest);
-        let at = At::new(self.block, self.offset);
+        let at = RecordRef::new(self.block, self.offset);
         self.offset += length;
         Some((at, record))
     }
@@ -331,7 +333,7 @@ impl<'a> Iterator for Records<'a> {
 mod tests {
     use super::*;
 
-    fn push(blocks: &mut Blocks, key: &str, revision: Revision) -> At {
+    fn push(blocks: &mut Blocks, key: &str, revision: Revision) -> RecordRef {
         let key = key.as_bytes();
         blocks.push(&Record {
             key,
@@ -361,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_and_released_is_freed_and_what_is_left_moves() {
+    fn frees_released_records_and_relocates_the_rest() {
         let mut blocks = Blocks::with_block_bytes(1000);
         let places: Vec<_> = (1..=100).map(|i| push(&mut blocks, &format!("k{i:03}"), i)).collect();
         let full = blocks.history.len();
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_record_has_a_block_of_its_own_and_keeps_its_place() {
+    fn large_record_gets_dedicated_block_in_order() {
         let mut blocks = Blocks::with_block_bytes(256);
         push(&mut blocks, "a", 1);
         let large = Record { value: &[1; 5000], ..Record::tombstone(b"b", 2) };

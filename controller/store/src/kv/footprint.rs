@@ -1,4 +1,5 @@
-//! What a million keys cost: run it by hand (docs/store.md says how); times mean something in a release build only.
+//! Memory and time benchmark of the MVCC store with a million keys. Run it manually (see docs/reference/store.md);
+//! times are meaningful only in a release build.
 
 use super::*;
 use bytes::Bytes;
@@ -19,7 +20,7 @@ fn key(i: u64) -> Bytes {
     Bytes::from(format!("many/{i:08}"))
 }
 
-/// Processor time of this thread: what others do on the machine shows less than in the time of day.
+/// CPU time of this thread, which is less affected by other load than wall time.
 fn now() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(text.split(' ').next().and_then(|on| on.parse().ok()).unwrap_or(0))
@@ -37,35 +38,35 @@ fn a_million_keys() {
     let (filled, bytes) = (now() - begin, (anonymous() - before) as f64);
     let each = |bytes: f64| bytes / KEYS as f64;
     let nanoseconds = |time: Duration| time.as_nanos() as f64 / KEYS as f64;
-    println!("a put {:.0} ns", nanoseconds(filled));
-    println!("in all {:.0} MiB, a key {:.1} bytes", bytes / (1 << 20) as f64, each(bytes));
-    println!("its own bytes {:.1}", each(kv.size() as f64));
+    println!("put: {:.0} ns", nanoseconds(filled));
+    println!("total: {:.0} MiB, {:.1} bytes per key", bytes / (1 << 20) as f64, each(bytes));
+    println!("key and value: {:.1} bytes", each(kv.size() as f64));
     let begin = now();
     let found = (0..KEYS).filter(|i| {
         let range = KeyRange::key(key(i * 7_919 % KEYS));
         kv.range(&RangeRequest { range, ..Default::default() }).is_ok_and(|found| found.count == 1)
     });
     assert_eq!(found.count() as u64, KEYS);
-    println!("a get of any key {:.0} ns", nanoseconds(now() - begin));
+    println!("random get: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
     for i in (0..KEYS).step_by(1000) {
         let range = KeyRange { start: key(i), end: key(i + 1000) };
         assert_eq!(kv.range(&RangeRequest { range, ..Default::default() }).unwrap().kvs.len(), 1000);
     }
-    println!("a key of a range {:.0} ns", nanoseconds(now() - begin));
+    println!("range read per key: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
     let all = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..Default::default() };
     assert_eq!(kv.range(&all).unwrap().count as u64, KEYS);
-    println!("a key counted {:.0} ns", nanoseconds(now() - begin));
+    println!("count per key: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
-    let told = kv.changes_from(1).unwrap().filter(|change| change.event().prev.is_none());
-    assert_eq!(told.count() as u64, KEYS);
-    println!("a change of the past {:.0} ns", nanoseconds(now() - begin));
+    let changes = kv.changes_from(1).unwrap().filter(|change| change.event().prev.is_none());
+    assert_eq!(changes.count() as u64, KEYS);
+    println!("history read per change: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
     for i in 0..KEYS {
         kv.txn(&Txn::of(Op::put(key(i * 7_919 % KEYS), vec![b'w'; VALUE_BYTES]))).unwrap();
     }
-    println!("a put of any key there is {:.0} ns", nanoseconds(now() - begin));
+    println!("random overwrite: {:.0} ns", nanoseconds(now() - begin));
     let begin = now();
     kv.compact(kv.revision()).unwrap();
     let (mut longest, mut last) = (Duration::ZERO, begin);
@@ -73,10 +74,10 @@ fn a_million_keys() {
         longest = longest.max(now() - last);
         last = now();
     }
-    println!("a key swept {:.0} ns, the longest step {longest:.1?}", nanoseconds(now() - begin));
+    println!("sweep per key: {:.0} ns, longest step {longest:.1?}", nanoseconds(now() - begin));
     // SAFETY: malloc_trim(3) may be called at any time; servers do so now and then.
     unsafe {
         libc::malloc_trim(0);
     }
-    println!("then in all {:.0} MiB", (anonymous() - before) as f64 / (1 << 20) as f64);
+    println!("total after compaction: {:.0} MiB", (anonymous() - before) as f64 / (1 << 20) as f64);
 }

@@ -1,16 +1,16 @@
-//! What has changed, in order: what a watch of the past begins with.
+//! Change history in revision order, replayed to watches that start in the past.
 
 use super::Kv;
-use super::blocks::At;
+use super::blocks::RecordRef;
 use super::record::Record;
 use crate::types::*;
 use std::sync::Arc;
 
-/// One change of one key, where it lies.
+/// A reference to one stored change of one key.
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     kv: &'a Kv,
-    at: At,
+    at: RecordRef,
     record: Record<'a>,
 }
 
@@ -23,13 +23,13 @@ impl Change<'_> {
         self.record.mod_revision
     }
 
-    /// What watchers are told of it.
+    /// The watch event for this change.
     pub fn event(&self) -> Arc<Event> {
         let kind = if self.record.is_tombstone() { EventKind::Delete } else { EventKind::Put };
         Arc::new(Event::new(kind, self.kv.pair(self.at, self.record), self.before()))
     }
 
-    /// The version before it, if the key was there. Compaction keeps that one for as long as it keeps the change.
+    /// The previous version, if the key existed. Compaction retains it as long as the change.
     fn before(&self) -> Option<Arc<KeyValue>> {
         let versions = self.kv.index.get(&self.kv.blocks, self.record.key);
         let place = versions.iter().rposition(|at| *at == self.at)?;

@@ -1,30 +1,32 @@
-//! Which keys there are, in order, and where their versions lie.
+//! The MVCC store's ordered key index, mapping each key to the in-memory locations of its revisions.
 //!
-//! Keys are not here: they are read where the newest version lies. The index is a sorted list of places, cut into leaves that are found by
-//! the least key that belongs in them. Most keys have one version, and cost one place; the leaf keeps a list aside for each of the others.
+//! Keys are not stored here, but read from their newest version. The index is a sorted list of locations, split into
+//! leaves that are found by their lower bound. Most keys have one version and cost one location; a leaf has a separate
+//! list for each of the others.
 
-use super::blocks::{At, Blocks};
+use super::blocks::{Blocks, RecordRef};
 use super::slab::Slab;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Keys of a leaf. More cost more to insert among, fewer make more leaves.
+/// Keys per leaf. Larger leaves make inserts slower; smaller ones add leaves.
 const LEAF_KEYS: usize = 512;
 
 pub struct Index {
-    /// In order; the first is there always, and for all keys before the second. No other is empty.
+    /// Leaves by lower bound. The first always exists and covers all keys before the second. No other is empty.
     leaves: BTreeMap<Box<[u8]>, Leaf>,
     len: usize,
     leaf_keys: usize,
 }
 
-/// Some neighbours.
+/// A run of adjacent keys.
 #[derive(Default)]
 struct Leaf {
-    /// Where the newest version of each key lies, in order of key; and, in [`At::list`], one more than the number of the key's list, if it has one.
-    places: Vec<At>,
+    /// Location of each key's newest version, in key order. [`RecordRef::list`] is the number of the key's list plus
+    /// one, if it has one.
+    places: Vec<RecordRef>,
     /// All versions of the keys that have several, oldest first.
-    lists: Slab<Vec<At>>,
+    lists: Slab<Vec<RecordRef>>,
 }
 
 impl Leaf {
@@ -32,41 +34,41 @@ impl Leaf {
         self.places.binary_search_by(|place| blocks.key(*place).cmp(key))
     }
 
-    /// The versions of the key at a place, oldest first.
-    fn versions(&self, place: usize) -> &[At] {
+    /// The versions of the key at a position, oldest first.
+    fn versions(&self, place: usize) -> &[RecordRef] {
         match self.places[place].list.checked_sub(1) {
             Some(list) => self.lists.get(list.into()).map_or(&[], |list| list),
             None => std::slice::from_ref(&self.places[place]),
         }
     }
 
-    /// What stands for a key with these versions.
-    fn place_of(&mut self, versions: Vec<At>) -> Option<At> {
+    /// Creates the entry for a key with these versions.
+    fn place_of(&mut self, versions: Vec<RecordRef>) -> Option<RecordRef> {
         let newest = *versions.last()?;
         let list = match versions.len() {
             1 => 0,
-            // A leaf has too few keys for the number not to fit.
+            // A leaf has few enough keys for the number to fit.
             _ => self.lists.insert(versions) as u16 + 1,
         };
-        Some(At { list, ..newest })
+        Some(RecordRef { list, ..newest })
     }
 
-    /// Takes the versions from what stands for them.
-    fn take(&mut self, place: At) -> Vec<At> {
+    /// Takes the versions out of an entry.
+    fn take(&mut self, place: RecordRef) -> Vec<RecordRef> {
         match place.list.checked_sub(1) {
             Some(list) => self.lists.remove(list.into()).unwrap_or_default(),
             None => vec![place],
         }
     }
 
-    /// Adds a key that is not there yet. A leaf that is full keeps its lower part and gives the upper one.
-    fn insert(&mut self, place: usize, at: At, leaf_keys: usize) -> Option<Leaf> {
+    /// Inserts a new key. A full leaf is split, and its upper part is returned.
+    fn insert(&mut self, place: usize, at: RecordRef, leaf_keys: usize) -> Option<Leaf> {
         let len = self.places.len();
         if len < leaf_keys {
             self.places.insert(place, at);
             return None;
         }
-        // Keys often come in order, and then what is before them stays full.
+        // Keys are often inserted in order, so appending leaves the lower leaf full.
         let split = if place == len { place } else { len / 2 };
         let mut upper = Leaf::default();
         let places = self.places.split_off(split);
@@ -79,8 +81,8 @@ impl Leaf {
         Some(upper)
     }
 
-    /// Adds keys that were another's, and come after these.
-    fn extend(&mut self, other: &mut Leaf, places: Vec<At>) {
+    /// Appends entries moved from another leaf.
+    fn extend(&mut self, other: &mut Leaf, places: Vec<RecordRef>) {
         for place in places {
             let place = match place.list {
                 0 => Some(place),
@@ -110,19 +112,25 @@ impl Index {
         Index { leaves: BTreeMap::from([(Box::default(), Leaf::default())]), len: 0, leaf_keys }
     }
 
-    /// How many keys there are.
+    /// Number of keys.
     pub fn len(&self) -> usize {
         self.len
     }
 
     /// The versions of a key, oldest first.
-    pub fn get(&self, blocks: &Blocks, key: &[u8]) -> &[At] {
+    pub fn get(&self, blocks: &Blocks, key: &[u8]) -> &[RecordRef] {
         let found = self.leaf(key).and_then(|(_, leaf)| Some((leaf, leaf.find(blocks, key).ok()?)));
         found.map_or(&[], |(leaf, place)| leaf.versions(place))
     }
 
-    /// Adds the newest version of a key: `write` gets those that there are, oldest first, and says where the new one lies.
-    pub fn push(&mut self, blocks: &mut Blocks, key: &[u8], write: impl FnOnce(&mut Blocks, &[At]) -> At) {
+    /// Adds the newest version of a key. `write` receives the existing ones, oldest first, and returns the new one's
+    /// location.
+    pub fn push(
+        &mut self,
+        blocks: &mut Blocks,
+        key: &[u8],
+        write: impl FnOnce(&mut Blocks, &[RecordRef]) -> RecordRef,
+    ) {
         let leaf_keys = self.leaf_keys;
         let Some((_, leaf)) = self.leaf_mut(key) else { return };
         match leaf.find(blocks, key) {
@@ -143,8 +151,8 @@ impl Index {
         }
     }
 
-    /// Adds a key with its versions, oldest first. It must come after all keys that there are.
-    pub fn append(&mut self, key: &[u8], versions: &[At]) {
+    /// Adds a key with its versions, oldest first. It must sort after all existing keys.
+    pub fn append(&mut self, key: &[u8], versions: &[RecordRef]) {
         let full = self.leaves.last_key_value().is_none_or(|(_, leaf)| leaf.places.len() >= self.leaf_keys);
         if full {
             self.leaves.insert(key.into(), Leaf::default());
@@ -155,9 +163,14 @@ impl Index {
         last.get_mut().places.extend(place);
     }
 
-    /// Forgets the oldest versions of a key, and the key with the last of them. `count` gets all of them, oldest first, and says how many. Gives
-    /// those that are forgotten.
-    pub fn drop_oldest(&mut self, blocks: &Blocks, key: &[u8], count: impl FnOnce(&[At]) -> usize) -> Vec<At> {
+    /// Removes and returns the oldest versions of a key, and the key itself with its last version. `count` receives all
+    /// of them, oldest first, and returns how many to remove.
+    pub fn drop_oldest(
+        &mut self,
+        blocks: &Blocks,
+        key: &[u8],
+        count: impl FnOnce(&[RecordRef]) -> usize,
+    ) -> Vec<RecordRef> {
         let Some((least, leaf)) = self.leaf_mut(key) else { return Vec::new() };
         let Ok(place) = leaf.find(blocks, key) else { return Vec::new() };
         let versions = leaf.versions(place);
@@ -174,14 +187,14 @@ impl Index {
                 leaf.places.remove(place);
                 let least = least.to_vec();
                 self.len -= 1;
-                self.tidy(&least);
+                self.merge_or_shrink(&least);
             }
         }
         gone
     }
 
-    /// Lets a version lie elsewhere, if it is still referred to: `to` moves it and says where.
-    pub fn relocate(&mut self, blocks: &mut Blocks, from: At, to: impl FnOnce(&mut Blocks) -> At) {
+    /// Relocates a version if it is still referenced. `to` moves it and returns the new location.
+    pub fn relocate(&mut self, blocks: &mut Blocks, from: RecordRef, to: impl FnOnce(&mut Blocks) -> RecordRef) {
         let Some((_, leaf)) = self.leaf_mut(blocks.key(from)) else { return };
         let Ok(place) = leaf.find(blocks, blocks.key(from)) else { return };
         let Some(of_key) = leaf.versions(place).iter().position(|at| *at == from) else { return };
@@ -198,7 +211,7 @@ impl Index {
         blocks: &Blocks,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> impl Iterator<Item = &'a [At]> + use<'a> {
+    ) -> impl Iterator<Item = &'a [RecordRef]> + use<'a> {
         let before = |key: &[u8], leaf: &Leaf| leaf.places.partition_point(|place| blocks.key(*place) < key);
         let (least, skip) = self.leaf(start).map_or((&[][..], 0), |(least, leaf)| (least, before(start, leaf)));
         let stop = end.filter(|end| *end > start).map_or(Bound::Unbounded, Bound::Excluded);
@@ -228,8 +241,8 @@ impl Index {
         Some((least, leaf))
     }
 
-    /// A leaf of which little is left joins the one before it, or gives back memory.
-    fn tidy(&mut self, least: &[u8]) {
+    /// Merges a nearly empty leaf into its predecessor, or shrinks its allocation.
+    fn merge_or_shrink(&mut self, least: &[u8]) {
         let Some(leaf) = self.leaves.get_mut(least) else { return };
         let len = leaf.places.len();
         if leaf.places.capacity() > 4 * len + 8 {
@@ -256,11 +269,11 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// An index with small leaves, and what it should say.
+    /// An index with small leaves, and its reference model.
     struct Checked {
         index: Index,
         blocks: Blocks,
-        model: BTreeMap<Vec<u8>, Vec<At>>,
+        model: BTreeMap<Vec<u8>, Vec<RecordRef>>,
         revision: u64,
     }
 
@@ -275,7 +288,7 @@ mod tests {
             let revision = self.revision;
             let record = Record { version: 1, create_revision: revision, ..Record::tombstone(key, revision) };
             let known = self.model.entry(key.to_vec()).or_default();
-            let mut written = At::default();
+            let mut written = RecordRef::default();
             self.index.push(&mut self.blocks, key, |blocks, before| {
                 assert_eq!(before, known);
                 written = blocks.push(&record);
@@ -293,7 +306,7 @@ mod tests {
             }
         }
 
-        /// Moves the version of a key that was written before all others but `skip`.
+        /// Relocates a key's oldest version after skipping `skip`.
         fn relocate(&mut self, key: &[u8], skip: usize) {
             let Some(at) = self.model.get_mut(key).and_then(|versions| versions.get_mut(skip)) else { return };
             let from = *at;
@@ -303,7 +316,7 @@ mod tests {
                 *at
             });
             assert_ne!(*at, from);
-            // Nobody refers to that place any more.
+            // The old location is no longer referenced.
             self.index.relocate(&mut self.blocks, from, |_| panic!("moved twice"));
         }
 
@@ -313,7 +326,7 @@ mod tests {
                 Some(end) if end <= start => Vec::new(),
                 _ => self.model.range((Bound::Included(start.to_vec()), end_key)).map(|(_, v)| v.clone()).collect(),
             };
-            let found: Vec<_> = self.index.range(&self.blocks, start, end).map(<[At]>::to_vec).collect();
+            let found: Vec<_> = self.index.range(&self.blocks, start, end).map(<[RecordRef]>::to_vec).collect();
             assert_eq!(found, expect, "{start:?} to {end:?}");
             assert_eq!(self.index.len(), self.model.len());
             let alone = self.model.get(start).map_or(&[][..], |v| v);
@@ -322,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_what_a_plain_map_says() {
+    fn matches_a_reference_map() {
         let mut checked = Checked::new();
         let key = |n: u64| format!("k{:03}", n % 300).into_bytes();
         let mut lots = 1_u64;
@@ -332,7 +345,7 @@ mod tests {
         };
         for phase in 0..4 {
             for _ in 0..1500 {
-                // It grows and shrinks in turn.
+                // The index alternately grows and shrinks.
                 match draw(10) {
                     n if n < if phase % 2 == 0 { 7 } else { 2 } => checked.push(&key(draw(1000))),
                     7 => checked.relocate(&key(draw(1000)), draw(3) as usize),

@@ -1,6 +1,6 @@
-//! Leases as the log knows them: their granted time and the keys that hang on them.
+//! Replicated lease state: granted TTLs and attached keys.
 //!
-//! A lease ends by a command only, never by itself: the leader counts its time (see `lessor`) and proposes its end.
+//! A lease is revoked only by a command. The leader tracks its expiry (see `lessor`) and proposes the revocation.
 
 use super::Kv;
 use crate::error::Error;
@@ -24,7 +24,7 @@ impl Leases {
         self.all.insert(lease.id, Entry { ttl_s: lease.ttl_s, keys: BTreeSet::new() });
     }
 
-    pub fn holds(&self, id: LeaseId) -> bool {
+    pub fn contains(&self, id: LeaseId) -> bool {
         self.all.contains_key(&id)
     }
 
@@ -47,14 +47,14 @@ impl Leases {
 
 impl Kv {
     pub fn grant(&mut self, lease: Lease) -> Result<(), Error> {
-        if self.leases.holds(lease.id) {
+        if self.leases.contains(lease.id) {
             return Err(Error::LeaseExists(lease.id));
         }
         self.leases.restore(lease);
         Ok(())
     }
 
-    /// Ends a lease. Its keys go at one revision, in order.
+    /// Revokes a lease, deleting its keys in order at one revision.
     pub fn revoke(&mut self, id: LeaseId) -> Result<Vec<Arc<Event>>, Error> {
         let Some(lease) = self.leases.all.remove(&id) else { return Err(Error::LeaseNotFound(id)) };
         let mut events = Vec::new();
@@ -62,7 +62,7 @@ impl Kv {
         for key in lease.keys.into_iter().skip(bug!("lease_end_leaves_a_key") as usize) {
             self.delete(&KeyRange::key(key), next, &mut events);
         }
-        self.note(&events);
+        self.finish_change(&events);
         Ok(events)
     }
 
@@ -70,7 +70,7 @@ impl Kv {
         self.leases.all.iter().map(|(id, lease)| Lease { id: *id, ttl_s: lease.ttl_s })
     }
 
-    /// The keys that hang on a lease, in order.
+    /// The keys attached to a lease, in order.
     pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         self.leases
             .all

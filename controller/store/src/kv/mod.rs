@@ -1,9 +1,8 @@
-//! The state machine: a multi-versioned map from keys to values, the history of its changes, and the leases that keys hang on.
+//! The MVCC key-value store: versioned keys, their change history, and the leases attached to them.
 //!
-//! It is deterministic and has no clock: what it does depends on the commands alone, in the order of the log. Every replica that has
-//! applied the same entries answers the same. Old versions stay readable until compaction; the events of the same span stay too, so
-//! that a watch can begin in the past. What compaction made unreadable is swept away a little at a time (`sweep`), because
-//! all at once it would hold up everyone.
+//! It is deterministic and has no clock, so replicas that have applied the same entries return the same results. Old
+//! versions and their events remain until compaction, so a watch can start in the past. Compacted versions are freed
+//! incrementally (`sweep`), because doing it at once would block all requests.
 
 mod blocks;
 #[cfg(test)]
@@ -20,7 +19,7 @@ mod tests;
 mod txn;
 
 use crate::types::*;
-use blocks::{At, Blocks};
+use blocks::{Blocks, RecordRef};
 use index::Index;
 use leases::Leases;
 use record::Record;
@@ -29,7 +28,7 @@ use std::sync::Arc;
 /// The map and its history.
 #[derive(Default)]
 pub struct Kv {
-    /// Where each key's versions lie.
+    /// Locations of each key's versions.
     index: Index,
     /// All versions, and the changes of every revision after the last that was swept.
     blocks: Blocks,
@@ -37,15 +36,15 @@ pub struct Kv {
     compacted: Revision,
     /// Keys and values of all versions, in bytes.
     size: usize,
-    /// Of that, what the newest revision reads.
+    /// The part of `size` that is visible at the newest revision.
     live: usize,
-    /// Snapshots that are being written: versions stay meanwhile that compaction would drop.
+    /// Number of snapshots in progress, during which compacted versions are retained.
     pins: usize,
     leases: Leases,
 }
 
 impl Kv {
-    /// An empty store begins at revision 1, as etcd's does.
+    /// An empty store starts at revision 1, as in etcd.
     pub fn new() -> Self {
         Kv { revision: 1, ..Default::default() }
     }
@@ -60,11 +59,11 @@ impl Kv {
         let mut kv = Kv { revision, compacted, ..Default::default() };
         leases.for_each(|lease| kv.leases.restore(lease));
         let pairs: Vec<KeyValue> = pairs.collect();
-        // A sweep finds what to drop by the changes before the compaction, which are not known any more.
+        // Compacted versions are dropped here, because a sweep finds them through history that is no longer available.
         let unreadable = |of_key: &[KeyValue]| sweep::unreadable(of_key.iter().map(Record::of), compacted);
         let pairs = pairs.chunk_by(|a, b| a.key == b.key).flat_map(|of_key| &of_key[unreadable(of_key)..]);
         let pairs: Vec<&KeyValue> = pairs.collect();
-        let places = kv.place(&pairs);
+        let places = kv.store_versions(&pairs);
         let mut done = 0;
         for of_key in pairs.chunk_by(|a, b| a.key == b.key) {
             let Some(newest) = of_key.last().map(|pair| Record::of(pair)) else { continue };
@@ -79,20 +78,20 @@ impl Kv {
         kv
     }
 
-    /// Takes versions into memory: what a watch can still ask for in order of revision, the rest as it comes.
-    fn place(&mut self, pairs: &[&KeyValue]) -> Vec<At> {
-        let mut places: Vec<_> = pairs.iter().map(|_| At::default()).collect();
+    /// Stores versions in blocks: those after the compaction in revision order for watches, the rest in any order.
+    fn store_versions(&mut self, pairs: &[&KeyValue]) -> Vec<RecordRef> {
+        let mut places: Vec<_> = pairs.iter().map(|_| RecordRef::default()).collect();
         let mut changes = Vec::new();
-        for (pair, place) in pairs.iter().zip(&mut places) {
+        for (pair, store_versions) in pairs.iter().zip(&mut places) {
             match pair.mod_revision > self.compacted {
-                true => changes.push((pair, place)),
-                false => *place = self.blocks.settle(&Record::of(pair)),
+                true => changes.push((pair, store_versions)),
+                false => *store_versions = self.blocks.settle(&Record::of(pair)),
             }
         }
-        // In order of key until now; within a revision that order stays.
+        // The sort is stable, so key order is preserved within a revision.
         changes.sort_by_key(|(pair, _)| pair.mod_revision);
-        for (pair, place) in changes {
-            *place = self.blocks.push(&Record::of(pair));
+        for (pair, store_versions) in changes {
+            *store_versions = self.blocks.push(&Record::of(pair));
         }
         places
     }
@@ -110,7 +109,7 @@ impl Kv {
         self.size
     }
 
-    /// Of [`Kv::size`], what only older revisions read: what compaction can give back.
+    /// The part of [`Kv::size`] that compaction can free.
     pub fn history_size(&self) -> usize {
         self.size.saturating_sub(self.live)
     }
@@ -119,18 +118,18 @@ impl Kv {
         self.index.len()
     }
 
-    /// Whether a key is there now.
+    /// Whether a key currently exists.
     fn has(&self, key: &[u8]) -> bool {
         self.blocks.newest(self.index.get(&self.blocks, key)).is_some()
     }
 
-    /// A version as its readers get it.
-    fn pair(&self, at: At, record: Record<'_>) -> Arc<KeyValue> {
+    /// Converts a stored version to a shared pair.
+    fn pair(&self, at: RecordRef, record: Record<'_>) -> Arc<KeyValue> {
         Arc::new(self.blocks.pair(at, record))
     }
 
     fn put(&mut self, put: &Put, revision: Revision, events: &mut Vec<Arc<Event>>) -> Option<Arc<KeyValue>> {
-        let (mut prev, mut at) = (None, At::default());
+        let (mut prev, mut at) = (None, RecordRef::default());
         self.index.push(&mut self.blocks, &put.key, |blocks, versions| {
             prev = blocks.newest(versions).map(|(at, record)| Arc::new(blocks.pair(at, record)));
             at = blocks.push(&version(put, prev.as_deref(), revision));
@@ -145,7 +144,7 @@ impl Kv {
             self.leases.detach(before, record.key);
             self.leases.attach(record.lease, record.key);
         }
-        // The bytes of a request lie in a buffer of the network or the log; a watcher has its own, or it would keep those.
+        // The event gets a copy, because the request's bytes would pin a network or log buffer.
         let kv = Arc::new(record.to_pair());
         events.push(Arc::new(Event::new(EventKind::Put, kv, prev.clone())));
         prev
@@ -169,15 +168,15 @@ impl Kv {
         gone
     }
 
-    /// Closes a change: it has a revision of its own if it changed something.
-    fn note(&mut self, events: &[Arc<Event>]) {
+    /// Finishes a change, advancing the revision if it had any effect.
+    fn finish_change(&mut self, events: &[Arc<Event>]) {
         if !events.is_empty() {
             self.revision += 1;
         }
     }
 }
 
-/// What a put makes of a key that had the value `prev`, or none.
+/// The new version that a put creates, given the previous one.
 fn version<'a>(put: &'a Put, prev: Option<&'a KeyValue>, revision: Revision) -> Record<'a> {
     Record {
         key: &put.key,

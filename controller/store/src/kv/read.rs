@@ -1,7 +1,7 @@
-//! Reads: ranges with all their options, at any revision that is not compacted, and comparisons.
+//! Range reads at any uncompacted revision, and transaction comparisons.
 
 use super::Kv;
-use super::blocks::{At, Blocks};
+use super::blocks::{Blocks, RecordRef};
 use super::record::Record;
 use crate::error::Error;
 use crate::types::*;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 impl Kv {
     /// The versions of each key within a range, in order of key.
-    fn walk<'a>(&'a self, range: &KeyRange) -> Walk<'a, impl Iterator<Item = &'a [At]> + use<'a>> {
+    fn walk<'a>(&'a self, range: &KeyRange) -> Walk<'a, impl Iterator<Item = &'a [RecordRef]> + use<'a>> {
         if range.is_single() {
             return Walk::One(Some(self.index.get(&self.blocks, &range.start)));
         }
@@ -22,7 +22,7 @@ impl Kv {
         &'a self,
         range: &KeyRange,
         at: Revision,
-    ) -> impl Iterator<Item = (At, Record<'a>)> + use<'a> {
+    ) -> impl Iterator<Item = (RecordRef, Record<'a>)> + use<'a> {
         self.walk(range).filter_map(move |versions| newest(&self.blocks, versions, at))
     }
 
@@ -30,19 +30,19 @@ impl Kv {
     pub(super) fn check_revision(&self, revision: Revision) -> Result<(), Error> {
         match revision {
             0 => Ok(()),
-            r if r > self.revision => Err(Error::Future { asked: r, current: self.revision }),
-            r if r < self.compacted => Err(Error::Compacted { asked: r, oldest: self.compacted }),
+            r if r > self.revision => Err(Error::Future { requested: r, current: self.revision }),
+            r if r < self.compacted => Err(Error::Compacted { requested: r, oldest: self.compacted }),
             _ => Ok(()),
         }
     }
 
-    /// Answers a read; errors for a revision that is compacted or not yet there.
+    /// Performs a range read. Fails for a compacted or future revision.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         self.check_revision(request.revision)?;
         Ok(self.range_unchecked(request))
     }
 
-    /// The pairs of some keys as of one revision (0 = the latest), in the order of the keys; keys that are not there are left out.
+    /// The pairs of the given keys at one revision (0 = the latest), in the given order. Missing keys are omitted.
     pub fn pairs<'k>(
         &self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -67,7 +67,7 @@ impl Kv {
             return response;
         }
         let natural = request.sort == SortTarget::Key && !request.descending;
-        // In the map's own order the limit can be applied on the way; otherwise all must be seen first.
+        // In ascending key order the limit can be applied while scanning; otherwise all pairs must be sorted first.
         let keep = if natural && request.limit > 0 { request.limit } else { usize::MAX };
         for (at, record) in pairs {
             response.count += 1;
@@ -95,7 +95,7 @@ impl Kv {
         response
     }
 
-    /// Whether a comparison holds; with a range, for every key in it. A key that is not there counts as one whose numbers are all 0.
+    /// Whether a comparison holds; with a range, for every key in it. A missing key compares as all zeros.
     pub(super) fn holds(&self, compare: &Compare) -> bool {
         let mut any = false;
         let all = self.read(&compare.range, Revision::MAX).all(|(_, record)| {
@@ -106,21 +106,21 @@ impl Kv {
     }
 }
 
-/// Of the versions of a key, oldest first, the one that stood as of `at`.
-fn newest<'a>(blocks: &'a Blocks, versions: &[At], at: Revision) -> Option<(At, Record<'a>)> {
+/// Of a key's versions, oldest first, the one that was current at `at`.
+fn newest<'a>(blocks: &'a Blocks, versions: &[RecordRef], at: Revision) -> Option<(RecordRef, Record<'a>)> {
     let mut newest_first = versions.iter().rev().map(|at| (*at, blocks.get(*at)));
     newest_first.find(|(_, record)| record.mod_revision <= at).filter(|(_, record)| !record.is_tombstone())
 }
 
-/// The versions of a single key or of a range, without a box around them.
+/// Iterates over the versions of a single key or of a range, without boxing.
 enum Walk<'a, I> {
-    One(Option<&'a [At]>),
+    One(Option<&'a [RecordRef]>),
     Many(I),
 }
 
-impl<'a, I: Iterator<Item = &'a [At]>> Iterator for Walk<'a, I> {
-    type Item = &'a [At];
-    fn next(&mut self) -> Option<&'a [At]> {
+impl<'a, I: Iterator<Item = &'a [RecordRef]>> Iterator for Walk<'a, I> {
+    type Item = &'a [RecordRef];
+    fn next(&mut self) -> Option<&'a [RecordRef]> {
         match self {
             Walk::One(one) => one.take(),
             Walk::Many(all) => all.next(),

@@ -1,19 +1,19 @@
-//! How one version of a key lies in memory: a few small numbers, the key and the value, one behind the other.
+//! In-memory byte encoding of one revision of a key-value pair in the MVCC store.
 //!
 //! ```text
-//!   key's length, key, mod revision, version, (mod - create revision, lease), value's length, value
+//!   key length, key, mod revision, version, (mod - create revision, lease), value length, value
 //! ```
 //!
-//! Numbers are LEB128, so that the usual ones take a byte or three. What is in brackets is there unless the version is a deletion, whose version is 0.
-//! The key comes first because it is what searches look at.
+//! Numbers are LEB128, so typical ones take one to three bytes. The fields in parentheses are omitted for a tombstone,
+//! whose version is 0. The key comes first because searches read only that.
 
 use crate::types::{KeyValue, LeaseId, Revision};
 use bytes::Bytes;
 
-/// What the numbers take at most.
+/// Maximum encoded size of the numbers.
 pub const NUMBERS_MAX: usize = 6 * 10;
 
-/// One version of a key, to look at.
+/// A borrowed view of one version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub key: &'a [u8],
@@ -59,7 +59,7 @@ impl<'a> Record<'a> {
         to.extend_from_slice(self.value);
     }
 
-    /// Reads what [`Record::encode`] wrote at the beginning of `data`; with it, the bytes that it takes.
+    /// Decodes the record at the start of `data`, and returns it with its encoded length.
     pub fn decode(data: &'a [u8]) -> (Self, usize) {
         let (key, mut rest) = split_key(data);
         let mod_revision = take_number(&mut rest);
@@ -74,7 +74,7 @@ impl<'a> Record<'a> {
         (Record { key, value, create_revision, mod_revision, version, lease }, data.len() - rest.len())
     }
 
-    /// The pair, with bytes of its own: key and value share one piece of memory.
+    /// Copies it to a pair whose key and value share one allocation.
     pub fn to_pair(self) -> KeyValue {
         let mut both = Vec::with_capacity(self.size());
         both.extend_from_slice(self.key);
@@ -84,7 +84,7 @@ impl<'a> Record<'a> {
         self.with_bytes(key, value)
     }
 
-    /// The pair, sharing the memory that it lies in.
+    /// Converts it to a pair that shares `memory`.
     pub fn slice_of(self, memory: &Bytes) -> KeyValue {
         self.with_bytes(memory.slice_ref(self.key), memory.slice_ref(self.value))
     }
@@ -95,7 +95,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The key of the record at the beginning of `data`, and what follows it.
+/// Splits `data` into the key of its first record and the remaining bytes.
 pub fn split_key(mut data: &[u8]) -> (&[u8], &[u8]) {
     let length = take_number(&mut data) as usize;
     data.split_at(length)

@@ -1,7 +1,7 @@
-//! Compaction, and the walk that snapshots take.
+//! MVCC compaction, incremental freeing of compacted revisions, and iteration over keys for snapshots and hashes.
 //!
-//! Compaction itself is a number: what lies before it is unreadable from then on. The memory is given back by [`Kv::sweep`], some
-//! revisions at a time, between batches. How far a replica has swept is its own affair and never shows in an answer.
+//! Compaction only sets a revision, before which nothing is readable. [`Kv::sweep`] frees the memory a few revisions at
+//! a time, between batches. Sweep progress is local to a replica and never affects a response.
 
 use super::Kv;
 use super::record::Record;
@@ -11,19 +11,19 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 impl Kv {
-    /// Makes unreadable what only reads before `at` could see. Reads at `at` and later, and watches from `at + 1` on, still work.
+    /// Compacts history before `at`. Reads at `at` and later, and watches from `at + 1` on, still work.
     pub fn compact(&mut self, at: Revision) -> Result<(), Error> {
         if at > self.revision {
-            return Err(Error::Future { asked: at, current: self.revision });
+            return Err(Error::Future { requested: at, current: self.revision });
         }
         if at <= self.compacted {
-            return Err(Error::Compacted { asked: at, oldest: self.compacted });
+            return Err(Error::Compacted { requested: at, oldest: self.compacted });
         }
         self.compacted = at;
         Ok(())
     }
 
-    /// Drops what up to `revisions` compacted revisions left behind; whether there is more to drop now.
+    /// Frees the versions of up to `revisions` compacted revisions. Returns whether more can be freed now.
     pub fn sweep(&mut self, revisions: usize) -> bool {
         if self.pins > 0 {
             return false;
@@ -49,7 +49,7 @@ impl Kv {
         !self.swept()
     }
 
-    /// Whether nothing is left of what compaction made unreadable.
+    /// Whether all compacted data has been freed.
     pub fn swept(&self) -> bool {
         self.blocks.is_clean() && self.blocks.oldest().is_none_or(|(_, change)| change.mod_revision > self.compacted)
     }
@@ -65,7 +65,7 @@ impl Kv {
         }
     }
 
-    /// Moves what is left in one block of which little is left, and frees it.
+    /// Relocates the live records of one sparse block, and frees it.
     fn clean(&mut self) {
         for at in self.blocks.to_clean() {
             if bug!("cleaning_loses_a_version") && self.index.get(&self.blocks, self.blocks.key(at)).contains(&at) {
@@ -76,19 +76,20 @@ impl Kv {
         self.blocks.cleaned();
     }
 
-    /// Keeps every version until as many [`Kv::unpin`]: a snapshot is being written.
+    /// Suspends sweeping until the matching [`Kv::unpin`], while a snapshot is written.
     pub fn pin(&mut self) {
         self.pins += 1;
     }
 
-    /// Ends a [`Kv::pin`].
+    /// Releases a [`Kv::pin`].
     pub fn unpin(&mut self) {
         self.pins = self.pins.saturating_sub(1);
     }
 
-    /// Up to `max` keys after `after`, with all their versions up to `at`: how a snapshot walks the map without stopping it.
+    /// Up to `max` keys after `after`, with all their versions up to `at`. Snapshots use it to iterate without blocking
+    /// writes.
     pub fn chunk_after(&self, after: Option<&Bytes>, max: usize, at: Revision) -> (Vec<Arc<KeyValue>>, Option<Bytes>) {
-        // The least key after another is that one and a zero.
+        // The successor of a key is that key followed by a zero byte.
         let from = after.map_or_else(Vec::new, |after| [&after[..], &[0]].concat());
         let mut pairs = Vec::new();
         let mut last = None;
@@ -101,7 +102,8 @@ impl Kv {
     }
 }
 
-/// How many of a key's versions, oldest first, nothing reads any more: the newest at or before the compaction stays, unless it is a deletion.
+/// How many of a key's versions, oldest first, are unreadable. The newest at or before the compaction is retained,
+/// unless it is a tombstone.
 pub(super) fn unreadable<'a, I>(versions: I, compacted: Revision) -> usize
 where
     I: DoubleEndedIterator<Item = Record<'a>> + ExactSizeIterator,
@@ -113,13 +115,13 @@ where
     }
 }
 
-/// A digest of what is readable at the revisions from `compacted` to `at`: equal on replicas that agree, however far each has
-/// swept. Feed it every version in the order of [`Kv::chunk_after`].
+/// Hashes the data readable from `compacted` to `at`, so consistent replicas match regardless of sweep progress. Feed
+/// it every version in the order of [`Kv::chunk_after`].
 pub struct Hasher {
     hasher: crc32fast::Hasher,
     compacted: Revision,
     at: Revision,
-    /// The newest version at or before the compaction of the key at hand.
+    /// The current key's newest version at or before the compaction.
     kept: Option<Arc<KeyValue>>,
 }
 

@@ -1,4 +1,4 @@
-//! The map as its users see it: reads, transactions, compaction, leases.
+//! Tests of the MVCC store's public behaviour: reads, transactions, compaction and leases.
 
 use super::sweep::Hasher;
 use super::*;
@@ -21,7 +21,7 @@ fn get(kv: &Kv, key: &str, revision: Revision) -> Result<Option<String>, Error> 
 }
 
 #[test]
-fn reads_see_the_revision_they_ask_for() {
+fn reads_see_the_requested_revision() {
     let mut kv = Kv::new();
     let one = put(&mut kv, "a", "1");
     let two = put(&mut kv, "a", "2");
@@ -30,11 +30,11 @@ fn reads_see_the_revision_they_ask_for() {
     assert_eq!(get(&kv, "a", one).unwrap().as_deref(), Some("1"));
     assert_eq!(get(&kv, "a", two).unwrap().as_deref(), Some("2"));
     assert_eq!(get(&kv, "a", gone).unwrap(), None);
-    assert!(matches!(get(&kv, "a", 9), Err(Error::Future { asked: 9, current: 4 })));
+    assert!(matches!(get(&kv, "a", 9), Err(Error::Future { requested: 9, current: 4 })));
 }
 
 #[test]
-fn compaction_keeps_what_is_readable_from_there_on() {
+fn compaction_preserves_later_revisions() {
     let mut kv = Kv::new();
     put(&mut kv, "a", "1");
     let at = put(&mut kv, "b", "1");
@@ -52,7 +52,7 @@ fn compaction_keeps_what_is_readable_from_there_on() {
 }
 
 #[test]
-fn a_transaction_happens_whole_or_not_at_all() {
+fn transactions_are_atomic() {
     let mut kv = Kv::new();
     let revision = put(&mut kv, "a", "1");
     let twice = Txn { success: vec![Op::put("x", "1"), Op::put("x", "2")], ..Default::default() };
@@ -86,7 +86,7 @@ fn a_restored_store_is_the_same_store() {
     let before = hash(&kv);
     while kv.sweep(3) {}
     assert_eq!(hash(&kv), before, "how far a replica has swept does not show");
-    assert_eq!(back.size(), kv.size(), "what was not swept yet is not taken along");
+    assert_eq!(back.size(), kv.size(), "unswept records are not copied");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn nested_comparisons_see_the_state_before_the_first_write() {
 }
 
 #[test]
-fn leases_hold_keys_and_take_them_along() {
+fn revoking_a_lease_deletes_its_keys() {
     let mut kv = Kv::new();
     let leased = |key: &str, lease| {
         Txn::of(Op::Put(Put { key: key.to_owned().into(), value: "v".into(), lease, ..Default::default() }))
@@ -210,14 +210,14 @@ fn leases_hold_keys_and_take_them_along() {
     assert_eq!(get(&kv, "c", 0).unwrap().as_deref(), Some("free"));
 }
 
-/// Every version there was, to be read in the plainest way.
+/// Reference model: a plain list of all versions.
 #[derive(Default)]
-struct Plain {
+struct Model {
     versions: Vec<KeyValue>,
     compacted: Revision,
 }
 
-impl Plain {
+impl Model {
     fn read(&self, at: Revision) -> Vec<KeyValue> {
         let mut newest = std::collections::BTreeMap::new();
         for kv in self.versions.iter().filter(|kv| kv.mod_revision <= at) {
@@ -242,11 +242,11 @@ impl Plain {
     }
 }
 
-/// With blocks and leaves that are full, settled, cleaned and split all the time.
+/// Uses tiny blocks and leaves, so that they are constantly filled, settled, cleaned and split.
 #[test]
-fn memory_is_moved_and_given_back_and_nothing_shows() {
+fn relocation_and_freeing_do_not_affect_reads() {
     let mut kv = Kv { index: Index::with_leaf_keys(4), blocks: Blocks::with_block_bytes(400), ..Kv::new() };
-    let mut plain = Plain::default();
+    let mut plain = Model::default();
     let mut lots = 7_u64;
     let mut draw = |below: u64| {
         lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -1,4 +1,4 @@
-//! Transactions: checked whole, then carried out whole, at one revision.
+//! etcd-style transactions on the MVCC store: validated first, then applied atomically at one revision.
 
 use super::Kv;
 use crate::error::Error;
@@ -8,46 +8,45 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 impl Kv {
-    /// Carries out a transaction. On an error nothing has changed. The second value holds the events, if there were any; they all
-    /// have the new revision.
+    /// Applies a transaction; an error changes nothing. Also returns its events, which all have the new revision.
     pub fn txn(&mut self, txn: &Txn) -> Result<(TxnResponse, Vec<Arc<Event>>), Error> {
-        if let Err(e) = self.check(txn, &mut Changed::default()) {
+        if let Err(e) = self.check(txn, &mut ChangedKeys::default()) {
             if bug!("failed_txn_partly_applied") {
-                self.begin_anyway(txn);
+                self.apply_partially(txn);
             }
             return Err(e);
         }
         let next = self.revision + 1;
         let mut events = Vec::new();
         let mut response = self.run(txn, next, &mut events);
-        self.note(&events);
+        self.finish_change(&events);
         response.revision = self.revision;
         Ok((response, events))
     }
 
-    /// What a transaction must not do that is refused: its first operation.
+    /// Injected bug: applies the first operation of a rejected transaction.
     #[cold]
-    fn begin_anyway(&mut self, txn: &Txn) {
+    fn apply_partially(&mut self, txn: &Txn) {
         if let Some(Op::Put(put)) = self.branch(txn).first().cloned() {
             let (next, mut events) = (self.revision + 1, Vec::new());
             self.put(&put, next, &mut events);
-            self.note(&events);
+            self.finish_change(&events);
         }
     }
 
-    /// Answers a transaction that only reads, without the log.
+    /// Executes a read-only transaction without the log.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Error> {
-        self.check(txn, &mut Changed::default())?;
+        self.check(txn, &mut ChangedKeys::default())?;
         Ok(self.run_reads(txn))
     }
 
-    /// Finds what would fail before anything is changed: which branches run depends on the state before the transaction
-    /// only, as comparisons of nested transactions see that state too.
-    fn check(&self, txn: &Txn, changed: &mut Changed) -> Result<(), Error> {
+    /// Detects failures before anything is changed. The branches taken depend only on the state before the transaction,
+    /// because comparisons in nested transactions also see that state.
+    fn check(&self, txn: &Txn, changed: &mut ChangedKeys) -> Result<(), Error> {
         for op in self.branch(txn) {
             match op {
                 Op::Put(put) => {
-                    if put.lease != 0 && !put.ignore_lease && !self.leases.holds(put.lease) {
+                    if put.lease != 0 && !put.ignore_lease && !self.leases.contains(put.lease) {
                         return Err(Error::LeaseNotFound(put.lease));
                     }
                     if (put.ignore_value || put.ignore_lease) && !self.has(&put.key) {
@@ -70,7 +69,7 @@ impl Kv {
     fn run(&mut self, txn: &Txn, revision: Revision, events: &mut Vec<Arc<Event>>) -> TxnResponse {
         // All comparisons, nested ones too, are decided on the state before the first write.
         let plan = self.plan(txn);
-        self.carry_out(txn, &plan, revision, events)
+        self.execute(txn, &plan, revision, events)
     }
 
     fn plan(&self, txn: &Txn) -> Plan {
@@ -83,7 +82,7 @@ impl Kv {
         Plan { succeeded, nested: nested.collect() }
     }
 
-    fn carry_out(&mut self, txn: &Txn, plan: &Plan, revision: Revision, events: &mut Vec<Arc<Event>>) -> TxnResponse {
+    fn execute(&mut self, txn: &Txn, plan: &Plan, revision: Revision, events: &mut Vec<Arc<Event>>) -> TxnResponse {
         let branch = if plan.succeeded { &txn.success } else { &txn.failure };
         let mut nested_plans = plan.nested.iter();
         let mut responses = Vec::with_capacity(branch.len());
@@ -99,7 +98,7 @@ impl Kv {
                 }
                 Op::Range(range) => OpResponse::Range(self.range_unchecked(range)),
                 Op::Txn(nested) => match nested_plans.next() {
-                    Some(plan) => OpResponse::Txn(self.carry_out(nested, plan, revision, events)),
+                    Some(plan) => OpResponse::Txn(self.execute(nested, plan, revision, events)),
                     None => continue,
                 },
             });
@@ -125,14 +124,15 @@ struct Plan {
     nested: Vec<Plan>,
 }
 
-/// The keys that a transaction has changed so far: each may be changed once. Most transactions change one, which costs nothing.
+/// The keys that a transaction has changed so far: each may be changed once. Most transactions change one, which costs
+/// nothing.
 #[derive(Default)]
-struct Changed {
+struct ChangedKeys {
     first: Option<Bytes>,
     more: HashSet<Bytes>,
 }
 
-impl Changed {
+impl ChangedKeys {
     fn put(&mut self, key: &Bytes) -> Result<(), Error> {
         let Some(first) = &self.first else {
             self.first = Some(key.clone());

@@ -1,22 +1,22 @@
-//! Which key is whose, and who was removed.
+//! Binds each Raft member to its TLS public key, and denies the keys of removed members.
 //!
-//! Which key is whose the members agree on in the log, beside names and addresses. A member that is far behind may not know yet that another one joined, and
-//! must hear it all the same, if that one leads; so a key that nobody is known by may speak as a member that is not known by a key. What was removed
-//! is remembered.
+//! Each member's key is replicated through the log, with its name and addresses. A lagging member may not know yet that
+//! another joined, but must still accept its messages if it leads. An unknown key may therefore act as any member that
+//! has no recorded key. Keys of removed members are remembered.
 
 use crate::types::{Member, MemberId};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
-/// What a member that was removed is told.
+/// The error sent to a removed member.
 pub const REMOVED: &str = "this member was removed from the store's group";
 
-/// Why a member that was removed stops.
-pub(crate) fn removed(who: &str) -> String {
-    format!("{REMOVED}, says {who}. To take it in again, start it with an empty data directory and --join")
+/// The reason that a removed member gives for stopping.
+pub(crate) fn removed(source: &str) -> String {
+    format!("{REMOVED}, according to {source}. To add it again, start it with an empty data directory and --join")
 }
 
-/// The key that a request came by, where keys stand for members: the hash that [`key_hash`] gives.
+/// The [`key_hash`] of a request's client certificate, if keys identify members.
 #[derive(Clone, Debug)]
 pub struct PeerKey(pub String);
 
@@ -27,28 +27,28 @@ pub(crate) fn key_hash(der: &[u8]) -> Option<String> {
     Some(hex::encode(digest))
 }
 
-/// Keys of removed members that are remembered; the oldest goes first.
+/// Maximum number of removed keys remembered; the oldest is evicted first.
 const REMOVED_KEYS_MAX: usize = 256;
 
-/// Notes that the members with these keys were removed.
+/// Records the keys of removed members.
 pub fn remember_removed(removed: &mut Vec<String>, keys: impl Iterator<Item = String>) {
     removed.extend(keys.filter(|key| !key.is_empty()));
     let too_many = removed.len().saturating_sub(REMOVED_KEYS_MAX);
     removed.drain(..too_many);
 }
 
-/// What is agreed on about keys.
-pub struct Keys<'a> {
+/// The replicated key bindings.
+pub struct KeyBindings<'a> {
     pub members: &'a BTreeMap<MemberId, Member>,
     pub removed: &'a [String],
 }
 
-impl Keys<'_> {
+impl KeyBindings<'_> {
     fn owner(&self, key: &str) -> Option<&Member> {
         self.members.values().find(|m| m.key_hash == key)
     }
 
-    /// Whether the key may be some member's; else why not.
+    /// Rejects the key of a removed member.
     fn check_not_removed(&self, key: &str) -> Result<(), String> {
         match self.removed.iter().any(|k| k == key) && self.owner(key).is_none() {
             true => Err(REMOVED.into()),
@@ -56,25 +56,26 @@ impl Keys<'_> {
         }
     }
 
-    /// Whether whoever holds `key` may speak as member `id`; else why not.
-    pub fn may_speak_as(&self, key: &str, id: MemberId) -> Result<(), String> {
+    /// Checks that the holder of `key` may act as member `id`.
+    pub fn authorize_as(&self, key: &str, id: MemberId) -> Result<(), String> {
         self.check_not_removed(key)?;
         match (self.members.get(&id).filter(|m| !m.key_hash.is_empty()), self.owner(key)) {
             (Some(member), _) if member.key_hash == key => Ok(()),
-            (Some(_), _) => Err(format!("member {id:x} is known by another key than the certificate's")),
-            (None, Some(owner)) => {
-                Err(format!("the certificate's key is member {:x}'s, who does not speak as member {id:x}", owner.id))
-            }
+            (Some(_), _) => Err(format!("member {id:x} is bound to a different key than the certificate's")),
+            (None, Some(owner)) => Err(format!(
+                "the certificate's key belongs to member {:x}, which cannot act as member {id:x}",
+                owner.id
+            )),
             (None, None) => Ok(()),
         }
     }
 
-    /// Whether whoever holds `key` is a member; else why not. While a member is not known by a key yet, an unknown one may be its.
-    pub fn may_speak(&self, key: &str) -> Result<(), String> {
+    /// Checks that the holder of `key` is a member. An unknown key is accepted while any member has no recorded key.
+    pub fn authorize_member(&self, key: &str) -> Result<(), String> {
         self.check_not_removed(key)?;
         match self.owner(key).is_some() || self.members.values().any(|m| m.key_hash.is_empty()) {
             true => Ok(()),
-            false => Err("no member of the group is known by the certificate's key".into()),
+            false => Err("the certificate's key belongs to no member of the group".into()),
         }
     }
 }
@@ -89,38 +90,38 @@ mod tests {
     }
 
     #[test]
-    fn a_key_speaks_for_its_member_only() {
+    fn key_authorizes_only_its_member() {
         let all = members(&[(1, "a"), (2, "b"), (3, "")]);
         let removed = ["gone".to_owned(), "b".to_owned()];
-        let keys = Keys { members: &all, removed: &removed };
+        let keys = KeyBindings { members: &all, removed: &removed };
         let check = |key: &str, id: MemberId, expect: Result<(), &str>| {
-            let said = keys.may_speak_as(key, id);
+            let said = keys.authorize_as(key, id);
             match expect {
                 Ok(()) => assert_eq!(said, Ok(()), "{key} as {id}"),
                 Err(why) => assert!(said.as_ref().is_err_and(|e| e.contains(why)), "{key} as {id}: {said:?}"),
             }
         };
         check("a", 1, Ok(()));
-        check("a", 2, Err("another key"));
-        check("a", 3, Err("is member 1's"));
-        check("a", 9, Err("is member 1's"));
-        check("new", 1, Err("another key"));
-        // Not known by a key yet, or not known at all to a member that is behind.
+        check("a", 2, Err("a different key"));
+        check("a", 3, Err("belongs to member 1,"));
+        check("a", 9, Err("belongs to member 1,"));
+        check("new", 1, Err("a different key"));
+        // The member has no recorded key yet, or is unknown to a lagging member.
         check("new", 3, Ok(()));
         check("new", 9, Ok(()));
         for id in [1, 3, 9] {
             check("gone", id, Err("was removed"));
         }
-        // Removed once, and taken in again since.
+        // Removed and later added again.
         check("b", 2, Ok(()));
     }
 
     #[test]
-    fn an_unknown_key_is_somebodys_only_while_a_member_has_none() {
+    fn accepts_unknown_key_only_while_a_member_has_none() {
         let check = |known: &[(MemberId, &str)], key: &str, expect: bool| {
             let (all, removed) = (members(known), ["gone".to_owned()]);
-            let keys = Keys { members: &all, removed: &removed };
-            assert_eq!(keys.may_speak(key).is_ok(), expect, "{key} of {known:?}");
+            let keys = KeyBindings { members: &all, removed: &removed };
+            assert_eq!(keys.authorize_member(key).is_ok(), expect, "{key} of {known:?}");
         };
         check(&[(1, "a"), (2, "b")], "a", true);
         check(&[(1, "a"), (2, "b")], "c", false);

@@ -1,4 +1,4 @@
-//! Members to each other: who may speak, and what is said.
+//! Communication between store members: transport, gRPC service, mTLS and authorization.
 
 pub mod keys;
 pub mod role;

@@ -1,8 +1,9 @@
-//! Who may speak as a member: whoever shows a certificate that carries the members' name, and, where each member has a key of its own, as that member only.
+//! Authorization of Raft peers: a caller's certificate must carry the DNS name reserved for store members and, with
+//! per-member keys, may act only as that member.
 //!
-//! One authority signs for members, nodes and people alike, so that a certificate of it alone proves nothing: each of them could forward commands into the log,
-//! join, or change who belongs to the group. The name that a member checks when it dials ([`PeerTls::new`]) is asked of those that dial it, too, on
-//! every route of the peers' listener.
+//! One CA signs for members, nodes and users, so a valid certificate alone proves nothing: any of them could otherwise
+//! forward commands into the log, join, or change the membership. The name that a member verifies when it dials
+//! ([`PeerTls::new`]) is therefore also required of callers, on every route of the peer listener.
 
 use crate::peers::keys::{PeerKey, key_hash};
 use crate::peers::tls::PeerTls;
@@ -10,7 +11,7 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 use x509_parser::extensions::GeneralName;
 
-/// Lets requests of members pass, and notes by whose key they came.
+/// Interceptor that admits only members, and attaches the caller's key to the request.
 #[derive(Clone)]
 pub struct MembersOnly {
     /// None where peers use no TLS, and the network is trusted.
@@ -26,11 +27,11 @@ impl MembersOnly {
 impl Interceptor for MembersOnly {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let Some(tls) = &self.tls else { return Ok(request) };
-        let shown = request.peer_certs();
-        let leaf = shown.as_deref().and_then(|chain| chain.first());
-        let Some(leaf) = leaf.filter(|leaf| carries(leaf, tls.name())) else {
+        let presented = request.peer_certs();
+        let leaf = presented.as_deref().and_then(|chain| chain.first());
+        let Some(leaf) = leaf.filter(|leaf| has_dns_name(leaf, tls.name())) else {
             return Err(Status::permission_denied(format!(
-                "only members of the store may ask this: the certificate does not carry their name, {:?}",
+                "only members of the store may call this: the certificate does not carry their name, {:?}",
                 tls.name()
             )));
         };
@@ -42,8 +43,8 @@ impl Interceptor for MembersOnly {
     }
 }
 
-/// Whether a certificate (DER) has `name` among its DNS names, to the letter: a wildcard is no role.
-fn carries(der: &[u8], name: &str) -> bool {
+/// Whether a DER certificate has exactly `name` among its DNS names. Wildcards do not grant the role.
+fn has_dns_name(der: &[u8], name: &str) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
     names.value.general_names.iter().any(|n| matches!(n, GeneralName::DNSName(dns) if dns.eq_ignore_ascii_case(name)))

@@ -1,12 +1,13 @@
-//! The peers' service: what other members send here.
+//! The peer gRPC service: Raft messages, snapshots, forwarded commands, leases and membership requests from other
+//! members.
 
-use crate::command::{Kind, Proposal, member_to_pb};
+use crate::command::{CommandKind, Proposal, member_to_pb};
 use crate::lock::lock;
-use crate::peers::keys::{Keys, PeerKey, REMOVED};
+use crate::peers::keys::{KeyBindings, PeerKey, REMOVED};
 use crate::raft::replica::Input;
 use crate::raft::shared::Shared;
 use crate::serving::store::Store;
-use crate::snapshots::incoming::{Begun, Identity, Offer, Refused, check_part};
+use crate::snapshots::incoming::{ReceiveError, SnapshotId, SnapshotOffer, TransferStart, check_part};
 use crate::types::{LeaseTime, MemberId};
 use prost::Message as _;
 use raft::eraftpb::Message;
@@ -19,13 +20,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How often it is looked whether a peer still belongs to the group.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often a streaming peer's membership is checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A transfer of a snapshot in which nothing comes for so long is over.
-const IDLE_MAX: Duration = Duration::from_secs(30);
-/// While a large snapshot is checked, the sender hears that it goes on.
-const CHECKING_SAID_EVERY: Duration = Duration::from_secs(2);
+/// Idle timeout of a snapshot transfer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Keepalive interval towards the sender while a large snapshot is verified.
+const VERIFY_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves a store to its peers.
 pub struct PeerService {
@@ -41,24 +42,24 @@ impl PeerService {
         self.store.shared()
     }
 
-    /// Whether a request that came by `key` may speak as member `id`.
-    fn check_speaks_as(&self, key: Option<&PeerKey>, id: MemberId) -> Result<(), Status> {
-        self.check(key, |keys, key| keys.may_speak_as(key, id))
+    /// Checks that a request authenticated by `key` may act as member `id`.
+    fn check_acts_as(&self, key: Option<&PeerKey>, id: MemberId) -> Result<(), Status> {
+        self.check(key, |keys, key| keys.authorize_as(key, id))
     }
 
-    /// Whether a request that came by `key` is a member's.
+    /// Checks that a request authenticated by `key` comes from a member.
     fn check_member(&self, key: Option<&PeerKey>) -> Result<(), Status> {
-        self.check(key, |keys, key| keys.may_speak(key))
+        self.check(key, |keys, key| keys.authorize_member(key))
     }
 
     fn check(
         &self,
         key: Option<&PeerKey>,
-        decide: impl Fn(&Keys<'_>, &str) -> Result<(), String>,
+        decide: impl Fn(&KeyBindings<'_>, &str) -> Result<(), String>,
     ) -> Result<(), Status> {
         let Some(PeerKey(key)) = key else { return Ok(()) };
-        let machine = self.shared().look();
-        let keys = Keys { members: &machine.members, removed: &machine.removed_keys };
+        let machine = self.shared().read_machine();
+        let keys = KeyBindings { members: &machine.members, removed: &machine.removed_keys };
         decide(&keys, key).map_err(Status::permission_denied)
     }
 }
@@ -71,33 +72,33 @@ fn decode(bytes: &[u8]) -> Result<Box<Message>, Status> {
     Message::decode(bytes).map(Box::new).map_err(|e| Status::invalid_argument(format!("not a Raft message: {e}")))
 }
 
-type Answers = mpsc::Sender<Result<pb::SnapshotAnswer, Status>>;
+type ReplySender = mpsc::Sender<Result<pb::SnapshotAnswer, Status>>;
 
-async fn answer(answers: &Answers, have: u64, done: bool) -> Result<(), Status> {
-    match tokio::time::timeout(IDLE_MAX, answers.send(Ok(pb::SnapshotAnswer { have, done }))).await {
+async fn reply(replies: &ReplySender, have: u64, done: bool) -> Result<(), Status> {
+    match tokio::time::timeout(IDLE_TIMEOUT, replies.send(Ok(pb::SnapshotAnswer { have, done }))).await {
         Ok(Ok(())) => Ok(()),
-        _ => Err(Status::cancelled("the sender is gone")),
+        _ => Err(Status::cancelled("the sender has disconnected")),
     }
 }
 
 async fn next(stream: &mut Streaming<pb::SnapshotChunk>) -> Result<pb::SnapshotChunk, Status> {
-    let silent = |_| Status::deadline_exceeded(format!("nothing came for {} s", IDLE_MAX.as_secs()));
-    let chunk = tokio::time::timeout(IDLE_MAX, stream.message()).await.map_err(silent)??;
-    chunk.ok_or_else(|| Status::aborted("the snapshot ended before its end"))
+    let timed_out = |_| Status::deadline_exceeded(format!("no data received for {} s", IDLE_TIMEOUT.as_secs()));
+    let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await.map_err(timed_out)??;
+    chunk.ok_or_else(|| Status::aborted("the snapshot stream ended early"))
 }
 
-/// Decides with the disk in hand, off the threads that answer the others.
+/// Runs disk work on a blocking thread, and maps its error to a status.
 async fn decide<T: Send + 'static>(
     shared: &Arc<Shared>,
-    work: impl FnOnce(&Shared) -> Result<T, Refused> + Send + 'static,
+    work: impl FnOnce(&Shared) -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, Status> {
     let shared = shared.clone();
     let done = tokio::task::spawn_blocking(move || work(&shared)).await.map_err(|e| Status::internal(e.to_string()))?;
     done.map_err(|refused| match refused {
-        Refused::Cluster | Refused::Older => Status::failed_precondition(refused.to_string()),
-        Refused::Superseded => Status::aborted(refused.to_string()),
-        Refused::TooMuch { .. } | Refused::Wrong { .. } => Status::data_loss(refused.to_string()),
-        Refused::Io(_) => Status::internal(refused.to_string()),
+        ReceiveError::Cluster | ReceiveError::Older => Status::failed_precondition(refused.to_string()),
+        ReceiveError::Superseded => Status::aborted(refused.to_string()),
+        ReceiveError::TooLarge { .. } | ReceiveError::Mismatch { .. } => Status::data_loss(refused.to_string()),
+        ReceiveError::Io(_) => Status::internal(refused.to_string()),
     })
 }
 
@@ -106,61 +107,61 @@ impl PeerService {
         &self,
         key: Option<&PeerKey>,
         mut stream: Streaming<pb::SnapshotChunk>,
-        answers: &Answers,
+        replies: &ReplySender,
     ) -> Result<(), Status> {
         let offer =
             next(&mut stream).await?.offer.ok_or_else(|| Status::invalid_argument("a snapshot without an offer"))?;
-        let offer =
-            Offer::from_pb(&offer).map_err(|e| Status::invalid_argument(format!("not an offer of a snapshot: {e}")))?;
-        self.check_speaks_as(key, offer.message.from)?;
-        receive(self.store.shared(), offer, stream, answers).await
+        let offer = SnapshotOffer::from_pb(&offer)
+            .map_err(|e| Status::invalid_argument(format!("not an offer of a snapshot: {e}")))?;
+        self.check_acts_as(key, offer.message.from)?;
+        receive(self.store.shared(), offer, stream, replies).await
     }
 }
 
-/// A member says by which key it is known: the one that it shows.
-fn check_says_own_key(key: Option<&PeerKey>, said: &str) -> Result<(), Status> {
+/// Checks that a member announces the key of its own certificate.
+fn check_announced_key(key: Option<&PeerKey>, announced: &str) -> Result<(), Status> {
     match key {
-        Some(PeerKey(shown)) if !said.is_empty() && said != shown => {
-            Err(Status::permission_denied("a member is known by the key that it shows, and says another"))
+        Some(PeerKey(presented)) if !announced.is_empty() && announced != presented => {
+            Err(Status::permission_denied("the announced key differs from the key of the member's certificate"))
         }
         _ => Ok(()),
     }
 }
 
-/// Takes in what is lacking of the snapshot that is offered, and gives Raft its message when it is whole.
+/// Receives the missing part of an offered snapshot, and passes its message to Raft once it is complete.
 async fn receive(
     shared: &Arc<Shared>,
-    offer: Offer,
+    offer: SnapshotOffer,
     mut stream: Streaming<pb::SnapshotChunk>,
-    answers: &Answers,
+    replies: &ReplySender,
 ) -> Result<(), Status> {
     let (identity, message) = (offer.identity, Box::new(offer.message.clone()));
     let begin = move |shared: &Shared| {
         let applied = shared.applied_index.load(Ordering::Acquire);
         lock(&shared.incoming).begin(&*shared.disk, &offer, shared.cluster_id, applied)
     };
-    if let Begun::From { ticket, have } = decide(shared, begin).await? {
-        let taken = take_in(shared, &mut stream, answers, &identity, (ticket, have)).await;
+    if let TransferStart::Resume { ticket, have } = decide(shared, begin).await? {
+        let taken = receive_chunks(shared, &mut stream, replies, &identity, (ticket, have)).await;
         lock(&shared.incoming).leave(ticket);
         taken?;
     }
     shared.input(Input::Message(message));
-    answer(answers, identity.size, true).await
+    reply(replies, identity.size, true).await
 }
 
-async fn take_in(
+async fn receive_chunks(
     shared: &Arc<Shared>,
     stream: &mut Streaming<pb::SnapshotChunk>,
-    answers: &Answers,
-    identity: &Identity,
+    replies: &ReplySender,
+    identity: &SnapshotId,
     (ticket, mut have): (u64, u64),
 ) -> Result<(), Status> {
-    answer(answers, have, false).await?;
+    reply(replies, have, false).await?;
     while have < identity.size {
         let data = next(stream).await?.data;
         shared.counters.snapshot_received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         have = decide(shared, move |s| lock(&s.incoming).take(&*s.disk, ticket, &data)).await?;
-        answer(answers, have, false).await?;
+        reply(replies, have, false).await?;
     }
     let identity = *identity;
     let mut finish = std::pin::pin!(decide(shared, move |s| {
@@ -169,9 +170,9 @@ async fn take_in(
         lock(&s.incoming).finish(&*s.disk, ticket, checked)
     }));
     loop {
-        match tokio::time::timeout(CHECKING_SAID_EVERY, &mut finish).await {
+        match tokio::time::timeout(VERIFY_KEEPALIVE_INTERVAL, &mut finish).await {
             Ok(finished) => return finished,
-            Err(_) => answer(answers, have, false).await?,
+            Err(_) => reply(replies, have, false).await?,
         }
     }
 }
@@ -181,24 +182,25 @@ impl Peer for PeerService {
     async fn messages(&self, request: Request<Streaming<pb::RaftMessages>>) -> Result<Response<pb::Empty>, Status> {
         let key = key_of(&request);
         let mut stream = request.into_inner();
-        let (mut from, mut looked) = (0, None::<Instant>);
+        let (mut from, mut last_checked) = (0, None::<Instant>);
         loop {
             match stream.message().await {
                 Ok(Some(item)) => {
                     if item.cluster_id != self.shared().cluster_id {
-                        return Err(Status::failed_precondition("these messages are of another cluster"));
+                        return Err(Status::failed_precondition("these messages belong to another cluster"));
                     }
-                    if item.from != from || looked.is_none_or(|at| at.elapsed() > LOOK_EVERY) {
-                        looked = Some(Instant::now());
+                    if item.from != from || last_checked.is_none_or(|at| at.elapsed() > RECHECK_INTERVAL) {
+                        last_checked = Some(Instant::now());
                         if self.store.was_removed(item.from) {
                             return Err(Status::permission_denied(REMOVED));
                         }
-                        self.check_speaks_as(key.as_ref(), item.from)?;
+                        self.check_acts_as(key.as_ref(), item.from)?;
                         from = item.from;
                     }
                     for message in item.messages {
                         let message = decode(&message)?;
-                        // Raft hands on some of what it hears under the name that it came by: such a one is asked again, to whom it was meant for.
+                        // Raft forwards some messages under their original sender's id. Those are dropped here, and the
+                        // sender retries directly.
                         if key.is_none() || message.from == from {
                             self.shared().input(Input::Message(message));
                         }
@@ -208,7 +210,7 @@ impl Peer for PeerService {
                 Err(_) => break,
             }
         }
-        // The stream of a live peer never ends: if that peer led, an election need not wait for the silence to be long enough.
+        // A live peer never closes its stream, so if it was the leader, an election need not wait for the timeout.
         if from != 0 {
             self.store.peer_closed(from);
         }
@@ -221,12 +223,12 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (answers, stream) = mpsc::channel(4);
+        let (replies, stream) = mpsc::channel(4);
         let key = key_of(&request);
         let service = PeerService::new(self.store.clone());
         tokio::spawn(async move {
-            if let Err(status) = service.receive(key.as_ref(), request.into_inner(), &answers).await {
-                let _ = tokio::time::timeout(IDLE_MAX, answers.send(Err(status))).await;
+            if let Err(status) = service.receive(key.as_ref(), request.into_inner(), &replies).await {
+                let _ = tokio::time::timeout(IDLE_TIMEOUT, replies.send(Err(status))).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -240,11 +242,11 @@ impl Peer for PeerService {
             let proposals: Result<Vec<_>, _> =
                 request.into_inner().commands.into_iter().map(|c| Proposal::decode(c).map(Arc::new)).collect();
             let proposals = proposals.map_err(|e| Status::invalid_argument(e.to_string()))?;
-            // A member says its own name and addresses, and no other's.
+            // A member may announce only its own name and addresses.
             for proposal in &proposals {
-                if let Kind::Member(member) = &proposal.command.kind {
-                    self.check_speaks_as(key.as_ref(), member.id)?;
-                    check_says_own_key(key.as_ref(), &member.key_hash)?;
+                if let CommandKind::Member(member) = &proposal.command.kind {
+                    self.check_acts_as(key.as_ref(), member.id)?;
+                    check_announced_key(key.as_ref(), &member.key_hash)?;
                 }
             }
             self.shared().input(Input::Propose(proposals));
@@ -255,7 +257,7 @@ impl Peer for PeerService {
     async fn leases(&self, request: Request<pb::LeasesRequest>) -> Result<Response<pb::LeasesAnswer>, Status> {
         self.check_member(key_of(&request).as_ref())?;
         let request = request.into_inner();
-        let answer = match self.store.lead_leases(&request.ids, request.renew).await {
+        let reply = match self.store.lead_leases(&request.ids, request.renew).await {
             Ok(times) => {
                 let gone = LeaseTime { left_ms: -1, granted_s: 0 };
                 let times = times.into_iter().map(|t| t.unwrap_or(gone));
@@ -264,7 +266,7 @@ impl Peer for PeerService {
             }
             Err(_) => pb::LeasesAnswer { refused: true, times: Vec::new() },
         };
-        Ok(Response::new(answer))
+        Ok(Response::new(reply))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeAnswer>, Status> {
@@ -272,16 +274,16 @@ impl Peer for PeerService {
         let request = request.into_inner();
         match &request.change {
             Some(pb::change_request::Change::Update(member)) => {
-                let known = self.shared().look().members.contains_key(&member.id);
-                // Who is not there any more hears that, by whatever key it is known.
+                let known = self.shared().read_machine().members.contains_key(&member.id);
+                // A removed member must learn of its removal, whatever its key.
                 if known {
-                    self.check_speaks_as(key.as_ref(), member.id)?;
-                    check_says_own_key(key.as_ref(), &member.key_hash)?;
+                    self.check_acts_as(key.as_ref(), member.id)?;
+                    check_announced_key(key.as_ref(), &member.key_hash)?;
                 }
             }
             _ => self.check_member(key.as_ref())?,
         }
-        Ok(Response::new(self.store.answer_change(request).await))
+        Ok(Response::new(self.store.handle_change(request).await))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinAnswer>, Status> {
@@ -294,14 +296,14 @@ impl Peer for PeerService {
             return Ok(Response::new(pb::JoinAnswer { leader_addr: leader.peer_addr, ..Default::default() }));
         }
         let mut member = crate::command::member_from_pb(record);
-        // Added by its address before it was started: it takes that member's place.
-        let awaited = self.store.awaited(&member.peer_addr);
-        let member_id = awaited.as_ref().map_or(0, |m| m.id);
-        if let Some(awaited) = awaited {
-            (member.id, member.learner) = (awaited.id, awaited.learner);
+        // If its address was added before it started, it takes that member's id.
+        let unstarted = self.store.unstarted_member(&member.peer_addr);
+        let member_id = unstarted.as_ref().map_or(0, |m| m.id);
+        if let Some(unstarted) = unstarted {
+            (member.id, member.learner) = (unstarted.id, unstarted.learner);
         }
         if let Some(PeerKey(hash)) = &key {
-            self.check_speaks_as(key.as_ref(), member.id)?;
+            self.check_acts_as(key.as_ref(), member.id)?;
             member.key_hash = hash.clone();
         }
         self.store.add_member(member).await.map_err(|e| match e {

@@ -1,7 +1,8 @@
-//! TLS between members, with certificates that can be replaced while the member runs.
+//! Mutual TLS between members, with certificates that can be rotated at runtime.
 //!
-//! Every handshake, dialled or accepted, takes what is current at that moment; a connection goes on with what it began with. So a renewed certificate, or
-//! another authority, reaches each connection when it is made anew, and no stream ends for it: an ended stream would look like a member that died.
+//! Each handshake, outgoing or incoming, uses the current configuration, and existing connections continue with theirs.
+//! A renewed certificate or CA therefore takes effect on reconnect, and no stream is closed for it, which would look
+//! like a failed member.
 
 use crate::peers::keys::key_hash;
 use anyhow::{Context as _, ensure};
@@ -22,21 +23,21 @@ const HANDSHAKES_MAX: usize = 512;
 /// A restarted member opens a few connections at once.
 const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 
-/// A handshake that takes longer is given up: members are near each other, and try again.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
-/// The listener could not accept, for want of descriptors most of the time.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// Handshake timeout. It is short because members are close to each other and retry.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay after a failed accept, usually for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A certificate, its key, and whom its holder trusts. PEM, as files hold it.
+/// A certificate, its key and the trusted CAs, in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerPem {
-    /// The authority, or several while one takes another's place.
+    /// The CA certificate, or several during a CA rotation.
     pub ca: String,
     pub certificate: String,
     pub key: String,
 }
 
-/// How peers prove who they are to each other. Clones are the same one.
+/// Peer mTLS configuration, shared by clones.
 #[derive(Clone)]
 pub struct PeerTls {
     inner: Arc<Inner>,
@@ -47,29 +48,29 @@ struct Inner {
     name: String,
     server_name: ServerName<'static>,
     own_keys: bool,
-    current: RwLock<Arc<Current>>,
+    current: RwLock<Arc<TlsConfigs>>,
 }
 
-struct Current {
+struct TlsConfigs {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     key_hash: String,
 }
 
 impl PeerTls {
-    /// `name`: what every member's certificate carries among its DNS names.
+    /// `name`: the DNS name that every member's certificate carries.
     ///
     /// # Errors
-    /// The texts are not PEM, the key is of no kind that we can sign with or not the certificate's, or `name` is no DNS name.
+    /// The input is not PEM, the key is unsupported or does not match the certificate, or `name` is not a DNS name.
     pub fn new(pem: &PeerPem, name: &str) -> anyhow::Result<PeerTls> {
         let server_name = ServerName::try_from(name.to_owned())
-            .with_context(|| format!("{name:?}, the name in members' certificates, is no DNS name"))?;
-        let current = RwLock::new(Arc::new(Current::new(pem)?));
+            .with_context(|| format!("{name:?}, the name in members' certificates, is not a DNS name"))?;
+        let current = RwLock::new(Arc::new(TlsConfigs::new(pem)?));
         Ok(PeerTls { inner: Arc::new(Inner { name: name.to_owned(), server_name, own_keys: false, current }) })
     }
 
-    /// Each member has a key of its own, for good, and is known by it: whoever shows another key does not speak as that member, and whoever was removed
-    /// does not speak at all. To be said before the value is cloned.
+    /// Binds each member to a permanent key: another key cannot act as that member, and a removed member's key is
+    /// rejected. Call before cloning.
     #[must_use]
     pub fn with_own_keys(self) -> PeerTls {
         let Inner { name, server_name, current, .. } = &*self.inner;
@@ -78,17 +79,17 @@ impl PeerTls {
         PeerTls { inner: Arc::new(Inner { name, server_name, own_keys: true, current: RwLock::new(current) }) }
     }
 
-    /// Takes these from the next handshake on.
+    /// Replaces the certificates, starting with the next handshake.
     ///
     /// # Errors
-    /// As [`PeerTls::new`]; then what was current stays.
+    /// As for [`PeerTls::new`]; the current configuration then remains.
     pub fn replace(&self, pem: &PeerPem) -> anyhow::Result<()> {
-        let new = Arc::new(Current::new(pem)?);
+        let new = Arc::new(TlsConfigs::new(pem)?);
         *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = new;
         Ok(())
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<TlsConfigs> {
         self.inner.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -96,7 +97,7 @@ impl PeerTls {
         &self.inner.name
     }
 
-    /// By which key this member is known; None where keys stand for nobody.
+    /// This member's key hash; `None` if keys do not identify members.
     pub(crate) fn bound_key(&self) -> Option<String> {
         self.inner.own_keys.then(|| self.current().key_hash.clone())
     }
@@ -109,7 +110,7 @@ impl PeerTls {
         connector.connect(self.inner.server_name.clone(), tcp).await
     }
 
-    /// Connections of members that proved themselves, as they come. Ends when nobody takes them.
+    /// Streams authenticated incoming connections, until the stream is dropped.
     pub(crate) fn accept(
         &self,
         listener: TcpListener,
@@ -117,7 +118,7 @@ impl PeerTls {
         let (accepted, stream) = mpsc::channel(1);
         let tls = self.clone();
         tokio::spawn(async move {
-            let under_way = Limiter::new("TLS handshakes of peers", HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX);
+            let limiter = Limiter::new("TLS handshakes of peers", HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX);
             loop {
                 let next = tokio::select! {
                     () = accepted.closed() => return,
@@ -126,23 +127,21 @@ impl PeerTls {
                 let (tcp, from) = match next {
                     Ok(next) => next,
                     Err(e) => {
-                        tracing::warn!("a peer's connection could not be accepted, trying again: {e}");
-                        tokio::time::sleep(ACCEPT_AGAIN).await;
+                        tracing::warn!("cannot accept a peer connection, retrying: {e}");
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
                 };
-                let Some(handshake) = under_way.try_acquire(source_of(from.ip())) else { continue };
+                let Some(handshake) = limiter.try_acquire(source_of(from.ip())) else { continue };
                 let (accepted, acceptor) = (accepted.clone(), TlsAcceptor::from(tls.current().server.clone()));
                 tokio::spawn(async move {
                     let _ = tcp.set_nodelay(true);
-                    match tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(tcp)).await {
+                    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
                         Ok(Ok(stream)) => drop(accepted.send(Ok(stream)).await),
                         Ok(Err(e)) => {
-                            tracing::info!("a peer's connection from {from} was refused: tls accept error: {e}")
+                            tracing::info!("rejected a peer connection from {from}: tls accept error: {e}")
                         }
-                        Err(_) => tracing::info!(
-                            "a peer's connection from {from} was given up: its TLS handshake took too long"
-                        ),
+                        Err(_) => tracing::info!("closed a peer connection from {from}: its TLS handshake timed out"),
                     }
                     drop(handshake);
                 });
@@ -152,22 +151,22 @@ impl PeerTls {
     }
 }
 
-impl Current {
-    fn new(pem: &PeerPem) -> anyhow::Result<Current> {
+impl TlsConfigs {
+    fn new(pem: &PeerPem) -> anyhow::Result<TlsConfigs> {
         let certificates = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain = certificates(&pem.certificate).context("reading the certificate for peers (PEM)")?;
-        let leaf = chain.first().context("the file of the certificate for peers holds none")?;
+        let leaf = chain.first().context("the peer certificate file contains no certificate")?;
         let key_hash = key_hash(leaf).context("the certificate for peers cannot be read")?;
         let mut roots = RootCertStore::empty();
-        for authority in certificates(&pem.ca).context("reading the peers' authority (PEM)")? {
-            roots.add(authority).context("the peers' authority")?;
+        for ca_cert in certificates(&pem.ca).context("reading the peer CA (PEM)")? {
+            roots.add(ca_cert).context("the peer CA")?;
         }
-        ensure!(!roots.is_empty(), "the file of the peers' authority holds no certificate");
+        ensure!(!roots.is_empty(), "the peer CA file contains no certificate");
         let key = || PrivateKeyDer::from_pem_slice(pem.key.as_bytes()).context("reading the key for peers (PEM)");
         let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
-            .context("the peers' authority")?;
+            .context("the peer CA")?;
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -180,6 +179,6 @@ impl Current {
             .context("the peers' TLS configuration")?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Current { client: Arc::new(client), server: Arc::new(server), key_hash })
+        Ok(TlsConfigs { client: Arc::new(client), server: Arc::new(server), key_hash })
     }
 }

@@ -1,8 +1,8 @@
-//! Messages to the other members: a task a peer, each with one stream out.
+//! Raft transport to other members: one task and one outgoing stream per peer.
 //!
-//! Queues are bounded and a message that does not fit is dropped: Raft sends it again, and a slow peer costs nobody memory. Snapshots
-//! take a connection of their own, in chunks, and go on where the last attempt ended (see `incoming`). An address comes from the replicated list of members, so it may change under a
-//! running connection; the task then dials the new one.
+//! Queues are bounded and drop messages when full; Raft resends them, so a slow peer costs no memory. Snapshots use a
+//! separate connection, are sent in chunks and resume after a failure (see `incoming`). Addresses come from the
+//! replicated member list and may change at any time; the task then dials the new one.
 
 use crate::command::member_to_pb;
 use crate::error::MemberCode;
@@ -28,23 +28,23 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
 
 const QUEUE_MAX: usize = 4096;
-/// Bytes of a snapshot that are under way without the word that they arrived.
+/// Maximum unacknowledged snapshot bytes in flight.
 const WINDOW_BYTES: u64 = 2 << 20;
-/// A transfer in which nothing moves for so long is broken off: it goes on later on another connection.
-const PROGRESS: Duration = Duration::from_secs(10);
-/// Until the receiver has looked through what a restart left of the snapshot.
-const FIRST_ANSWER: Duration = Duration::from_secs(60);
+/// A transfer without progress for this long is aborted, and resumes later on another connection.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the first reply, during which the receiver verifies a partial snapshot left by a restart.
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// A stream that lasted as long reached its peer.
+/// A stream that lasted this long counts as having reached its peer.
 const UP_MIN: Duration = Duration::from_secs(3);
 /// gRPC's limit on one message; an entry is far smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Nothing more joins what is sent together once it has so many bytes. All that waits for a member that is far behind would be beyond gRPC's limit, at every attempt.
+/// Batch size limit. Without it, the backlog of a lagging member would exceed gRPC's limit on every attempt.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Members of the group that are dialled. Cheap to clone.
+/// Outgoing connections to the group's members. Cheap to clone.
 #[derive(Clone)]
 pub struct Transport {
     inner: Arc<Inner>,
@@ -55,7 +55,7 @@ struct Inner {
     tls: Option<PeerTls>,
     shared: OnceLock<Weak<Shared>>,
     peers: Mutex<HashMap<MemberId, Peer>>,
-    /// Addresses known before the replicated list is (from the answer to a join).
+    /// Addresses from the join response, used until the replicated list is available.
     seeds: Mutex<HashMap<MemberId, String>>,
 }
 
@@ -66,18 +66,18 @@ struct Peer {
     channel: Channel,
 }
 
-/// A channel to a peer's address; it connects when it is used, and is closed when the peer is silent.
+/// A lazily connected channel to a peer, closed when keepalives fail.
 pub fn channel(addr: &str, tls: Option<&PeerTls>) -> Result<Channel, tonic::transport::Error> {
     let endpoint = endpoint(addr)?.http2_keep_alive_interval(Duration::from_secs(2));
     Ok(connect(endpoint.keep_alive_timeout(Duration::from_secs(2)), addr, tls))
 }
 
 fn endpoint(addr: &str) -> Result<Endpoint, tonic::transport::Error> {
-    // Whether there is TLS is the connector's to know, so the scheme says nothing.
+    // The connector decides whether to use TLS, so the scheme is irrelevant.
     Ok(Endpoint::from_shared(format!("http://{addr}"))?.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true))
 }
 
-/// A channel that dials when it is used, by the certificate that is current then.
+/// A lazy channel that uses the certificate current at connection time.
 fn connect(endpoint: Endpoint, addr: &str, tls: Option<&PeerTls>) -> Channel {
     let Some(tls) = tls.cloned() else { return endpoint.connect_lazy() };
     let addr = addr.to_owned();
@@ -133,7 +133,7 @@ impl Transport {
         if let Some(peer) = peers.get(&id).filter(|p| p.addr == addr) {
             return Some(peer.clone());
         }
-        // Called from the raft thread too, which is none of tokio's.
+        // Also called from the raft thread, which is outside the tokio runtime.
         let _guard = self.inner.runtime.enter();
         let channel = channel(&addr, self.inner.tls.as_ref())
             .inspect_err(|e| tracing::warn!("member {id:x} has an address that cannot be dialled, {addr}: {e}"))
@@ -160,7 +160,8 @@ impl Outbox for Transport {
         if is_snapshot(&message) {
             let Some(shared) = self.shared() else { return };
             let _guard = self.inner.runtime.enter();
-            // A connection of its own: heartbeats do not wait behind it, and a probe behind it would be late on a slow link.
+            // Uses a separate connection, so that heartbeats are not blocked, and no keepalive, which would time out on
+            // a slow link.
             match endpoint(&peer.addr) {
                 Ok(endpoint) => {
                     let channel = connect(endpoint, &peer.addr, self.inner.tls.as_ref());
@@ -178,21 +179,21 @@ impl Outbox for Transport {
     }
 }
 
-/// What a failed call says, down to its first cause: "transport error" alone helps nobody.
-fn why(status: &tonic::Status) -> String {
+/// Formats a status with its chain of causes, because "transport error" alone is useless.
+fn error_chain(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let cause_text = error.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         cause = error.source();
     }
     text
 }
 
-/// The first of what waits, as many as go together; the others are not touched.
+/// Takes one batch from the front of the queue, leaving the rest.
 fn batch(mut waiting: impl Iterator<Item = bytes::Bytes>) -> Vec<bytes::Bytes> {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES
@@ -213,10 +214,10 @@ async fn send_messages(
     mut messages: mpsc::Receiver<Message>,
     shared: Weak<Shared>,
 ) {
-    let (mut retry, mut told) = (RETRY_MIN, None);
+    let (mut retry, mut last_logged) = (RETRY_MIN, None);
     while let Some(first) = messages.recv().await {
         let (stream, items) = mpsc::channel::<pb::RaftMessages>(16);
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let call = async {
             let stream = tokio_stream::wrappers::ReceiverStream::new(items);
             client(channel.clone()).messages(stream).await
@@ -242,62 +243,60 @@ async fn send_messages(
         if ended.as_ref().is_some_and(|s| s.code() == tonic::Code::PermissionDenied && s.message() == REMOVED) {
             return shared.fail(removed(&format!("member {to:x} at {addr}")));
         }
-        let ended = ended.map(|status| why(&status));
-        // A peer that is down is tried for ever; each reason is told once, and anew after it was up.
-        if begun.elapsed() > UP_MIN {
-            told = None;
+        let ended = ended.map(|status| error_chain(&status));
+        // A peer that is down is retried forever. Each error is logged once per outage.
+        if started.elapsed() > UP_MIN {
+            last_logged = None;
         }
-        if let Some(problem) = ended.filter(|p| told.as_ref() != Some(p)) {
-            tracing::warn!("member {to:x} at {addr} takes no messages: {problem}");
-            told = Some(problem);
+        if let Some(problem) = ended.filter(|p| last_logged.as_ref() != Some(p)) {
+            tracing::warn!("cannot send messages to member {to:x} at {addr}: {problem}");
+            last_logged = Some(problem);
         }
         shared.input(Input::Unreachable(to));
         drop(shared);
         tokio::time::sleep(retry).await;
         retry = (retry * 2).min(RETRY_MAX);
-        // What waited meanwhile is stale; Raft repeats what still matters.
+        // Queued messages are stale; Raft resends what is still needed.
         while messages.try_recv().is_ok() {}
     }
 }
 
-/// Sends the snapshot that Raft names to a peer, what that does not have yet, and reports how it went.
+/// Sends the missing part of a snapshot to a peer, and reports the result to Raft.
 async fn send_snapshot(shared: Arc<Shared>, channel: Channel, message: Message) {
     let (to, index) = (message.to, message.get_snapshot().get_metadata().index);
     shared.sending.hold(index);
-    let sent = send_what_lacks(&shared, channel, message).await;
+    let sent = send_missing_chunks(&shared, channel, message).await;
     let held = shared.clone();
-    let let_go = tokio::task::spawn_blocking(move || held.sending.let_go(&*held.disk, index)).await;
-    if let Ok(Err(e)) = let_go {
-        tracing::warn!("removing old snapshots of the store failed: {e}; it is tried again with the next one");
+    let released = tokio::task::spawn_blocking(move || held.sending.release(&*held.disk, index)).await;
+    if let Ok(Err(e)) = released {
+        tracing::warn!("removing old snapshots of the store failed: {e}; will retry after the next snapshot");
     }
     let counter = if sent.is_ok() { &shared.counters.snapshots_sent } else { &shared.counters.snapshots_broken };
     counter.fetch_add(1, Ordering::Relaxed);
     if let Err(e) = &sent {
-        tracing::info!(
-            "sending the snapshot at index {index} to member {to:x} failed: {e}; it goes on from what has arrived"
-        );
+        tracing::info!("sending the snapshot at index {index} to member {to:x} failed: {e}; the transfer will resume");
     }
     shared.input(Input::SnapshotSent(to, sent.is_ok()));
 }
 
-async fn send_what_lacks(shared: &Arc<Shared>, channel: Channel, message: Message) -> Result<(), String> {
-    let asked = shared.clone();
-    let offer = blocking(move || asked.sending.offer(&*asked.disk, message, asked.cluster_id)).await?;
+async fn send_missing_chunks(shared: &Arc<Shared>, channel: Channel, message: Message) -> Result<(), String> {
+    let sender = shared.clone();
+    let offer = blocking(move || sender.sending.offer(&*sender.disk, message, sender.cluster_id)).await?;
     let (index, size) = (offer.identity.index, offer.identity.size);
-    // One waits here and some in the connection: what a slow link cannot take yet stays on the disk.
+    // Buffers only one chunk, so that data a slow link cannot take yet stays on disk.
     let (chunks, stream) = mpsc::channel(1);
     let first = pb::SnapshotChunk { offer: Some(offer.to_pb()), data: bytes::Bytes::new() };
     chunks.try_send(first).map_err(|e| e.to_string())?;
     let mut client = client(channel);
     let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
-    let mut answers = in_time(FIRST_ANSWER, call).await?.map_err(|e| why(&e))?.into_inner();
-    let mut answer = next_answer(&mut answers, FIRST_ANSWER).await?;
-    let mut sent = answer.have;
+    let mut replies = with_timeout(FIRST_REPLY_TIMEOUT, call).await?.map_err(|e| error_chain(&e))?.into_inner();
+    let mut reply = next_reply(&mut replies, FIRST_REPLY_TIMEOUT).await?;
+    let mut sent = reply.have;
     shared.counters.snapshot_resumed_bytes.fetch_add(sent, Ordering::Relaxed);
     let (disk, from) = (shared.disk.clone(), sent);
     let mut file = blocking(move || disk.open_read_at(&snapshot::file_name(index), from)).await?;
-    while !answer.done {
-        if sent < size && sent < answer.have + WINDOW_BYTES {
+    while !reply.done {
+        if sent < size && sent < reply.have + WINDOW_BYTES {
             let most = shared.sizes.snapshot_chunk_bytes;
             let (back, data) = blocking(move || read_chunk(&mut *file, most).map(|data| (file, data))).await?;
             file = back;
@@ -306,28 +305,28 @@ async fn send_what_lacks(shared: &Arc<Shared>, channel: Channel, message: Messag
                 return Err(format!("its file ends at byte {sent} of {size}"));
             }
             let chunk = pb::SnapshotChunk { offer: None, data: data.into() };
-            if in_time(PROGRESS, chunks.send(chunk)).await?.is_ok() {
+            if with_timeout(PROGRESS_TIMEOUT, chunks.send(chunk)).await?.is_ok() {
                 sent += count;
                 shared.counters.snapshot_sent_bytes.fetch_add(count, Ordering::Relaxed);
                 continue;
             }
         }
-        answer = next_answer(&mut answers, PROGRESS).await?;
+        reply = next_reply(&mut replies, PROGRESS_TIMEOUT).await?;
     }
     Ok(())
 }
 
-async fn next_answer(
-    answers: &mut tonic::Streaming<pb::SnapshotAnswer>,
+async fn next_reply(
+    replies: &mut tonic::Streaming<pb::SnapshotAnswer>,
     max: Duration,
 ) -> Result<pb::SnapshotAnswer, String> {
-    let answer = in_time(max, answers.message()).await?.map_err(|e| why(&e))?;
-    answer.ok_or_else(|| "the receiver ended without an answer".to_owned())
+    let reply = with_timeout(max, replies.message()).await?.map_err(|e| error_chain(&e))?;
+    reply.ok_or_else(|| "the receiver closed the stream without a reply".to_owned())
 }
 
-/// No time-out is on the whole: a slow link may take as long as it likes, if only it moves.
-async fn in_time<T>(max: Duration, work: impl Future<Output = T>) -> Result<T, String> {
-    tokio::time::timeout(max, work).await.map_err(|_| format!("nothing moved for {} s", max.as_secs()))
+/// Times out one step. There is no overall timeout, so a slow link may take any time while it makes progress.
+async fn with_timeout<T>(max: Duration, work: impl Future<Output = T>) -> Result<T, String> {
+    tokio::time::timeout(max, work).await.map_err(|_| format!("no progress for {} s", max.as_secs()))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, String> {
@@ -335,26 +334,26 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> +
 }
 
 /// How long an attempt waits before the same command is sent again.
-const ATTEMPT: Duration = Duration::from_millis(1500);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Batches on their way to the leader at once.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum concurrent batches forwarded to the leader.
 const FORWARDS_MAX: usize = 4;
 
-/// Brings the commands that wait in this process to whoever leads, again whenever that changes.
-pub async fn carry(shared: Arc<Shared>, transport: Transport, mut stopped: watch::Receiver<bool>) {
-    let under_way = Arc::new(Semaphore::new(FORWARDS_MAX));
+/// Delivers this process's pending commands to the leader, and resends them when the leader changes.
+pub async fn deliver_proposals(shared: Arc<Shared>, transport: Transport, mut stopped: watch::Receiver<bool>) {
+    let in_flight = Arc::new(Semaphore::new(FORWARDS_MAX));
     let mut leadership = shared.leadership.subscribe();
     let mut led_by = None;
-    let mut look = tokio::time::interval(LOOK_EVERY);
+    let mut timer = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
     loop {
         tokio::select! {
             _ = stopped.wait_for(|s| *s) => return lock(&shared.pending).fail_all(&crate::error::Error::Stopped),
             _ = leadership.changed() => {}
             () = shared.pending_changed.notified() => {}
-            _ = look.tick() => {
+            _ = timer.tick() => {
                 let mut pending = lock(&shared.pending);
                 if !pending.is_empty() {
-                    pending.look(shared.clock.now_ms(), ATTEMPT.as_millis() as u64);
+                    pending.check_timeouts(shared.clock.now_ms(), ATTEMPT_TIMEOUT.as_millis() as u64);
                 }
             }
         }
@@ -372,11 +371,11 @@ pub async fn carry(shared: Arc<Shared>, transport: Transport, mut stopped: watch
             shared.input(Input::Propose(proposals));
             continue;
         }
-        let Ok(slot) = under_way.clone().acquire_owned().await else { return };
+        let Ok(slot) = in_flight.clone().acquire_owned().await else { return };
         let (shared, channel) = (shared.clone(), transport.channel_to(leader));
         tokio::spawn(async move {
             if !forward(channel, &proposals).await {
-                // Not taken, or nobody knows: a little later there may be another leader.
+                // Rejected, or the outcome is unknown. There may be a new leader shortly.
                 tokio::time::sleep(RETRY_MIN).await;
                 let mut pending = lock(&shared.pending);
                 proposals.iter().for_each(|p| pending.send_again(p.command.sequence));
@@ -388,7 +387,7 @@ pub async fn carry(shared: Arc<Shared>, transport: Transport, mut stopped: watch
     }
 }
 
-/// Hands commands to the leader; whether it took them. Their outcomes come through the log.
+/// Forwards commands to the leader and returns whether it accepted them. Their outcomes arrive through the log.
 async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Proposal>]) -> bool {
     let Some(channel) = channel else { return false };
     let (mut client, mut left) = (client(channel), proposals);
@@ -396,15 +395,15 @@ async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Prop
         let commands = batch(left.iter().map(|p| p.encoded.clone()));
         left = &left[commands.len()..];
         let call = client.forward(pb::Forwarded { commands });
-        if !matches!(tokio::time::timeout(ATTEMPT, call).await, Ok(Ok(answer)) if answer.get_ref().accepted) {
+        if !matches!(tokio::time::timeout(ATTEMPT_TIMEOUT, call).await, Ok(Ok(reply)) if reply.get_ref().accepted) {
             return false;
         }
     }
     true
 }
 
-/// Asks a member of a running group to take this one in; follows it to the leader. Gives the group's id, its members, and
-/// the id to use: another than the member's own where the group knew its address already.
+/// Joins a running group, following redirects to the leader. Returns the cluster id, the members and the member id to
+/// use, which differs from the requested one if the address was already added.
 pub async fn join(
     seeds: &[String],
     tls: Option<&PeerTls>,
@@ -424,14 +423,14 @@ pub async fn join(
             };
             let request = pb::JoinRequest { member: Some(member_to_pb(member)) };
             match client(channel).join(request).await.map(tonic::Response::into_inner) {
-                Ok(answer) if answer.leader_addr.is_empty() => {
-                    let members = answer.members.into_iter().map(crate::command::member_from_pb).collect();
-                    let id = if answer.member_id == 0 { member.id } else { answer.member_id };
-                    return Ok((answer.cluster_id, members, id));
+                Ok(reply) if reply.leader_addr.is_empty() => {
+                    let members = reply.members.into_iter().map(crate::command::member_from_pb).collect();
+                    let id = if reply.member_id == 0 { member.id } else { reply.member_id };
+                    return Ok((reply.cluster_id, members, id));
                 }
-                Ok(answer) => {
-                    problem = format!("{addr} sends us to the leader at {}", answer.leader_addr);
-                    addrs = vec![answer.leader_addr];
+                Ok(reply) => {
+                    problem = format!("{addr} redirects to the leader at {}", reply.leader_addr);
+                    addrs = vec![reply.leader_addr];
                     addrs.extend(seeds.iter().cloned());
                     break;
                 }
@@ -440,10 +439,10 @@ pub async fn join(
                     return Err(crate::error::Error::Member { id: member.id, code, problem });
                 }
                 Err(e) => {
-                    problem = format!("{addr}: {}", why(&e));
-                    // In TLS 1.3 whoever is turned away often hears nothing but the end of the connection.
+                    problem = format!("{addr}: {}", error_chain(&e));
+                    // In TLS 1.3 a rejected client often sees only a closed connection.
                     if std::error::Error::source(&e).is_some() && !problem.contains("refused") {
-                        problem.push_str(" (do both sides use TLS for peers, with certificates of one authority?)");
+                        problem.push_str(" (do both sides use TLS for peers, with certificates from the same CA?)");
                     }
                 }
             }
@@ -459,7 +458,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_backlog_goes_in_parts_that_grpc_takes() {
+    fn splits_backlog_below_grpc_limit() {
         let check = |count: usize, bytes: usize, expect: usize| {
             let mut waiting = std::iter::repeat_n(bytes::Bytes::from(vec![0; bytes]), count);
             assert_eq!(

@@ -1,7 +1,7 @@
-//! Applying: what was agreed on goes into the machine, and whoever waits for it is told.
+//! Applies committed entries to the state machine and notifies waiting requests.
 //!
-//! One lock for all the entries that are there at once, one answer round after it. Between batches the memory of compacted history is
-//! given back, a little at a time, and snapshots are begun.
+//! Each batch of entries takes the lock once and is followed by one round of replies. Between batches, compacted
+//! history is freed incrementally and snapshots are started.
 
 use crate::disk::background;
 use crate::lock::lock;
@@ -17,51 +17,50 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
 
-/// A snapshot is taken after some entries (see `sizes`), or when their bytes are half as many as the state's: a restart reads the state and
-/// at most so much of the log. Not before there are so many, though: writing the whole state for every few changes would be most of
-/// the disk's work.
+/// A snapshot is taken after a number of entries (see `sizes`), or when their size reaches half the state's, which
+/// bounds the log that a restart replays. This minimum prevents rewriting the entire state for every few changes.
 const SNAPSHOT_BYTES_MIN: usize = 64 << 20;
 
-/// How long nothing is done after a snapshot that could not be taken, for want of room most of the time.
-const SNAPSHOT_AGAIN_MS: u64 = 1000;
+/// Delay before retrying a failed snapshot, usually caused by a full disk.
+const SNAPSHOT_RETRY_MS: u64 = 1000;
 
-pub enum ToApply {
+pub enum ApplyTask {
     Committed(Vec<Committed>),
-    /// A snapshot file takes the machine's place.
+    /// Replace the state machine with a snapshot file.
     Install(String),
-    /// A snapshot is due, whatever its age.
+    /// Take a snapshot regardless of the thresholds.
     TakeSnapshot,
-    /// Give back more of what compaction left.
+    /// Free more compacted data.
     Sweep,
-    /// Nothing comes any more. (The thread has a sender of its own, so its queue never ends.)
+    /// Stop the thread. It holds a sender itself, so its queue never closes.
     Stop,
 }
 
 pub struct Applier {
     shared: Arc<Shared>,
-    later: Sender<ToApply>,
+    later: Sender<ApplyTask>,
     busy: Arc<AtomicUsize>,
     snapshotting: Arc<AtomicBool>,
-    /// When (by the clock) and why the last snapshot could not be taken.
+    /// Time and reason of the last snapshot failure.
     failed: Arc<Mutex<Option<(u64, String)>>>,
     sweeping: bool,
     entries_since: u64,
     bytes_since: usize,
 }
 
-/// Does what the raft thread does not do itself, in order.
-pub fn apply_thread(applier: &Mutex<Applier>, queue: &Receiver<ToApply>) -> Result<(), String> {
+/// The apply thread: processes queued work in order.
+pub fn apply_thread(applier: &Mutex<Applier>, queue: &Receiver<ApplyTask>) -> Result<(), String> {
     while let Ok(work) = queue.recv() {
-        if matches!(work, ToApply::Stop) {
+        if matches!(work, ApplyTask::Stop) {
             break;
         }
-        lock(applier).carry_out(work)?;
+        lock(applier).process(work)?;
     }
     Ok(())
 }
 
 impl Applier {
-    pub fn new(shared: Arc<Shared>, later: Sender<ToApply>) -> Self {
+    pub fn new(shared: Arc<Shared>, later: Sender<ApplyTask>) -> Self {
         Applier {
             shared,
             later,
@@ -74,36 +73,36 @@ impl Applier {
         }
     }
 
-    /// Does one piece of work that was queued.
-    pub fn carry_out(&mut self, work: ToApply) -> Result<(), String> {
+    /// Processes one queued item.
+    pub fn process(&mut self, work: ApplyTask) -> Result<(), String> {
         match work {
-            ToApply::TakeSnapshot => self.take_snapshot(),
-            ToApply::Install(file) => self.install(&file)?,
-            ToApply::Committed(entries) => {
+            ApplyTask::TakeSnapshot => self.take_snapshot(),
+            ApplyTask::Install(file) => self.install(&file)?,
+            ApplyTask::Committed(entries) => {
                 let last = self.apply(entries)?;
                 self.shared.input(Input::Applied(last));
             }
-            ToApply::Sweep => {
+            ApplyTask::Sweep => {
                 self.sweeping = false;
                 self.sweep();
             }
-            ToApply::Stop => return Ok(()),
+            ApplyTask::Stop => return Ok(()),
         }
         self.busy.fetch_sub(1, Ordering::AcqRel);
         Ok(())
     }
 
-    /// How much is queued for the apply thread.
+    /// The number of items queued for the apply thread.
     pub fn busy(&self) -> Arc<AtomicUsize> {
         self.busy.clone()
     }
 
-    /// Applies some entries under one lock, then tells everyone who cares. Gives the last index.
+    /// Applies entries under one lock, then notifies watchers and waiting requests. Returns the last index.
     pub fn apply(&mut self, entries: Vec<Committed>) -> Result<u64, String> {
         let shared = self.shared.clone();
         let Some(last) = entries.last().map(|e| e.index) else { return Ok(0) };
         #[cfg(feature = "simulation")]
-        crate::simulation::note_applied(&entries);
+        crate::simulation::record_applied(&entries);
         let mut outcomes = Vec::new();
         let (revision, size, unswept) = {
             let mut machine = shared.machine.write().unwrap_or_else(|e| e.into_inner());
@@ -127,12 +126,12 @@ impl Applier {
             if !events.is_empty() {
                 shared.hub.publish(revision, &events);
             }
-            self.count_leases(&outcomes);
+            self.update_lessor(&outcomes);
             (revision, machine.kv.size(), !machine.kv.swept())
         };
         shared.applied_index.store(last, Ordering::Release);
         shared.applied.send_replace((last, revision));
-        lock(&shared.pending).answer(outcomes.into_iter().filter(|o| o.origin == shared.origin));
+        lock(&shared.pending).reply(outcomes.into_iter().filter(|o| o.origin == shared.origin));
         if unswept {
             self.sweep_later();
         }
@@ -144,14 +143,14 @@ impl Applier {
         Ok(last)
     }
 
-    /// While the machine is locked: whoever begins to count meanwhile must miss no lease.
-    fn count_leases(&self, outcomes: &[Outcome]) {
+    /// Must run with the machine locked, so that a new leader's lessor misses no lease.
+    fn update_lessor(&self, outcomes: &[Outcome]) {
         if outcomes.iter().all(|o| o.lease.is_none()) {
             return;
         }
         let now = self.shared.clock.now_ms();
         let mut lessor = lock(&self.shared.lessor);
-        outcomes.iter().filter_map(|o| o.lease).for_each(|news| lessor.heard(news, now));
+        outcomes.iter().filter_map(|o| o.lease).for_each(|event| lessor.on_event(event, now));
         self.shared.lessor_changed.notify_one();
     }
 
@@ -159,7 +158,7 @@ impl Applier {
         if !self.sweeping {
             self.sweeping = true;
             self.busy.fetch_add(1, Ordering::AcqRel);
-            let _ = self.later.send(ToApply::Sweep);
+            let _ = self.later.send(ApplyTask::Sweep);
         }
     }
 
@@ -170,14 +169,14 @@ impl Applier {
         };
         if more {
             self.sweep_later();
-        } else if self.shared.look().kv.swept() {
+        } else if self.shared.read_machine().kv.swept() {
             self.shared.swept.send_replace(compacted);
         }
     }
 
     fn take_snapshot(&mut self) {
         let now = self.shared.clock.now_ms();
-        let failed_now = lock(&self.failed).as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_AGAIN_MS);
+        let failed_now = lock(&self.failed).as_ref().is_some_and(|(at, _)| now.abs_diff(*at) < SNAPSHOT_RETRY_MS);
         if failed_now || self.snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -187,14 +186,14 @@ impl Applier {
         let failed = self.failed.clone();
         let thread = background::run("store-snapshot", move || {
             let result = take_snapshot(&shared);
-            note_failure(&mut lock(&failed), result.err().map(|why| (shared.clock.now_ms(), why)));
+            record_failure(&mut lock(&failed), result.err().map(|reason| (shared.clock.now_ms(), reason)));
             done.store(false, Ordering::Release);
-            // Compaction had to wait for it.
+            // Sweeping was suspended during the snapshot.
             busy.fetch_add(1, Ordering::AcqRel);
-            let _ = later.send(ToApply::Sweep);
+            let _ = later.send(ApplyTask::Sweep);
         });
         if let Err(e) = thread {
-            tracing::warn!("no thread could be started for a snapshot of the store: {e}; it is tried again later");
+            tracing::warn!("cannot start a thread for a store snapshot: {e}; will retry later");
             self.snapshotting.store(false, Ordering::Release);
         }
     }
@@ -213,11 +212,11 @@ impl Applier {
         shared.applied_index.store(index, Ordering::Release);
         shared.applied.send_replace((index, revision));
         shared.input(Input::Applied(index));
-        tidy(shared, index).map_err(|e| e.to_string())
+        remove_old_snapshots(shared, index).map_err(|e| e.to_string())
     }
 }
 
-/// Members that are in no half of the membership any more leave the list too.
+/// Drops the records of members that have left the Raft configuration.
 fn forget_removed(machine: &mut Machine, now: &ConfState) {
     let all = |c: &ConfState| -> Vec<MemberId> {
         [&c.voters, &c.learners, &c.voters_outgoing, &c.learners_next].into_iter().flatten().copied().collect()
@@ -230,27 +229,27 @@ fn forget_removed(machine: &mut Machine, now: &ConfState) {
     machine.alarms.retain(|alarm| now.contains(&alarm.member));
 }
 
-/// With a snapshot at `index`, older ones go, and what was received of older ones.
-fn tidy(shared: &Shared, index: u64) -> std::io::Result<()> {
+/// Removes older snapshots, and partial transfers of them, once one exists at `index`.
+fn remove_old_snapshots(shared: &Shared, index: u64) -> std::io::Result<()> {
     lock(&shared.incoming).forget_until(&*shared.disk, index)?;
-    outgoing::tidy(&*shared.disk, &shared.sending)
+    outgoing::remove_outdated(&*shared.disk, &shared.sending)
 }
 
 fn take_snapshot(shared: &Shared) -> Result<(), String> {
     let header = snapshot::write(&*shared.disk, &shared.machine, shared.cluster_id, shared.sizes.snapshot_keys)
-        .and_then(|header| tidy(shared, header.index).map(|()| header))
+        .and_then(|header| remove_old_snapshots(shared, header.index).map(|()| header))
         .map_err(|e| e.to_string())?;
     shared.input(Input::SnapshotTaken(snapshot::metadata(&header)));
     Ok(())
 }
 
-/// Remembers whether the last snapshot could be taken, and says so when it could not for a new reason. That is not fatal: the log goes on
-/// growing, and the next attempt may have room.
-fn note_failure(before: &mut Option<(u64, String)>, now: Option<(u64, String)>) {
-    if let Some((_, why)) = &now
-        && before.as_ref().is_none_or(|(_, before)| before != why)
+/// Records the last snapshot's result, and logs a failure with a new reason. It is not fatal: the log continues to
+/// grow, and the next attempt may find space.
+fn record_failure(before: &mut Option<(u64, String)>, now: Option<(u64, String)>) {
+    if let Some((_, reason)) = &now
+        && before.as_ref().is_none_or(|(_, before)| before != reason)
     {
-        tracing::warn!("taking a snapshot of the store failed: {why}; it is tried again until it can be taken");
+        tracing::warn!("taking a snapshot of the store failed: {reason}; will retry");
     }
     *before = now;
 }

@@ -1,23 +1,22 @@
-//! The threads around a replica: one runs Raft, one writes the disk, one applies.
+//! The Raft driver: one thread runs Raft, one writes to disk, and one applies entries.
 //!
 //! ```text
 //!   requests, messages, ticks -> [raft] -> messages out
 //!                                  | entries to write  -> [disk]  -> "persisted up to n"  -> [raft]
-//!                                  | entries agreed on -> [apply] -> answers, events, "applied up to i" -> [raft]
+//!                                  | committed entries -> [apply] -> replies, events, "applied up to i" -> [raft]
 //! ```
 //!
-//! The disk is in nobody's way: heartbeats are answered while a sync runs, and the entries that arrive meanwhile form the next
-//! batch by themselves. A member without others has nobody to answer: it writes and applies on the raft thread, which saves four
-//! changes of thread a write. A thread that meets an error it cannot continue after stops the replica; the process goes
-//! on without it.
+//! Disk writes never block Raft: heartbeats are handled during a sync, and entries that arrive meanwhile form the next
+//! batch. A single-member group has no peers to serve, so it writes and applies on the raft thread, which saves four
+//! thread switches per write. A fatal error in any thread stops the replica, but not the process.
 
-use crate::disk::claim::Claim;
+use crate::disk::dir_lock::DirLock;
 use crate::disk::log::{Log, is_full};
 use crate::lock::lock;
-use crate::raft::apply::{Applier, ToApply, apply_thread};
-use crate::raft::replica::{Authority, Input, Output, Persist, Replica};
+use crate::raft::apply::{Applier, ApplyTask, apply_thread};
+use crate::raft::replica::{Input, Output, Persist, ReadAuthority, Replica};
 use crate::raft::shared::{FOREVER, LEASE_READ, Outbox, Shared, Wake};
-use crate::raft::writer::{DiskWriter, ToDisk, disk_thread, write_failed};
+use crate::raft::writer::{DiskTask, DiskWriter, disk_thread, write_failed};
 use crate::snapshots::file as snapshot;
 use crate::types::*;
 use raft::eraftpb::MessageType;
@@ -26,17 +25,17 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel}
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Inputs taken in before their output is looked at: the more wait, the better they share a write.
-const INPUTS_A_ROUND: usize = 2048;
-/// So many writes in one round are a crowd, and so often the processor is given away for the sake of more.
-const CROWD: usize = 4;
+/// Maximum inputs processed before their output is flushed; larger rounds share a write better.
+const INPUTS_PER_ROUND: usize = 2048;
+/// The proposals per round that count as high load, and the maximum yields to collect more.
+const HIGH_LOAD_PROPOSALS: usize = 4;
 const YIELDS_MAX: usize = 16;
-/// How often a leader asks the others for a new lease, and how long it lasts from the asking. Whoever answers votes for nobody for
-/// 18 ticks of 25 ms at least (20, less one that was nearly over and one that a late thread made up for).
+/// How often a leader renews its read lease, and how long it lasts from the request. A follower that responds grants no
+/// vote for at least 18 ticks of 25 ms (20, less one that was nearly over and one that a late thread catches up).
 const LEASE_EVERY: Duration = Duration::from_millis(100);
 pub const LEASE: Duration = Duration::from_millis(350);
 
-/// Starts the threads. They end after `Wake::Stop`.
+/// Starts the threads. They exit after `Wake::Stop`.
 pub fn start(
     shared: Arc<Shared>,
     replica: Replica,
@@ -44,9 +43,9 @@ pub fn start(
     inbox: Receiver<Wake>,
     outbox: Arc<dyn Outbox>,
     tick: Duration,
-    claim: Option<Claim>,
+    claim: Option<DirLock>,
 ) -> std::io::Result<()> {
-    // The directory is claimed for as long as the log may be written.
+    // The directory stays locked for as long as the log may be written.
     let claim = Arc::new(claim);
     let (for_raft, for_disk) = (claim.clone(), claim);
     let (raft, queues) = assemble(shared.clone(), replica, log, outbox);
@@ -55,7 +54,7 @@ pub fn start(
             std::panic::AssertUnwindSafe(body),
         ) {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => shared.fail(why),
+            Ok(Err(reason)) => shared.fail(reason),
             Err(_) => shared.fail("a broken invariant (see the panic message above)".into()),
         })
     };
@@ -80,15 +79,15 @@ pub fn start(
     Ok(())
 }
 
-/// The other ends of what the raft thread hands on: for the two threads beside it, or for a simulator in their place.
+/// The receiving ends of the raft thread's work queues, for the disk and apply threads or a simulator.
 pub struct Queues {
     pub disk: DiskWriter,
-    pub to_disk: Receiver<ToDisk>,
+    pub to_disk: Receiver<DiskTask>,
     pub applier: Arc<Mutex<Applier>>,
-    pub to_apply: Receiver<ToApply>,
+    pub to_apply: Receiver<ApplyTask>,
 }
 
-/// Puts a replica's parts together; nothing runs yet.
+/// Wires up a replica's parts without starting any thread.
 pub fn assemble(shared: Arc<Shared>, replica: Replica, log: Log, outbox: Arc<dyn Outbox>) -> (RaftThread, Queues) {
     let (to_disk, disk_queue) = channel();
     let (to_apply, apply_queue) = channel();
@@ -109,7 +108,7 @@ pub fn assemble(shared: Arc<Shared>, replica: Replica, log: Log, outbox: Arc<dyn
         apply_busy,
         installing: Vec::new(),
         lease: LeaseRounds::default(),
-        crowded: false,
+        high_load: false,
     };
     (raft, Queues { disk, to_disk: disk_queue, applier, to_apply: apply_queue })
 }
@@ -120,25 +119,25 @@ pub struct RaftThread {
     outbox: Arc<dyn Outbox>,
     log: Arc<Mutex<Log>>,
     applier: Arc<Mutex<Applier>>,
-    to_disk: Sender<ToDisk>,
-    to_apply: Sender<ToApply>,
-    /// Work that the other two threads have not done yet. While there is some, this thread does none of it out of turn.
+    to_disk: Sender<DiskTask>,
+    to_apply: Sender<ApplyTask>,
+    /// Outstanding work of the other two threads. While there is any, this thread does none inline, to preserve order.
     disk_busy: Arc<AtomicUsize>,
     apply_busy: Arc<AtomicUsize>,
     /// Snapshots from the leader that are being written: (batch, file).
     installing: Vec<(u64, String)>,
     lease: LeaseRounds,
-    /// Many wrote at once in the last round.
-    crowded: bool,
+    /// The last round had many proposals.
+    high_load: bool,
 }
 
 impl Drop for RaftThread {
     fn drop(&mut self) {
-        let _ = self.to_apply.send(ToApply::Stop);
+        let _ = self.to_apply.send(ApplyTask::Stop);
     }
 }
 
-/// What one turn of the raft thread took in.
+/// Counters for one iteration of the raft thread.
 #[derive(Default)]
 pub struct Round {
     taken: usize,
@@ -146,12 +145,12 @@ pub struct Round {
     yields: usize,
 }
 
-/// The rounds of heartbeats that a leader counts its lease from.
+/// The heartbeat rounds from which a leader derives its read lease.
 #[derive(Default)]
 struct LeaseRounds {
     number: u64,
     /// (number, term, when it was sent).
-    under_way: Vec<(u64, Term, u64)>,
+    in_flight: Vec<(u64, Term, u64)>,
     next: Option<Instant>,
 }
 
@@ -168,22 +167,22 @@ impl RaftThread {
             };
             let mut round = Round::default();
             while let Some(now) = wake {
-                if self.take_wake(now, &mut round) {
+                if self.handle_wake(now, &mut round) {
                     return Ok(());
                 }
-                if round.taken == INPUTS_A_ROUND {
+                if round.taken == INPUTS_PER_ROUND {
                     break;
                 }
                 wake = match inbox.try_recv() {
                     Ok(wake) => Some(wake),
-                    Err(TryRecvError::Empty) => self.let_others_in(inbox, &mut round),
+                    Err(TryRecvError::Empty) => self.yield_for_batch(inbox, &mut round),
                     Err(TryRecvError::Disconnected) => return Ok(()),
                 };
             }
-            self.crowded = round.proposals >= CROWD;
+            self.high_load = round.proposals >= HIGH_LOAD_PROPOSALS;
             let now = Instant::now();
             if now >= next_tick {
-                // After a pause (SIGSTOP, a busy machine) ticks are not made up for: the silence was ours.
+                // Missed ticks (SIGSTOP, a busy machine) are skipped, because the pause was local.
                 next_tick = (next_tick + tick).max(now);
                 self.tick(now);
             }
@@ -191,20 +190,20 @@ impl RaftThread {
         }
     }
 
-    /// A period of the driver is over.
+    /// Advances Raft by one tick.
     pub fn tick(&mut self, now: Instant) {
         self.replica.take(Input::Tick);
-        self.ask_for_lease(now);
+        self.request_lease(now);
     }
 
-    /// What Raft stands at, to look at.
+    /// The replica, for inspection.
     #[cfg(feature = "simulation")]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// Takes one thing in; true if it was the word to stop.
-    pub fn take_wake(&mut self, wake: Wake, round: &mut Round) -> bool {
+    /// Handles one wakeup. Returns true for `Wake::Stop`.
+    pub fn handle_wake(&mut self, wake: Wake, round: &mut Round) -> bool {
         round.taken += 1;
         match wake {
             Wake::Stop => {
@@ -216,17 +215,17 @@ impl RaftThread {
                 round.proposals += 1;
                 self.replica.propose_one(proposal);
             }
-            Wake::Progress(answer) => {
-                let _ = answer.send(self.replica.progress());
+            Wake::Progress(reply) => {
+                let _ = reply.send(self.replica.progress());
             }
         }
         false
     }
 
-    /// While many write at once, whoever is about to gets the processor before the disk is asked: a sync costs the same for one write
-    /// as for a hundred. There is no waiting in it: when nobody else can run, this returns at once.
-    fn let_others_in(&self, inbox: &Receiver<Wake>, round: &mut Round) -> Option<Wake> {
-        if !(self.crowded || round.proposals >= CROWD) || round.yields == YIELDS_MAX {
+    /// Group commit: under high load, yields the CPU so that more proposals join this batch, since a sync costs the
+    /// same for one write as for a hundred. Returns immediately if no other thread is runnable.
+    fn yield_for_batch(&self, inbox: &Receiver<Wake>, round: &mut Round) -> Option<Wake> {
+        if !(self.high_load || round.proposals >= HIGH_LOAD_PROPOSALS) || round.yields == YIELDS_MAX {
             return None;
         }
         round.yields += 1;
@@ -242,35 +241,36 @@ impl RaftThread {
             && message.get_msg_type() == MessageType::MsgTimeoutNow
             && self.shared.disk_full.load(Ordering::Acquire)
         {
-            // Who leads needs room for every put. The leader that wanted to hand over goes on, or asks another.
+            // A leader needs disk space for every put, so the transfer is ignored. The old leader continues or tries
+            // another member.
             return;
         }
         if let Input::Persisted(number) = &input {
             let done: Vec<_> = self.installing.extract_if(.., |(n, _)| *n <= *number).collect();
             for (_, file) in done {
-                self.apply_later(ToApply::Install(file));
+                self.apply_later(ApplyTask::Install(file));
             }
         }
         let taken = matches!(input, Input::SnapshotTaken(_));
         self.replica.take(input);
         if taken {
-            self.write_later(ToDisk::DropUntil(self.replica.base_index()));
+            self.write_later(DiskTask::DropUntil(self.replica.base_index()));
         }
     }
 
-    fn apply_later(&self, work: ToApply) {
+    fn apply_later(&self, work: ApplyTask) {
         self.apply_busy.fetch_add(1, Ordering::AcqRel);
         let _ = self.to_apply.send(work);
     }
 
-    fn write_later(&self, work: ToDisk) {
+    fn write_later(&self, work: DiskTask) {
         self.disk_busy.fetch_add(1, Ordering::AcqRel);
         let _ = self.to_disk.send(work);
     }
 
-    /// Sends a round of heartbeats whose answers will make a new lease.
-    fn ask_for_lease(&mut self, now: Instant) {
-        let Authority::Quorum(term) = self.replica.authority() else { return };
+    /// Sends a round of heartbeats whose responses renew the read lease.
+    fn request_lease(&mut self, now: Instant) {
+        let ReadAuthority::Quorum(term) = self.replica.authority() else { return };
         if self.lease.next.is_some_and(|next| now < next) {
             return;
         }
@@ -278,40 +278,40 @@ impl RaftThread {
         self.lease.number += 1;
         let number = LEASE_READ | self.lease.number;
         // The time is taken before anything is sent: others count from when they receive it.
-        self.lease.under_way.push((number, term, self.shared.clock.now_ns()));
-        if self.lease.under_way.len() > 16 {
-            self.lease.under_way.remove(0);
+        self.lease.in_flight.push((number, term, self.shared.clock.now_ns()));
+        if self.lease.in_flight.len() > 16 {
+            self.lease.in_flight.remove(0);
         }
         self.replica.take(Input::ReadIndex(number));
     }
 
-    /// A majority has answered a round.
-    fn lease_answered(&mut self, number: u64) {
-        let Some(at) = self.lease.under_way.iter().position(|(n, ..)| *n == number) else { return };
-        let (_, term, sent_ns) = self.lease.under_way[at];
-        self.lease.under_way.drain(..=at);
-        if self.replica.authority() == Authority::Quorum(term) {
+    /// Extends the lease after a majority has acknowledged a round.
+    fn on_lease_acknowledged(&mut self, number: u64) {
+        let Some(at) = self.lease.in_flight.iter().position(|(n, ..)| *n == number) else { return };
+        let (_, term, sent_ns) = self.lease.in_flight[at];
+        self.lease.in_flight.drain(..=at);
+        if self.replica.authority() == ReadAuthority::Quorum(term) {
             self.shared.lease_until.store(sent_ns + LEASE.as_nanos() as u64, Ordering::Release);
         }
     }
 
-    /// Keeps what readers look at in step with the replica; before any message leaves.
+    /// Publishes the commit index and lease to readers. Must run before any message is sent.
     fn publish(&mut self) {
         self.shared.committed_index.store(self.replica.committed(), Ordering::Release);
         match self.replica.authority() {
-            Authority::Sole => self.shared.lease_until.store(FOREVER, Ordering::Release),
-            Authority::None => self.shared.lease_until.store(0, Ordering::Release),
-            Authority::Quorum(_) if bug!("lease_read_without_quorum") => {
+            ReadAuthority::Sole => self.shared.lease_until.store(FOREVER, Ordering::Release),
+            ReadAuthority::None => self.shared.lease_until.store(0, Ordering::Release),
+            ReadAuthority::Quorum(_) if bug!("lease_read_without_quorum") => {
                 self.shared.lease_until.store(FOREVER, Ordering::Release);
             }
-            Authority::Quorum(_) => {
-                // It was alone until now; the others have promised nothing yet.
+            ReadAuthority::Quorum(_) => {
+                // It was the only voter until now, and the new voters have granted no lease yet.
                 let _ = self.shared.lease_until.compare_exchange(FOREVER, 0, Ordering::AcqRel, Ordering::Acquire);
             }
         }
     }
 
-    /// Carries out what the inputs so far came to.
+    /// Processes the replica's output for all inputs so far.
     pub fn flush(&mut self) -> Result<(), String> {
         loop {
             let output = self.replica.drain();
@@ -327,8 +327,8 @@ impl RaftThread {
         for message in output.send {
             self.outbox.send(message);
         }
-        if let Some(why) = output.broken {
-            return Err(why);
+        if let Some(reason) = output.broken {
+            return Err(reason);
         }
         if let Some((term, leader, leads)) = output.leadership {
             if leads {
@@ -341,26 +341,26 @@ impl RaftThread {
             self.persist(persist)?;
         }
         if output.snapshot_wanted {
-            self.apply_later(ToApply::TakeSnapshot);
+            self.apply_later(ApplyTask::TakeSnapshot);
         }
         if !output.committed.is_empty() {
             if self.replica.is_alone() && self.apply_busy.load(Ordering::Acquire) == 0 {
                 let last = lock(&self.applier).apply(output.committed)?;
                 self.replica.take(Input::Applied(last));
             } else {
-                self.apply_later(ToApply::Committed(output.committed));
+                self.apply_later(ApplyTask::Committed(output.committed));
             }
         }
         for (number, index) in output.reads {
             if number & LEASE_READ != 0 {
-                self.lease_answered(number);
+                self.on_lease_acknowledged(number);
             } else if let Some(waiter) = lock(&self.shared.reads).remove(&number) {
                 let _ = waiter.send(index);
             }
         }
-        if !output.refused.is_empty() {
+        if !output.rejected.is_empty() {
             let mut pending = lock(&self.shared.pending);
-            for proposal in output.refused.iter().filter(|p| p.command.origin == self.shared.origin) {
+            for proposal in output.rejected.iter().filter(|p| p.command.origin == self.shared.origin) {
                 pending.send_again(proposal.command.sequence);
             }
             drop(pending);
@@ -375,11 +375,11 @@ impl RaftThread {
         } else if self.replica.is_alone() && self.disk_busy.load(Ordering::Acquire) == 0 {
             let mut log = lock(&self.log);
             let (entries, written) = (persist.entries.len(), log.append(&persist.entries, persist.hard_state.as_ref()));
-            let short = log.is_short();
+            let out_of_space = log.is_out_of_space();
             drop(log);
-            if short && !self.shared.disk_full.load(Ordering::Acquire) {
-                self.shared.note_room(true);
-                self.write_later(ToDisk::LookForRoom);
+            if out_of_space && !self.shared.disk_full.load(Ordering::Acquire) {
+                self.shared.set_disk_full(true);
+                self.write_later(DiskTask::PollForSpace);
             }
             match written {
                 Ok(()) => {
@@ -387,14 +387,14 @@ impl RaftThread {
                     self.take(Input::Persisted(persist.number));
                     return Ok(());
                 }
-                // The disk's own thread waits for room.
+                // The disk thread retries once space is available.
                 Err(e) if is_full(&e) => {}
                 Err(e) => return Err(write_failed(e)),
             }
         }
         let number = persist.number;
         let early = bug!("acknowledge_before_write") && persist.snapshot.is_none();
-        self.write_later(ToDisk::Persist(Box::new(persist)));
+        self.write_later(DiskTask::Persist(Box::new(persist)));
         if early {
             self.take(Input::Persisted(number));
         }

@@ -1,8 +1,8 @@
-//! The replica, and the threads that carry out what it decides.
+//! The Raft replica, and the threads that persist and apply its output.
 
 pub mod apply;
 pub mod driver;
-pub mod patience;
+pub mod election_timeout;
 pub mod pending;
 pub mod raftlog;
 pub mod replica;

@@ -1,8 +1,8 @@
-//! Commands of this process that wait for their outcome, and which of them must be sent (again).
+//! Tracks this member's Raft proposals until they are applied, with retries and timeouts.
 //!
-//! A command is done when this member has applied it. Until then it may have to be sent more than once: the leader was replaced, or
-//! refused it, or the way there was cut. The machine applies it once however often it arrives. One task looks after all
-//! of them, so that a waiting request costs a place in a map and nothing else.
+//! A command is done when this member has applied it. Until then it may be resent, after a leader change, a rejection
+//! or a network failure. The state machine applies it only once. One task manages all of them, so a waiting request
+//! costs only a map entry.
 
 use crate::command::Proposal;
 use crate::error::Error;
@@ -12,61 +12,62 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Where an outcome goes.
-pub type Answer = oneshot::Sender<Result<TxnResponse, Error>>;
+/// The channel for a command's outcome.
+pub type ReplySender = oneshot::Sender<Result<TxnResponse, Error>>;
 
-struct Waiting {
+struct PendingEntry {
     proposal: Arc<Proposal>,
-    answer: Answer,
+    reply: ReplySender,
     deadline_ms: u64,
-    /// When it was sent last; None = not since it was last needed.
+    /// When it was last sent; `None` if it is due to be sent.
     sent_ms: Option<u64>,
     ever_sent: bool,
 }
 
 #[derive(Default)]
-pub struct Pending {
-    waiting: HashMap<u64, Waiting>,
+pub struct PendingProposals {
+    waiting: HashMap<u64, PendingEntry>,
     unsent: Vec<u64>,
-    /// Where those who wait run.
+    /// The runtime of the waiting tasks.
     runtime: Option<tokio::runtime::Handle>,
 }
 
-/// So many outcomes at once are handed out by a task among those that wait for them: waking each from another thread costs more.
-const CROWD: usize = 4;
+/// From this many outcomes on, they are delivered by a task on that runtime, which is cheaper than waking each waiter
+/// from another thread.
+const BATCH_DELIVERY_MIN: usize = 4;
 
-impl Pending {
-    /// Takes in a command. `sent` says whether it is on its way to the log already.
-    pub fn add(&mut self, proposal: Arc<Proposal>, answer: Answer, now_ms: u64, deadline_ms: u64, sent: bool) {
+impl PendingProposals {
+    /// Adds a command. `sent`: whether it has already been proposed.
+    pub fn add(&mut self, proposal: Arc<Proposal>, reply: ReplySender, now_ms: u64, deadline_ms: u64, sent: bool) {
         let sequence = proposal.command.sequence;
         if !sent {
             self.unsent.push(sequence);
         }
         let sent_ms = sent.then_some(now_ms);
-        self.waiting.insert(sequence, Waiting { proposal, answer, deadline_ms, sent_ms, ever_sent: sent });
+        self.waiting.insert(sequence, PendingEntry { proposal, reply, deadline_ms, sent_ms, ever_sent: sent });
     }
 
-    /// Many outcomes at once are handed out there from now on.
-    pub fn answer_on(&mut self, runtime: tokio::runtime::Handle) {
+    /// Sets the runtime that delivers large batches of outcomes.
+    pub fn set_runtime(&mut self, runtime: tokio::runtime::Handle) {
         self.runtime = Some(runtime);
     }
 
-    /// Hands out outcomes.
-    pub fn answer(&mut self, outcomes: impl Iterator<Item = Outcome>) {
+    /// Delivers outcomes to their waiters.
+    pub fn reply(&mut self, outcomes: impl Iterator<Item = Outcome>) {
         let found = outcomes.filter_map(|o| self.waiting.remove(&o.sequence).map(|waiting| (waiting, o.result)));
         let found: Vec<_> = found.collect();
-        let hand_out = |found: Vec<(Waiting, _)>| {
+        let deliver = |found: Vec<(PendingEntry, _)>| {
             for (waiting, result) in found {
-                let _ = waiting.answer.send(result);
+                let _ = waiting.reply.send(result);
             }
         };
         match &self.runtime {
-            Some(runtime) if found.len() >= CROWD => drop(runtime.spawn(async move { hand_out(found) })),
-            _ => hand_out(found),
+            Some(runtime) if found.len() >= BATCH_DELIVERY_MIN => drop(runtime.spawn(async move { deliver(found) })),
+            _ => deliver(found),
         }
     }
 
-    /// A command was refused, or did not arrive.
+    /// Schedules a rejected or lost command for resending.
     pub fn send_again(&mut self, sequence: u64) {
         if let Some(waiting) = self.waiting.get_mut(&sequence) {
             waiting.sent_ms = None;
@@ -74,25 +75,25 @@ impl Pending {
         }
     }
 
-    /// There is another leader: whatever was sent to the last one may be lost.
+    /// Schedules all commands for resending after a leader change.
     pub fn send_all_again(&mut self) {
         self.unsent = self.waiting.keys().copied().collect();
         self.waiting.values_mut().for_each(|w| w.sent_ms = None);
     }
 
-    /// Answers what has waited too long, and marks for another attempt what was sent longer than `attempt_ms` ago.
-    pub fn look(&mut self, now_ms: u64, attempt_ms: u64) {
+    /// Fails expired commands, and schedules those sent more than `attempt_ms` ago for resending.
+    pub fn check_timeouts(&mut self, now_ms: u64, attempt_ms: u64) {
         let waiting = std::mem::take(&mut self.waiting);
         for (sequence, mut w) in waiting {
-            if w.answer.is_closed() && !w.ever_sent {
+            if w.reply.is_closed() && !w.ever_sent {
                 continue;
             }
             if now_ms >= w.deadline_ms {
                 let error = match w.ever_sent {
-                    true => Error::Unknown("no answer in time".into()),
+                    true => Error::Unknown("timed out".into()),
                     false => Error::NoLeader,
                 };
-                let _ = w.answer.send(Err(error));
+                let _ = w.reply.send(Err(error));
                 continue;
             }
             if w.sent_ms.is_some_and(|sent| now_ms >= sent + attempt_ms) {
@@ -103,7 +104,7 @@ impl Pending {
         }
     }
 
-    /// What has to be sent now, in order; the leader's term is `term`. Leader-only work of an older term is answered instead.
+    /// Takes the commands to send now, in order. Those fenced to a term before the leader's `term` fail instead.
     pub fn take_unsent(&mut self, term: Term, now_ms: u64) -> Vec<Arc<Proposal>> {
         let mut sequences = std::mem::take(&mut self.unsent);
         sequences.sort_unstable();
@@ -114,12 +115,12 @@ impl Pending {
             let fence = waiting.proposal.command.fence;
             if fence != 0 && term > fence {
                 if let Some(waiting) = self.waiting.remove(&sequence) {
-                    // What was sent while its term lasted may be in the log, and be carried out there.
+                    // A command sent during its term may be in the log and still be applied.
                     let error = match waiting.ever_sent && !bug!("sent_work_called_fenced") {
-                        true => Error::Unknown(format!("term {fence} ended while it was under way")),
+                        true => Error::Unknown(format!("term {fence} ended while it was in flight")),
                         false => Error::Fenced { fence, term },
                     };
-                    let _ = waiting.answer.send(Err(error));
+                    let _ = waiting.reply.send(Err(error));
                 }
                 continue;
             }
@@ -132,7 +133,7 @@ impl Pending {
 
     pub fn fail_all(&mut self, error: &Error) {
         for (_, waiting) in self.waiting.drain() {
-            let _ = waiting.answer.send(Err(error.clone()));
+            let _ = waiting.reply.send(Err(error.clone()));
         }
         self.unsent.clear();
     }
@@ -149,46 +150,46 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, Kind};
+    use crate::command::{Command, CommandKind};
 
     fn proposal(sequence: u64, fence: Term) -> Arc<Proposal> {
-        Arc::new(Proposal::new(Command { origin: 1, sequence, fence, kind: Kind::Nothing }))
+        Arc::new(Proposal::new(Command { origin: 1, sequence, fence, kind: CommandKind::Noop }))
     }
 
-    fn sequences(pending: &mut Pending, term: Term, now: u64) -> Vec<u64> {
+    fn sequences(pending: &mut PendingProposals, term: Term, now: u64) -> Vec<u64> {
         pending.take_unsent(term, now).iter().map(|p| p.command.sequence).collect()
     }
 
     #[test]
-    fn commands_are_sent_until_they_are_answered_or_too_old() {
-        let mut pending = Pending::default();
-        let (first, mut first_answer) = oneshot::channel();
+    fn resends_commands_until_applied_or_expired() {
+        let mut pending = PendingProposals::default();
+        let (first, mut first_reply) = oneshot::channel();
         let (second, mut second_answer) = oneshot::channel();
         pending.add(proposal(1, 0), first, 0, 1000, true);
         pending.add(proposal(2, 0), second, 0, 1000, false);
         assert_eq!(sequences(&mut pending, 1, 10), [2]);
         assert_eq!(sequences(&mut pending, 1, 10), [0; 0]);
-        pending.look(400, 300);
+        pending.check_timeouts(400, 300);
         assert_eq!(sequences(&mut pending, 1, 400), [1, 2]);
         pending.send_all_again();
         pending.send_again(2);
         assert_eq!(sequences(&mut pending, 2, 500), [1, 2]);
         let result = Ok(TxnResponse::default());
         let outcome = Outcome { origin: 1, sequence: 1, result, events: Vec::new(), lease: None };
-        pending.answer([outcome].into_iter());
-        assert!(first_answer.try_recv().unwrap().is_ok());
-        pending.look(1000, 300);
+        pending.reply([outcome].into_iter());
+        assert!(first_reply.try_recv().unwrap().is_ok());
+        pending.check_timeouts(1000, 300);
         assert!(matches!(second_answer.try_recv().unwrap(), Err(Error::Unknown(_))));
         assert!(pending.is_empty());
     }
 
     #[test]
-    fn what_never_left_did_not_happen_and_old_leaders_work_is_not_sent() {
-        let mut pending = Pending::default();
-        let (never, mut never_answer) = oneshot::channel();
+    fn unsent_and_fenced_commands_fail_definitively() {
+        let mut pending = PendingProposals::default();
+        let (never, mut never_reply) = oneshot::channel();
         pending.add(proposal(1, 0), never, 0, 100, false);
-        pending.look(100, 300);
-        assert!(matches!(never_answer.try_recv().unwrap(), Err(Error::NoLeader)));
+        pending.check_timeouts(100, 300);
+        assert!(matches!(never_reply.try_recv().unwrap(), Err(Error::NoLeader)));
         let (fenced, mut fenced_answer) = oneshot::channel();
         pending.add(proposal(2, 3), fenced, 0, 100, false);
         assert_eq!(sequences(&mut pending, 4, 0), [0; 0]);

@@ -1,13 +1,13 @@
-//! The part of the log that Raft reads while it runs: entries since the last snapshot, in memory.
+//! In-memory Raft log storage: the entries since the last snapshot.
 //!
-//! What is here is what Raft may read; whether it is on disk yet is the writer's business (see `replica`).
+//! Raft may read everything here. Persisting it is the writer's job (see `replica`).
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-/// Entries after a snapshot, and the state beside them.
+/// The entries after a snapshot, and the hard state.
 pub struct RaftLog {
     hard_state: HardState,
     /// The newest snapshot on disk: the log's beginning may be earlier, never later.
@@ -16,29 +16,29 @@ pub struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Somebody needs a snapshot newer than the one there is.
+    /// A follower needs a newer snapshot than the current one.
     snapshot_wanted: Cell<bool>,
 }
 
-/// Up to where the changes of membership in a log say that it is agreed on, or 0.
+/// The commit index implied by the log's membership changes, or 0.
 ///
-/// A leader proposes a change when it has applied the one before, so whoever holds a change knows that the earlier ones are agreed on. The
-/// commit index need not have reached the disk; a member that forgot it would stand for election in a membership that is two changes old,
-/// and a majority of that one need not meet a majority of today's (found by the simulation: two leaders in a term).
-fn agreed_by_changes(entries: &VecDeque<Entry>) -> u64 {
+/// A leader proposes a change only after applying the previous one, so a change in the log proves that earlier ones are
+/// committed. The commit index itself may not have reached the disk. A member that lost it would campaign in a
+/// configuration two changes old, whose majority need not overlap the current one, allowing two leaders in a term.
+fn commit_implied_by_changes(entries: &VecDeque<Entry>) -> u64 {
     let changes = entries.iter().rev().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
     changes.map(|e| e.index).nth(1).unwrap_or(0)
 }
 
 impl RaftLog {
-    /// What a restarted member had: a snapshot's place and the entries behind it.
+    /// Restores the log from a snapshot's metadata and the entries after it.
     pub fn new(snapshot: SnapshotMetadata, mut hard_state: HardState, entries: Vec<Entry>) -> Self {
         hard_state.term = hard_state.term.max(snapshot.term);
         hard_state.commit = hard_state.commit.max(snapshot.index);
         let base = (snapshot.index, snapshot.term);
         let entries: VecDeque<_> = entries.into_iter().filter(|e| e.index > base.0).collect();
         if !bug!("restart_forgets_agreed_changes") {
-            hard_state.commit = hard_state.commit.max(agreed_by_changes(&entries));
+            hard_state.commit = hard_state.commit.max(commit_implied_by_changes(&entries));
         }
         let bytes = entries.iter().map(size).sum();
         RaftLog { hard_state, snapshot, base, entries, bytes, snapshot_wanted: Cell::new(false) }
@@ -55,12 +55,12 @@ impl RaftLog {
         }
     }
 
-    /// Term and vote as they were written last.
-    pub fn promised(&self) -> (u64, u64) {
+    /// The last written term and vote.
+    pub fn term_and_vote(&self) -> (u64, u64) {
         (self.hard_state.term, self.hard_state.vote)
     }
 
-    /// How many changes of membership are in the log after an index.
+    /// The number of membership changes in the log after an index.
     #[cfg(feature = "simulation")]
     pub fn changes_after(&self, index: u64) -> usize {
         self.entries.iter().filter(|e| e.index > index && e.get_entry_type() != EntryType::EntryNormal).count()
@@ -75,7 +75,7 @@ impl RaftLog {
         self.hard_state = hs;
     }
 
-    /// A snapshot from the leader takes the place of everything.
+    /// Replaces the log with a snapshot from the leader.
     pub fn install(&mut self, snapshot: SnapshotMetadata) {
         self.base = (snapshot.index, snapshot.term);
         self.hard_state.commit = self.hard_state.commit.max(snapshot.index);
@@ -85,8 +85,7 @@ impl RaftLog {
         self.bytes = 0;
     }
 
-    /// A snapshot was written here. Entries up to `keep_from` go; the ones between it and the snapshot stay for followers that are a
-    /// little behind.
+    /// Records a local snapshot and drops entries up to `keep_from`. Later ones remain for slightly lagging followers.
     pub fn snapshot_taken(&mut self, snapshot: SnapshotMetadata, keep_from: u64) {
         if snapshot.index < self.snapshot.index {
             return;
@@ -100,8 +99,8 @@ impl RaftLog {
         self.snapshot = snapshot;
     }
 
-    /// Forgets applied entries, oldest first, while there are more than `bytes_max` of them: the disk has them until a snapshot
-    /// does, and a member that lacks them gets that snapshot.
+    /// Drops applied entries, oldest first, while they exceed `bytes_max`. They remain on disk until a snapshot covers
+    /// them, and a member that needs them gets that snapshot.
     pub fn trim(&mut self, applied: u64, bytes_max: usize) {
         while self.bytes > bytes_max && self.entries.front().is_some_and(|e| e.index < applied) {
             if let Some(gone) = self.entries.pop_front() {
@@ -121,19 +120,19 @@ impl RaftLog {
         self.snapshot.index
     }
 
-    /// Whether the member ran before: it may have voted, or promised a leader not to. A group begins with a snapshot at index 1, and any
-    /// later one is of a member that ran, though all of its log may be in it (found by the simulation: a vote beside a read lease).
-    pub fn has_past(&self) -> bool {
+    /// Whether the member has run before, and so may have voted or granted a leader's read lease. A group starts with a
+    /// snapshot at index 1, so any later snapshot also counts, even if the log is empty.
+    pub fn has_run_before(&self) -> bool {
         let has_log = !self.entries.is_empty() || self.snapshot.index > 1;
         has_log || self.hard_state.term > self.snapshot.term || self.hard_state.vote != raft::INVALID_ID
     }
 
-    /// The disk's log may go up to here: what is behind it is in a snapshot, and no longer in memory.
+    /// The index up to which the on-disk log may be dropped: those entries are in a snapshot and no longer in memory.
     pub fn base_index(&self) -> u64 {
         self.base.0.min(self.snapshot.index)
     }
 
-    /// Whether a newer snapshot was asked for since the last call.
+    /// Whether a newer snapshot was requested since the last call.
     pub fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
@@ -172,7 +171,7 @@ impl Storage for RaftLog {
         let mut found = Vec::new();
         for entry in self.entries.iter().skip(first).take(count) {
             let size = size(entry) as u64;
-            // At least one, so that an entry over the limit still goes out.
+            // Return at least one entry, so that an entry over the limit is still sent.
             if !found.is_empty() && size > left {
                 break;
             }
@@ -206,11 +205,11 @@ impl Storage for RaftLog {
         Ok(self.last().0)
     }
 
-    /// The place of the newest snapshot on disk; its data travels beside Raft's messages (see `transport`).
-    /// A member refuses one that does not list it, so a member that is new needs a snapshot taken after it was let in.
+    /// The metadata of the newest snapshot on disk; its data is sent separately (see `transport`). A member rejects a
+    /// snapshot that does not list it, so a new member needs one taken after it was added.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let lists = |c: &ConfState| c.voters.contains(&to) || c.learners.contains(&to);
-        // One that ends before the kept entries begin would leave a hole.
+        // A snapshot that ends before the retained entries would leave a gap.
         let joins = self.snapshot.index >= request_index.max(self.base.0);
         let fits = joins && self.snapshot.conf_state.as_ref().is_some_and(lists);
         if !fits {
@@ -226,15 +225,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_may_have_promised_something_has_a_past() {
+    fn detects_member_that_has_run_before() {
         let check = |(index, term): (u64, u64), (now, vote): (u64, u64), entries: &[u64], expect: bool| {
             let snapshot = SnapshotMetadata { index, term, ..Default::default() };
             let entries =
                 entries.iter().map(|index| Entry { index: *index, term: now, ..Default::default() }).collect();
             let hard_state = HardState { term: now, vote, commit: index };
-            assert_eq!(RaftLog::new(snapshot, hard_state, entries).has_past(), expect, "{index} {term} {now} {vote}");
+            assert_eq!(
+                RaftLog::new(snapshot, hard_state, entries).has_run_before(),
+                expect,
+                "{index} {term} {now} {vote}"
+            );
         };
-        // Just begun, or just joined.
+        // Just bootstrapped or joined.
         check((1, 1), (1, 0), &[], false);
         check((0, 0), (0, 0), &[], false);
         check((1, 1), (2, 0), &[], true);

@@ -1,10 +1,10 @@
-//! One member's Raft, as a function: an input goes in, and out comes what must be written, sent and applied.
+//! One member's Raft state machine without I/O: inputs go in, and what must be written, sent and applied comes out.
 //!
-//! Nothing here does I/O or looks at a clock; threads around it do (see `driver`), or a simulator. The rule that keeps Raft safe is
-//! in the shape of [`Output`]: `send` may go out at once, `persist.then_send` only after that batch is on disk.
+//! I/O and clocks are in the surrounding threads (see `driver`) or a simulator. [`Output`] encodes Raft's safety rule:
+//! `send` may go out immediately, and messages that depend on a batch are withheld until it is on disk.
 
 use crate::command::{self, Command, Proposal};
-use crate::raft::patience;
+use crate::raft::election_timeout;
 use crate::raft::raftlog::RaftLog;
 use crate::sizes::Sizes;
 use crate::types::{MemberId, Term};
@@ -18,59 +18,60 @@ use raft_proto::ConfChangeI as _;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Commands of one entry together hold at most this many bytes (a bigger command has an entry to itself).
+/// Size limit of the commands batched into one entry; a larger command gets a separate entry.
 const ENTRY_BYTES: usize = 512 << 10;
 
-/// How often things happen, in ticks. One tick is the driver's period.
+/// Raft timing in ticks. One tick is the driver's period.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     pub heartbeat_ticks: usize,
-    /// An election starts after a silence of this many ticks, up to twice as many.
+    /// Minimum election timeout; the maximum is twice this.
     pub election_ticks: usize,
 }
 
-/// What can happen to a replica.
+/// An input to a replica.
 pub enum Input {
     Tick,
     /// From another member.
     Message(Box<Message>),
-    /// Commands to put in the log; refused (see [`Output::refused`]) unless this is the leader.
+    /// Commands to append; rejected (see [`Output::rejected`]) unless this is the leader.
     Propose(Vec<Arc<Proposal>>),
-    /// A membership change; refused likewise. The context comes back in [`Committed::conf_change`].
+    /// A membership change; ignored unless this is the leader. The result comes back in [`Committed::conf_state`].
     Change(ConfChangeV2),
-    /// Ask for an index that covers every write acknowledged so far; answered in [`Output::reads`] by the same number.
+    /// Requests an index that covers every write acknowledged so far. It is returned in [`Output::reads`] under the
+    /// same number.
     ReadIndex(u64),
     /// The batch of this number, and all before it, are on disk.
     Persisted(u64),
     /// The machine has applied everything up to this index.
     Applied(u64),
     Unreachable(MemberId),
-    /// The connection to this member was closed by its end: if it led, it is likely dead.
+    /// This member closed its connection; if it was the leader, it is probably dead.
     Closed(MemberId),
     SnapshotSent(MemberId, bool),
     /// A snapshot of the machine is on disk here.
     SnapshotTaken(SnapshotMetadata),
-    /// Stand for election now.
+    /// Start an election now.
     Campaign,
     TransferTo(MemberId),
 }
 
-/// What must be on disk before anything in it counts.
+/// A batch that must be on disk before it is acknowledged.
 #[derive(Default)]
 pub struct Persist {
     pub number: u64,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
-    /// A snapshot from the leader, received beforehand: it takes the place of log and machine.
+    /// An already received snapshot from the leader, which replaces the log and the state machine.
     pub snapshot: Option<Snapshot>,
 }
 
-/// An entry that the group has agreed on.
+/// A committed entry.
 pub struct Committed {
     pub index: u64,
     pub term: Term,
     pub commands: Commands,
-    /// Of the entry's data.
+    /// Size of the entry's data.
     pub bytes: usize,
     /// For a membership change: the membership from here on.
     pub conf_state: Option<ConfState>,
@@ -78,7 +79,7 @@ pub struct Committed {
 
 /// The commands of an entry.
 pub enum Commands {
-    /// Proposed by this member in this term: it has them decoded already.
+    /// Proposed by this member in this term, so already decoded.
     Own(Vec<Arc<Proposal>>),
     Decoded(Vec<Command>),
 }
@@ -93,32 +94,32 @@ impl Commands {
     }
 }
 
-/// A member as the leader sees it.
+/// A member's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     pub id: MemberId,
     /// The highest entry that it has.
     pub matched: u64,
-    /// Whether it votes (in the newer half, while a change of several members is under way).
+    /// Whether it votes (in the incoming configuration, during joint consensus).
     pub votes: bool,
 }
 
-/// Of the members that fit, the one with most of the log: who can lead soonest.
-pub fn foremost(group: &[Progress], fits: impl Fn(&Progress) -> bool) -> Option<MemberId> {
+/// The matching member with the longest log, which can become leader soonest.
+pub fn most_up_to_date(group: &[Progress], fits: impl Fn(&Progress) -> bool) -> Option<MemberId> {
     group.iter().filter(|m| fits(m)).max_by_key(|m| m.matched).map(|m| m.id)
 }
 
-/// What makes this member's state the newest there is, so that it may answer reads by itself.
+/// The basis on which this member may serve linearizable reads locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Authority {
+pub enum ReadAuthority {
     None,
-    /// It is the only voter and has applied what earlier terms left.
+    /// It is the only voter and has applied all entries from earlier terms.
     Sole,
-    /// It leads in this term, and may count a lease from each round of heartbeats that a majority answers.
+    /// It leads in this term, and gets a read lease from each heartbeat round that a majority acknowledges.
     Quorum(Term),
 }
 
-/// What one round of inputs came to.
+/// The output of one round of inputs.
 #[derive(Default)]
 pub struct Output {
     pub send: Vec<Message>,
@@ -127,7 +128,7 @@ pub struct Output {
     /// (number of the request, index to wait for).
     pub reads: Vec<(u64, u64)>,
     /// Commands that were not put in the log because this is not the leader.
-    pub refused: Vec<Arc<Proposal>>,
+    pub rejected: Vec<Arc<Proposal>>,
     /// The leader or the term changed: (term, leader or 0, whether this member leads).
     pub leadership: Option<(Term, MemberId, bool)>,
     /// Another member needs a snapshot newer than the one on disk.
@@ -139,26 +140,27 @@ pub struct Output {
 /// The state of one member.
 pub struct Replica {
     node: RawNode<RaftLog>,
-    /// Messages that wait for a batch to be on disk.
+    /// Messages withheld until a batch is on disk.
     waiting: VecDeque<(u64, Vec<Message>)>,
-    refused: Vec<Arc<Proposal>>,
+    rejected: Vec<Arc<Proposal>>,
     queued: Vec<Arc<Proposal>>,
-    /// What this member has proposed and not seen committed: (index, term, commands).
+    /// This member's uncommitted proposals: (index, term, commands).
     proposed: VecDeque<(u64, Term, Vec<Arc<Proposal>>)>,
-    /// Ticks that are left in which this member votes for nobody: before it was restarted it may have promised a leader its silence.
-    mute_ticks: usize,
-    /// The term in which leadership was handed over: no lease is counted in it any more.
-    handed_over: Term,
+    /// Remaining ticks in which this member grants no vote, because before its restart it may have granted a leader's
+    /// read lease.
+    no_vote_ticks: usize,
+    /// The term in which a leadership transfer started; no read lease is valid in it afterwards.
+    transfer_term: Term,
     persisted_next: u64,
-    /// The newest term and vote, and the batch that brings them to the disk.
-    promised: (Term, MemberId),
-    promised_in: u64,
+    /// The newest term and vote, and the batch that persists them.
+    term_and_vote: (Term, MemberId),
+    term_and_vote_batch: u64,
     last_seen: (Term, MemberId, bool),
-    /// How long this member bears silence, in ticks, as it was set last.
-    patience_ticks: usize,
+    /// The election timeout that was last set, in ticks.
+    election_timeout_ticks: usize,
     sizes: Sizes,
     #[cfg(feature = "simulation")]
-    lots: crate::simulation::Lots,
+    timeouts: crate::simulation::SeededTimeouts,
 }
 
 impl Replica {
@@ -181,34 +183,34 @@ impl Replica {
             ..Default::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let has_past = log.has_past();
-        let promised = log.promised();
+        let has_run_before = log.has_run_before();
+        let term_and_vote = log.term_and_vote();
         let mut node = RawNode::new(&config, log, &logger)?;
-        // Raft's own batching stays off: it adds entries to an empty message whatever that message's place in the log, and the follower then
-        // acknowledges what it never got (raft 0.7.0, `is_continuous_ents`; found by the simulation, seed 12 at the time).
+        // Raft's own batching is disabled: it adds entries to an empty message regardless of that message's log
+        // position, so the follower acknowledges entries it never got (raft 0.7.0, `is_continuous_ents`).
         node.set_batch_append(bug!("append_batched_by_raft"));
         let mut replica = Replica {
             node,
             waiting: VecDeque::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
             queued: Vec::new(),
             proposed: VecDeque::new(),
-            mute_ticks: if has_past && !bug!("restart_forgets_promise") { timing.election_ticks } else { 0 },
-            handed_over: 0,
+            no_vote_ticks: if has_run_before && !bug!("restart_forgets_promise") { timing.election_ticks } else { 0 },
+            transfer_term: 0,
             persisted_next: 0,
-            promised,
-            promised_in: 0,
+            term_and_vote,
+            term_and_vote_batch: 0,
             last_seen: (0, 0, false),
-            patience_ticks: 0,
+            election_timeout_ticks: 0,
             sizes,
             #[cfg(feature = "simulation")]
-            lots: crate::simulation::Lots::of(id),
+            timeouts: crate::simulation::SeededTimeouts::of(id),
         };
-        // Alone, there is nobody to wait for.
+        // A sole voter need not wait for an election timeout.
         if replica.is_alone() {
             let _ = replica.node.campaign();
         }
-        replica.be_patient();
+        replica.set_election_timeout();
         Ok(replica)
     }
 
@@ -216,29 +218,33 @@ impl Replica {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Whether this member is the only voter, in both halves of the membership while a change of several members is under way.
+    /// Whether this member is the only voter, in both configurations during joint consensus.
     pub fn is_alone(&self) -> bool {
         let conf = self.node.raft.prs().conf().to_conf_state();
         let other_half = &conf.voters_outgoing;
         conf.voters == [self.node.raft.id] && (other_half.is_empty() || bug!("alone_in_one_half"))
     }
 
-    /// The highest index that this member knows to be agreed on.
+    /// The commit index known to this member.
     pub fn committed(&self) -> u64 {
         self.node.raft.raft_log.committed
     }
 
-    /// On what this member's own reads may rest.
-    pub fn authority(&self) -> Authority {
+    /// The basis for this member's local reads.
+    pub fn authority(&self) -> ReadAuthority {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader
             || !raft.commit_to_current_term()
-            || (raft.term == self.handed_over && !bug!("lease_read_after_transfer"))
+            || (raft.term == self.transfer_term && !bug!("lease_read_after_transfer"))
         {
-            return Authority::None;
+            return ReadAuthority::None;
         }
         // A learner that is about to vote does not count yet.
-        if raft.prs().iter().len() == 1 || self.is_alone() { Authority::Sole } else { Authority::Quorum(raft.term) }
+        if raft.prs().iter().len() == 1 || self.is_alone() {
+            ReadAuthority::Sole
+        } else {
+            ReadAuthority::Quorum(raft.term)
+        }
     }
 
     fn voters(&self) -> Vec<MemberId> {
@@ -252,7 +258,7 @@ impl Replica {
         self.node.raft.prs().iter().map(|(id, p)| seen(id, p.matched)).collect()
     }
 
-    /// Raft's log as it stands in memory (see [`RaftLog::terms`]).
+    /// The in-memory Raft log (see [`RaftLog::terms`]).
     #[cfg(feature = "simulation")]
     pub fn log(&self) -> &RaftLog {
         self.node.store()
@@ -268,33 +274,34 @@ impl Replica {
         self.queued.push(proposal);
     }
 
-    /// Takes one input. Call [`Replica::drain`] after some of them.
+    /// Handles one input. Call [`Replica::drain`] after a batch of them.
     pub fn take(&mut self, input: Input) {
         self.take_one(input);
-        self.be_patient();
+        self.set_election_timeout();
     }
 
-    /// Puts this member's patience in the place of the one that Raft drew.
-    fn be_patient(&mut self) {
+    /// Replaces Raft's random election timeout with this member's staggered one.
+    fn set_election_timeout(&mut self) {
         #[cfg(feature = "simulation")]
         if crate::simulation::is_running() {
-            return self.lots.draw(&mut self.node.raft);
+            return self.timeouts.draw(&mut self.node.raft);
         }
-        if self.node.raft.randomized_election_timeout() != self.patience_ticks {
+        if self.node.raft.randomized_election_timeout() != self.election_timeout_ticks {
             let voters = self.voters();
             let raft = &mut self.node.raft;
-            let dice = rand::random_range(0..usize::MAX);
-            self.patience_ticks = patience::ticks(raft.election_timeout(), raft.id, raft.leader_id, &voters, dice);
-            raft.set_randomized_election_timeout(self.patience_ticks);
+            let jitter = rand::random_range(0..usize::MAX);
+            self.election_timeout_ticks =
+                election_timeout::ticks(raft.election_timeout(), raft.id, raft.leader_id, &voters, jitter);
+            raft.set_randomized_election_timeout(self.election_timeout_ticks);
         }
     }
 
     fn take_one(&mut self, input: Input) {
         match input {
             Input::Tick => {
-                self.mute_ticks = self.mute_ticks.saturating_sub(1);
+                self.no_vote_ticks = self.no_vote_ticks.saturating_sub(1);
                 #[cfg(feature = "simulation")]
-                self.lots.tick();
+                self.timeouts.tick();
                 self.node.tick();
             }
             Input::Message(message) => self.message(*message),
@@ -307,7 +314,7 @@ impl Replica {
                 self.node.on_persist_ready(number);
                 self.persisted_next = self.persisted_next.max(number + 1);
             }
-            // Word of older entries may come late: a lone member applies newer ones itself while it is on its way.
+            // A notification may be stale: a sole member applies newer entries inline while it is queued.
             Input::Applied(index) if index <= self.node.raft.raft_log.applied => {}
             Input::Applied(index) => {
                 self.node.advance_apply_to(index);
@@ -317,7 +324,8 @@ impl Replica {
             }
             Input::Unreachable(id) => self.node.report_unreachable(id),
             Input::Closed(id) => {
-                // Pre-votes are refused while a leader is believed alive; the closed connection says that it is not.
+                // Pre-votes are rejected while a leader is believed alive, and the closed connection shows that it is
+                // not.
                 if self.node.raft.leader_id == id && !self.is_leader() {
                     self.node.raft.leader_id = raft::INVALID_ID;
                 }
@@ -330,21 +338,21 @@ impl Replica {
                 let keep_from = metadata.index.saturating_sub(self.sizes.catch_up_entries);
                 self.node.mut_store().snapshot_taken(metadata, keep_from);
             }
-            // A member that has no vote (yet) cannot win; Raft would take the empty membership of a new one for a majority.
+            // A non-voter cannot win, but Raft would treat a new member's empty configuration as a majority.
             Input::Campaign if !self.node.raft.promotable() && !bug!("everybody_stands_for_election") => {}
             Input::Campaign => {
                 let _ = self.node.campaign();
             }
             Input::TransferTo(id) => {
                 self.node.transfer_leader(id);
-                self.hands_over();
+                self.record_transfer();
             }
         }
     }
 
     fn message(&mut self, mut message: Message) {
         use MessageType::{MsgRequestPreVote, MsgRequestVote};
-        if self.mute_ticks > 0 && matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote) {
+        if self.no_vote_ticks > 0 && matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote) {
             return;
         }
         if bug!("follower_commits_what_it_has") && message.get_msg_type() == MessageType::MsgAppend {
@@ -352,16 +360,17 @@ impl Replica {
         }
         // An error here means a message that does not concern this member (a stale term, an unknown sender).
         let _ = self.node.step(message);
-        // A member that led a moment ago passes on what it was told to hand over.
+        // A former leader may forward a transfer request to this member.
         if !bug!("lease_read_after_passed_on_transfer") {
-            self.hands_over();
+            self.record_transfer();
         }
     }
 
-    /// Whoever is told to stand for election does so whatever was promised to this leader: it counts no lease in this term any more.
-    fn hands_over(&mut self) {
+    /// A transferee campaigns regardless of the leases granted to this leader, so no read lease is valid for the rest
+    /// of this term.
+    fn record_transfer(&mut self) {
         if self.node.raft.lead_transferee.is_some() {
-            self.handed_over = self.node.raft.term;
+            self.transfer_term = self.node.raft.term;
         }
     }
 
@@ -372,7 +381,7 @@ impl Replica {
         }
         let commands = std::mem::take(&mut self.queued);
         if !self.is_leader() {
-            self.refused.extend(commands);
+            self.rejected.extend(commands);
             return;
         }
         let (mut entry, mut bytes) = (Vec::new(), 0);
@@ -392,7 +401,7 @@ impl Replica {
         let mut data = Vec::with_capacity(bytes);
         commands.iter().for_each(|c| command::push_to_batch(&mut data, &c.encoded));
         if self.node.propose(Vec::new(), data).is_err() {
-            self.refused.extend(commands);
+            self.rejected.extend(commands);
             return;
         }
         let (index, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
@@ -407,7 +416,7 @@ impl Replica {
             {
                 return Some(commands);
             }
-            // A leader that lost its office may find its entries replaced; what is committed later stays.
+            // A deposed leader's entries may have been replaced. Later proposals stay queued.
             if index > entry.index {
                 self.proposed.push_front((index, term, commands));
                 return None;
@@ -416,11 +425,11 @@ impl Replica {
         None
     }
 
-    /// What the inputs since the last call came to. Repeat until it is empty.
+    /// Returns the output of the inputs since the last call. Repeat until it is empty.
     pub fn drain(&mut self) -> Output {
         self.propose_queued();
-        self.be_patient();
-        let mut output = Output { refused: std::mem::take(&mut self.refused), ..Default::default() };
+        self.set_election_timeout();
+        let mut output = Output { rejected: std::mem::take(&mut self.rejected), ..Default::default() };
         while self.waiting.front().is_some_and(|(number, _)| *number < self.persisted_next) {
             if let Some((_, messages)) = self.waiting.pop_front() {
                 output.send.extend(messages);
@@ -438,7 +447,7 @@ impl Replica {
         output
     }
 
-    /// Whether [`Replica::drain`] has more to say.
+    /// Whether [`Replica::drain`] has more output.
     pub fn has_output(&self) -> bool {
         self.node.has_ready() || self.waiting.front().is_some_and(|(number, _)| *number < self.persisted_next)
     }
@@ -447,9 +456,9 @@ impl Replica {
         let mut ready = self.node.ready();
         let number = ready.number();
         if let Some(hs) = ready.hs()
-            && (hs.term, hs.vote) != self.promised
+            && (hs.term, hs.vote) != self.term_and_vote
         {
-            (self.promised, self.promised_in) = ((hs.term, hs.vote), number);
+            (self.term_and_vote, self.term_and_vote_batch) = ((hs.term, hs.vote), number);
         }
         let mut now = ready.take_messages();
         output.reads.extend(ready.take_read_states().into_iter().filter_map(|state| {
@@ -458,10 +467,11 @@ impl Replica {
         }));
         let committed = ready.take_committed_entries();
         let members_change = committed.iter().any(|e| e.get_entry_type() != EntryType::EntryNormal);
-        let persist = self.keep(&mut ready, members_change);
+        let persist = self.stage_for_disk(&mut ready, members_change);
         let mut after = ready.take_persisted_messages();
-        if self.promised_in >= self.persisted_next.max(1) && !bug!("speaks_before_its_term_is_written") {
-            // A member that votes alone leads at once. In its next life it would lead in the same term again, with other entries.
+        if self.term_and_vote_batch >= self.persisted_next.max(1) && !bug!("speaks_before_its_term_is_written") {
+            // A sole voter becomes leader immediately. Unless its term is on disk first, it could lead in the same term
+            // after a restart, with different entries.
             now.append(&mut after);
             after = std::mem::take(&mut now);
         }
@@ -473,7 +483,7 @@ impl Replica {
             self.skip_to(snapshot);
         }
         if nothing_to_write && self.waiting.is_empty() && number == self.persisted_next.max(1) {
-            // Only the commit index moved (or nothing did): it need not be on disk before anything is said.
+            // At most the commit index changed, which need not be on disk before messages are sent.
             self.node.on_persist_ready(number);
             self.persisted_next = number + 1;
             output.send.extend(after);
@@ -489,8 +499,8 @@ impl Replica {
         }
     }
 
-    /// Takes into the log in memory what Raft wants on the disk, and says what that is.
-    fn keep(&mut self, ready: &mut Ready, members_change: bool) -> Persist {
+    /// Adds what Raft wants persisted to the in-memory log, and returns it as a batch.
+    fn stage_for_disk(&mut self, ready: &mut Ready, members_change: bool) -> Persist {
         let mut persist = Persist { number: ready.number(), ..Default::default() };
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
@@ -504,15 +514,15 @@ impl Replica {
             persist.hard_state = Some(hs.clone());
         }
         if members_change && !bug!("restart_forgets_agreed_changes") {
-            // A member that restarts believes in the members of what it knows to be committed. Of two of which one was removed, and is
-            // gone, the other must not wait for that one's vote.
+            // A restarted member uses the configuration that it knows to be committed. If one of two members was
+            // removed, the other must not wait for its vote.
             persist.hard_state = Some(self.node.raft.hard_state());
         }
         persist
     }
 
-    /// What a snapshot covers counts as applied for Raft from here on: when Raft stands for election it looks at what is not applied, and
-    /// those entries are gone. Answers wait for the disk all the same, and the machine takes the snapshot in before what follows.
+    /// Marks a snapshot's entries as applied for Raft, which inspects unapplied entries when it campaigns, and these
+    /// are gone. Responses still wait for the disk, and the state machine installs the snapshot before later entries.
     fn skip_to(&mut self, snapshot: &Snapshot) {
         if !bug!("snapshot_not_applied_for_raft") {
             let index = snapshot.get_metadata().index;
@@ -538,7 +548,7 @@ impl Replica {
                     Some(own) => Commands::Own(own),
                     None => Commands::Decoded(
                         command::decode_batch(entry.data.clone())
-                            .map_err(|e| format!("entry {} of the log holds {e}", entry.index))?,
+                            .map_err(|e| format!("entry {} of the log is invalid: {e}", entry.index))?,
                     ),
                 };
                 return Ok(committed);
@@ -552,13 +562,14 @@ impl Replica {
         }
         if bug!("many_changes_without_a_joint_step") && change.changes.len() > 1 {
             for step in change.changes.drain(1..) {
-                let _ = self.node.apply_conf_change(&change_of(&[(step.node_id, step.get_change_type())]));
+                let _ = self.node.apply_conf_change(&conf_change(&[(step.node_id, step.get_change_type())]));
             }
         }
-        // A refused change (one that makes no sense for this membership) leaves the membership as it was, on every member alike.
+        // An invalid change leaves the configuration unchanged, on every member alike.
         committed.conf_state =
             Some(self.node.apply_conf_change(&change).unwrap_or_else(|_| self.node.raft.prs().conf().to_conf_state()));
-        // A leader may find its own removal in what earlier leaders left. Raft cannot count the votes of a leader that is no member.
+        // A leader may find its own removal in earlier leaders' entries. Raft cannot count votes for a leader that is
+        // not a member.
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() && !bug!("removed_leader_goes_on") {
             raft.become_follower(raft.term, raft::INVALID_ID);
@@ -567,14 +578,14 @@ impl Replica {
     }
 }
 
-/// A change of members, all at once. Of more than one, Raft makes two: in between, what is agreed on needs a majority of the old and one
-/// of the new, and the leader ends that by itself (Raft's joint consensus; dissertation, section 4.3).
-pub fn change_of(steps: &[(MemberId, ConfChangeType)]) -> ConfChangeV2 {
+/// Builds an atomic membership change. For several steps Raft uses joint consensus, which needs majorities of both the
+/// old and new voters, and the leader leaves it automatically (Raft dissertation, section 4.3).
+pub fn conf_change(steps: &[(MemberId, ConfChangeType)]) -> ConfChangeV2 {
     let changes = steps.iter().map(|(id, change)| raft_proto::new_conf_change_single(*id, *change));
     ConfChangeV2 { changes: changes.collect(), ..Default::default() }
 }
 
-/// Whether a message is a snapshot, which travels on a stream of its own.
+/// Whether a message is a snapshot, which is sent on a separate stream.
 pub fn is_snapshot(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgSnapshot
 }
@@ -584,7 +595,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_word_of_applied_entries_is_no_news() {
+    fn ignores_stale_applied_index() {
         let conf_state = Some(ConfState { voters: vec![1], ..Default::default() });
         let metadata = SnapshotMetadata { conf_state, index: 1, term: 1 };
         let log = RaftLog::new(metadata, HardState::default(), Vec::new());
@@ -606,7 +617,7 @@ mod tests {
         assert_eq!(replica.node.raft.raft_log.applied, applied);
     }
 
-    /// Carries everything out at once: what is written, the messages, what is applied. The last hard state that each wrote is in `written`.
+    /// Performs all writes, messages and applies immediately. `written` receives each replica's last hard state.
     fn settle(replicas: &mut [Replica], written: &mut [HardState]) {
         while replicas.iter().any(Replica::has_output) {
             for at in 0..replicas.len() {
@@ -626,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn that_a_change_of_members_is_agreed_on_is_written_down() {
+    fn persists_commit_index_of_membership_change() {
         let replica = |id| {
             let conf_state = Some(ConfState { voters: vec![1, 2], ..Default::default() });
             let metadata = SnapshotMetadata { conf_state, index: 1, term: 1 };
@@ -638,7 +649,7 @@ mod tests {
         replicas[0].take(Input::Campaign);
         settle(&mut replicas, &mut written);
         assert!(replicas[0].is_leader());
-        replicas[0].take(Input::Change(change_of(&[(2, ConfChangeType::RemoveNode)])));
+        replicas[0].take(Input::Change(conf_change(&[(2, ConfChangeType::RemoveNode)])));
         settle(&mut replicas, &mut written);
         assert!(replicas[0].is_alone());
         assert_eq!(written[0].commit, replicas[0].committed());

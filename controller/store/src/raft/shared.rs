@@ -1,6 +1,6 @@
-//! What the threads of a replica and the handles on it share.
+//! State shared between a Raft replica's threads and the `Store` handles that clients call.
 
-use super::pending::Pending;
+use super::pending::PendingProposals;
 use super::replica::{Input, Progress};
 use crate::clock::Clock;
 use crate::command::Proposal;
@@ -11,8 +11,8 @@ use crate::machine::Machine;
 use crate::serving::hub::Hub;
 use crate::serving::lessor::Lessor;
 use crate::sizes::Sizes;
-use crate::snapshots::incoming::Incoming;
-use crate::snapshots::outgoing::Sending;
+use crate::snapshots::incoming::SnapshotReceiver;
+use crate::snapshots::outgoing::SnapshotSender;
 use crate::types::*;
 use raft::eraftpb::Message;
 use std::collections::HashMap;
@@ -21,17 +21,17 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, oneshot, watch};
 
-/// Numbers of reads that are the driver's own, for its lease.
+/// Flag that marks the driver's own read numbers, used for lease renewal.
 pub const LEASE_READ: u64 = 1 << 63;
-/// The lease of a member that has nobody to lose its office to.
+/// The read lease of a sole voter, which never expires.
 pub const FOREVER: u64 = u64::MAX;
 
-/// Where messages to other members go. Never blocks; a message that cannot go is dropped (Raft sends it again).
+/// Sends messages to other members. Never blocks; an undeliverable message is dropped, and Raft resends it.
 pub trait Outbox: Send + Sync + 'static {
     fn send(&self, message: Message);
 }
 
-/// What goes into the raft thread.
+/// A message to the raft thread.
 pub enum Wake {
     Input(Input),
     Propose(Arc<Proposal>),
@@ -51,34 +51,34 @@ pub struct Shared {
     pub leadership: watch::Sender<Leadership>,
     /// (index, revision) applied here.
     pub applied: watch::Sender<(u64, Revision)>,
-    /// The same index, to be looked at without a lock.
+    /// The same index, readable without a lock.
     pub applied_index: AtomicU64,
     pub committed_index: AtomicU64,
-    /// Until when (by `clock`, in nanoseconds) reads may be answered from the state as it is; 0 = they may not.
+    /// Expiry of the read lease (by `clock`, in nanoseconds), until which reads are served locally; 0 for none.
     pub lease_until: AtomicU64,
-    /// The last compaction that has given back its memory.
+    /// The last compaction whose memory has been freed.
     pub swept: watch::Sender<Revision>,
     pub lessor: Mutex<Lessor>,
-    /// Leases may have become due sooner than was thought.
+    /// A lease may now expire earlier than expected.
     pub lessor_changed: Notify,
     /// Why the replica stopped, once it has.
     pub failure: watch::Sender<Option<String>>,
     pub failed: AtomicBool,
     /// Commands of this process that wait for their outcome.
-    pub pending: Mutex<Pending>,
+    pub pending: Mutex<PendingProposals>,
     /// Something in `pending` has to be sent (again).
     pub pending_changed: Notify,
     pub reads: Mutex<HashMap<u64, oneshot::Sender<u64>>>,
     /// The last number that was used in `reads`.
     pub read_numbers: AtomicU64,
     pub origin: u64,
-    /// The disk had no room for the next piece of the log when that was last tried.
+    /// The last attempt to allocate log space failed because the disk is full.
     pub disk_full: AtomicBool,
-    /// How much is done at a time.
+    /// Segment, snapshot and batch sizes.
     pub sizes: Sizes,
-    /// Snapshots that come from another member, and those that go to one.
-    pub incoming: Mutex<Incoming>,
-    pub sending: Sending,
+    /// Incoming and outgoing snapshot transfers.
+    pub incoming: Mutex<SnapshotReceiver>,
+    pub sending: SnapshotSender,
     pub counters: Counters,
     /// When the last Raft message came from each member, in milliseconds of `clock`.
     pub last_heard_ms: Mutex<HashMap<MemberId, u64>>,
@@ -98,25 +98,25 @@ pub struct Counters {
 }
 
 impl Shared {
-    /// The state machine, to look at.
-    pub fn look(&self) -> RwLockReadGuard<'_, Machine> {
+    /// Locks the state machine for reading.
+    pub fn read_machine(&self) -> RwLockReadGuard<'_, Machine> {
         self.machine.read().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Stops the replica: everyone who waits is told, and the member goes silent, as a dead one would.
-    pub fn fail(&self, why: String) {
-        tracing::error!(member = format_args!("{:x}", self.id), "the store's replica stopped: {why}");
+    /// Stops the replica and fails all waiting requests. To its peers the member appears dead.
+    pub fn fail(&self, reason: String) {
+        tracing::error!(member = format_args!("{:x}", self.id), "the store's replica stopped: {reason}");
         self.failed.store(true, Ordering::Release);
         self.lease_until.store(0, Ordering::Release);
-        self.failure.send_replace(Some(why.clone()));
+        self.failure.send_replace(Some(reason.clone()));
         let _ = self.inbox.send(Wake::Stop);
-        lock(&self.pending).fail_all(&Error::Failed(why));
+        lock(&self.pending).fail_all(&Error::Failed(reason));
         lock(&self.reads).clear();
         self.hub.close();
     }
 
-    /// Notes whether the disk has room for the log, and says so when that changes.
-    pub fn note_room(&self, full: bool) {
+    /// Records whether the log's disk is full, and logs changes.
+    pub fn set_disk_full(&self, full: bool) {
         if self.disk_full.swap(full, Ordering::AcqRel) == full {
             return;
         }
@@ -124,9 +124,9 @@ impl Shared {
         match full {
             true => tracing::error!(
                 member,
-                "the disk of the store's log is full: new values are refused while this member leads, and what the log still has room for goes on. Make room: nothing else need be done"
+                "the disk of the store's log is full: new values are rejected while this member leads, and other writes continue while the log has space. Free disk space; no other action is needed"
             ),
-            false => tracing::info!(member, "the disk of the store's log has room again"),
+            false => tracing::info!(member, "the disk of the store's log has free space again"),
         }
     }
 
@@ -134,23 +134,23 @@ impl Shared {
         let _ = self.inbox.send(Wake::Input(input));
     }
 
-    /// Whether everything up to `index` is in the state that reads look at.
+    /// Whether everything up to `index` is visible to reads.
     pub fn has_applied(&self, index: u64) -> bool {
         self.applied_index.load(Ordering::Acquire) >= index || bug!("read_index_before_apply")
     }
 
-    /// What the numbers of a process that drew this begin at. Members send their questions to the leader, which tells them apart by
-    /// nothing else: an answer to another's would release one that nobody has confirmed.
-    pub fn first_read(drawn: u64) -> u64 {
-        if bug!("read_numbers_are_not_unique") { 0 } else { (drawn & !LEASE_READ) >> 1 }
+    /// The first read number for a process with this random value. The leader distinguishes members' ReadIndex requests
+    /// only by number, so a collision would release an unconfirmed read.
+    pub fn first_read(random: u64) -> u64 {
+        if bug!("read_numbers_are_not_unique") { 0 } else { (random & !LEASE_READ) >> 1 }
     }
 
-    /// A number for a question to Raft.
+    /// The next number for a ReadIndex request.
     pub fn next_read(&self) -> u64 {
         self.read_numbers.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Whether this member may answer reads from its state as it is, now.
+    /// Whether this member currently holds a read lease.
     pub fn has_lease(&self) -> bool {
         match self.lease_until.load(Ordering::Acquire) {
             0 => false,

@@ -1,7 +1,9 @@
-//! The disk's thread: what the raft thread hands on is written in order, all that is there at once with one sync.
+//! The write-ahead log writer thread: persists batches of Raft entries in order, with one fsync for all that are
+//! queued.
 //!
-//! A full disk is waited for, because nothing is lost by that: what does not fit is not acknowledged, the group goes on without this
-//! member, and removing old segments is work that needs no room. Any other error ends the replica, for nobody knows what is on the medium.
+//! A full disk is retried, which loses nothing: unwritten entries are not acknowledged, the group continues without
+//! this member, and removing old segments needs no space. Any other error stops the replica, because the state on disk
+//! is unknown.
 
 use crate::disk::log::{Log, is_full};
 use crate::lock::lock;
@@ -17,43 +19,43 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Work for the disk.
-pub enum ToDisk {
+pub enum DiskTask {
     Persist(Box<Persist>),
     DropUntil(u64),
-    /// The disk was full: look whether it still is, now and then.
-    LookForRoom,
+    /// The disk was full: poll until it has space again.
+    PollForSpace,
 }
 
-/// Writes what the raft thread hands on.
+/// Writes the raft thread's batches to the log.
 pub struct DiskWriter {
     shared: Arc<Shared>,
     log: Arc<Mutex<Log>>,
     busy: Arc<AtomicUsize>,
-    /// What the last round did not get done, because the disk was full.
-    left: VecDeque<Step>,
-    /// The batch that is on the medium once `left` is empty.
+    /// Steps left over from the last round because the disk was full.
+    remaining: VecDeque<Step>,
+    /// The batch that is durable once `remaining` is empty.
     number: u64,
-    /// Pieces of work that are in `left`.
-    works: usize,
+    /// Number of queued tasks that `remaining` covers.
+    task_count: usize,
 }
 
-/// Work of the disk that can be tried again while the disk is full.
+/// A disk operation that can be retried while the disk is full.
 enum Step {
     Append(Vec<Entry>, Option<HardState>),
-    /// The snapshot that was received of this index and term gets its name.
-    Name(u64, u64),
-    /// The log begins anew behind it.
+    /// Renames the received snapshot of this index and term to its final name.
+    RenameSnapshot(u64, u64),
+    /// Restarts the log after the snapshot.
     Reset,
 }
 
-/// While the disk is full, it is looked for room so often.
-pub const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Retry interval while the disk is full.
+pub const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<ToDisk>) -> Result<(), String> {
+pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<DiskTask>) -> Result<(), String> {
     loop {
         let first = match writer.is_waiting() {
             false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            true => queue.recv_timeout(LOOK_EVERY),
+            true => queue.recv_timeout(DISK_FULL_POLL_INTERVAL),
         };
         match first {
             Ok(first) => writer.round(Some(first), queue)?,
@@ -65,78 +67,78 @@ pub fn disk_thread(mut writer: DiskWriter, queue: &Receiver<ToDisk>) -> Result<(
 
 impl DiskWriter {
     pub fn new(shared: Arc<Shared>, log: Arc<Mutex<Log>>) -> Self {
-        DiskWriter { shared, log, busy: Arc::default(), left: VecDeque::new(), number: 0, works: 0 }
+        DiskWriter { shared, log, busy: Arc::default(), remaining: VecDeque::new(), number: 0, task_count: 0 }
     }
 
-    /// Pieces of work that were handed on and are not done.
+    /// The number of unfinished tasks.
     pub fn busy(&self) -> Arc<AtomicUsize> {
         self.busy.clone()
     }
 
-    /// Whether there is something to try again, or to look for, without new work.
+    /// Whether it must retry or poll even without new work.
     pub fn is_waiting(&self) -> bool {
-        !self.left.is_empty() || self.shared.disk_full.load(Ordering::Acquire)
+        !self.remaining.is_empty() || self.shared.disk_full.load(Ordering::Acquire)
     }
 
-    /// Writes all the work that is there, with one sync; what a full disk has no room for stays for the next round.
-    pub fn round(&mut self, first: Option<ToDisk>, queue: &Receiver<ToDisk>) -> Result<(), String> {
+    /// Writes all queued work with one sync. Whatever does not fit on a full disk remains for the next round.
+    pub fn round(&mut self, first: Option<DiskTask>, queue: &Receiver<DiskTask>) -> Result<(), String> {
         let log = self.log.clone();
         let mut log = lock(&log);
         let mut next = first.or_else(|| queue.try_recv().ok());
         while let Some(work) = next {
-            self.works += 1;
+            self.task_count += 1;
             match work {
-                // Even on a full disk: it makes room.
-                ToDisk::DropUntil(index) => log.drop_until(index).map_err(write_failed)?,
-                ToDisk::LookForRoom => {}
-                ToDisk::Persist(persist) => self.plan(*persist),
+                // Runs even on a full disk, since it frees space.
+                DiskTask::DropUntil(index) => log.drop_until(index).map_err(write_failed)?,
+                DiskTask::PollForSpace => {}
+                DiskTask::Persist(persist) => self.plan(*persist),
             }
             next = queue.try_recv().ok();
         }
-        while let Some(step) = self.left.front() {
-            match self.carry_out(step, &mut log) {
-                Ok(()) => drop(self.left.pop_front()),
+        while let Some(step) = self.remaining.front() {
+            match self.execute(step, &mut log) {
+                Ok(()) => drop(self.remaining.pop_front()),
                 Err(e) if is_full(&e) => {
-                    self.shared.note_room(true);
+                    self.shared.set_disk_full(true);
                     return Ok(());
                 }
                 Err(e) => return Err(write_failed(e)),
             }
         }
-        if log.is_short() {
-            log.look_for_room();
+        if log.is_out_of_space() {
+            log.poll_preallocation();
         }
-        self.shared.note_room(log.is_short());
+        self.shared.set_disk_full(log.is_out_of_space());
         drop(log);
         let number = std::mem::take(&mut self.number);
         if number > 0 {
             self.shared.input(Input::Persisted(number));
         }
-        self.busy.fetch_sub(std::mem::take(&mut self.works), Ordering::AcqRel);
+        self.busy.fetch_sub(std::mem::take(&mut self.task_count), Ordering::AcqRel);
         Ok(())
     }
 
-    /// Adds a batch to what is to be done; one append for as many as possible.
+    /// Queues a batch, merging consecutive appends.
     fn plan(&mut self, persist: Persist) {
         self.number = persist.number;
         if let Some(snapshot) = persist.snapshot {
-            let place = snapshot.get_metadata();
-            self.left.push_back(Step::Name(place.index, place.term));
-            self.left.push_back(Step::Reset);
+            let metadata = snapshot.get_metadata();
+            self.remaining.push_back(Step::RenameSnapshot(metadata.index, metadata.term));
+            self.remaining.push_back(Step::Reset);
         }
         if persist.entries.is_empty() && persist.hard_state.is_none() {
             return;
         }
-        match self.left.back_mut() {
+        match self.remaining.back_mut() {
             Some(Step::Append(entries, hard_state)) => {
                 entries.extend(persist.entries);
                 *hard_state = persist.hard_state.or(hard_state.take());
             }
-            _ => self.left.push_back(Step::Append(persist.entries, persist.hard_state)),
+            _ => self.remaining.push_back(Step::Append(persist.entries, persist.hard_state)),
         }
     }
 
-    fn carry_out(&self, step: &Step, log: &mut Log) -> std::io::Result<()> {
+    fn execute(&self, step: &Step, log: &mut Log) -> std::io::Result<()> {
         match step {
             Step::Append(entries, hard_state) => {
                 log.append(entries, hard_state.as_ref())?;
@@ -144,15 +146,15 @@ impl DiskWriter {
                 self.shared.counters.entries.fetch_add(entries.len() as u64, Ordering::Relaxed);
                 Ok(())
             }
-            Step::Name(index, term) => incoming::name_whole(&*self.shared.disk, *index, *term),
+            Step::RenameSnapshot(index, term) => incoming::install_received(&*self.shared.disk, *index, *term),
             Step::Reset => log.reset(),
         }
     }
 }
 
-/// What a replica says when it stops over a write.
+/// The failure reason of a replica that stops after a write error.
 pub fn write_failed(e: std::io::Error) -> String {
     format!(
-        "writing the log failed: {e}. What is on the disk is uncertain now, so nothing more is written; check the disk and restart this server"
+        "writing the log failed: {e}. The on-disk state is uncertain, so writes have stopped; check the disk and restart this server"
     )
 }

@@ -1,13 +1,13 @@
-//! Watches: the state machine's events, handed to everyone who asked for them.
+//! The watch hub: fans the state machine's events out to subscribers.
 //!
 //! ```text
-//!   apply --publish--> [hub: who wants this key] --one batch a feed--> [feed] --> its watches
+//!   apply --publish--> [hub: subscribers by key] --one batch per feed--> [feed] --> its watches
 //! ```
 //!
-//! An event is made once and shared. Whoever watches has a feed: a bounded queue for any number of ranges, each of which it hears of under
-//! a number. A feed that does not keep up is told so and dropped, so that it never holds up the store and never misses an event
-//! unknowingly. A watch of the past begins with the kept history; joining and applying exclude each other, so that nothing falls
-//! between the two.
+//! Each event is created once and shared. A subscriber has a feed: a bounded queue for any number of ranges, each
+//! identified by a token. A feed that lags is notified and dropped, so it never blocks the store or silently misses an
+//! event. A watch of the past starts from the retained history. Joining and applying are mutually exclusive, so no
+//! event falls between the two.
 
 use crate::error::WatchError;
 use crate::kv::Kv;
@@ -19,29 +19,29 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Parcels that may wait for one feed. At a few thousand writes a second, some seconds' worth.
+/// Batches queued per feed: a few seconds' worth at a few thousand writes per second.
 const QUEUE_MAX: usize = 4096;
-/// How often an idle watch says how far it has come.
+/// Progress notification interval of an idle watch.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// Changes of history that are looked at under one lock, about a millisecond of work.
-const CHANGES_A_LOOK: usize = 10_000;
+/// History changes scanned per lock acquisition, about a millisecond of work.
+const CHANGES_PER_SCAN: usize = 10_000;
 
-/// What a range that a feed has joined is called in its parcels.
-pub type Token = u64;
+/// Identifies a joined range in a feed's batches.
+pub type RangeToken = u64;
 
-/// Events of one range, of some whole revisions that were published together: shared by everyone who watches that range.
+/// One range's events from complete revisions that were published together, shared by all its watchers.
 #[derive(Debug, Default)]
-pub struct Published {
+pub struct PublishedEvents {
     /// The last of the revisions.
     pub revision: Revision,
     /// In order, at least one.
     pub events: Vec<Arc<Event>>,
-    /// What whoever serves these events makes of them for the wire, so that it is made once: without and with the values before.
+    /// Cache for the events' wire encoding, without and with previous values.
     pub encoded: [OnceLock<Bytes>; 2],
 }
 
-/// What one publication holds for a feed.
-pub type FeedBatch = Vec<(Token, Arc<Published>)>;
+/// A feed's share of one publication.
+pub type FeedBatch = Vec<(RangeToken, Arc<PublishedEvents>)>;
 
 /// All feeds of this member.
 #[derive(Default)]
@@ -49,11 +49,12 @@ pub struct Hub {
     index: Arc<Mutex<Index>>,
 }
 
-/// Who wants what. Single keys are found by a look-up; the other ranges are asked one by one, each once however many want it.
+/// Subscriptions. Single keys are looked up; other ranges are scanned, each once regardless of its number of
+/// subscribers.
 #[derive(Default)]
 struct Index {
-    keys: HashMap<Bytes, Vec<Place>>,
-    ranges: BTreeMap<(Bytes, Bytes), Vec<Place>>,
+    keys: HashMap<Bytes, Vec<Subscription>>,
+    ranges: BTreeMap<(Bytes, Bytes), Vec<Subscription>>,
     feeds: HashMap<u64, Sink>,
     next_feed: u64,
     /// The last revision that was published.
@@ -61,19 +62,19 @@ struct Index {
 }
 
 /// A range that a feed has joined.
-struct Place {
+struct Subscription {
     feed: u64,
-    token: Token,
+    token: RangeToken,
 }
 
 /// The hub's end of a feed.
 struct Sink {
     queue: mpsc::Sender<FeedBatch>,
-    /// 0, or, once the feed was too slow, the revision after the last of which it has got everything.
+    /// 0, or, once the feed has lagged, the revision after the last one it received completely.
     lagged: Arc<AtomicU64>,
-    joined: HashMap<KeyRange, Token>,
-    next_token: Token,
-    /// What the publication at hand holds for it.
+    joined: HashMap<KeyRange, RangeToken>,
+    next_token: RangeToken,
+    /// Its share of the current publication.
     batch: FeedBatch,
 }
 
@@ -82,7 +83,7 @@ fn lock(index: &Mutex<Index>) -> std::sync::MutexGuard<'_, Index> {
 }
 
 impl Index {
-    fn join(&mut self, feed: u64, range: &KeyRange) -> Option<Token> {
+    fn join(&mut self, feed: u64, range: &KeyRange) -> Option<RangeToken> {
         let sink = self.feeds.get_mut(&feed)?;
         if let Some(token) = sink.joined.get(range) {
             return Some(*token);
@@ -90,10 +91,10 @@ impl Index {
         let token = sink.next_token;
         sink.next_token += 1;
         sink.joined.insert(range.clone(), token);
-        let place = Place { feed, token };
+        let subscription = Subscription { feed, token };
         match range.is_single() {
-            true => self.keys.entry(range.start.clone()).or_default().push(place),
-            false => self.ranges.entry((range.start.clone(), range.end.clone())).or_default().push(place),
+            true => self.keys.entry(range.start.clone()).or_default().push(subscription),
+            false => self.ranges.entry((range.start.clone(), range.end.clone())).or_default().push(subscription),
         }
         Some(token)
     }
@@ -105,9 +106,9 @@ impl Index {
     }
 
     fn forget(&mut self, feed: u64, range: &KeyRange) {
-        let without = |places: &mut Vec<Place>| {
-            places.retain(|place| place.feed != feed);
-            places.is_empty()
+        let without = |subscriptions: &mut Vec<Subscription>| {
+            subscriptions.retain(|subscription| subscription.feed != feed);
+            subscriptions.is_empty()
         };
         if range.is_single() {
             if self.keys.get_mut(&range.start).is_some_and(without) {
@@ -127,31 +128,41 @@ impl Index {
         }
     }
 
-    /// Puts events in the parcels of everyone at these places.
-    fn gather(feeds: &mut HashMap<u64, Sink>, places: &[Place], published: Published, touched: &mut Vec<u64>) {
+    /// Adds events to the batches of these subscribers.
+    fn gather(
+        feeds: &mut HashMap<u64, Sink>,
+        subscriptions: &[Subscription],
+        published: PublishedEvents,
+        touched: &mut Vec<u64>,
+    ) {
         let published = Arc::new(published);
-        for place in places {
-            if let Some(sink) = feeds.get_mut(&place.feed) {
+        for subscription in subscriptions {
+            if let Some(sink) = feeds.get_mut(&subscription.feed) {
                 if sink.batch.is_empty() {
-                    touched.push(place.feed);
+                    touched.push(subscription.feed);
                 }
-                sink.batch.push((place.token, published.clone()));
+                sink.batch.push((subscription.token, published.clone()));
             }
         }
     }
 }
 
 impl Hub {
-    /// Hands out the events of some whole revisions, the last of which is `revision`. Called while the machine is locked for writing.
+    /// Publishes the events of complete revisions up to `revision`. Called while the machine is locked for writing.
     pub fn publish(&self, revision: Revision, events: &[Arc<Event>]) {
         let mut index = lock(&self.index);
         let Index { keys, ranges, feeds, .. } = &mut *index;
         let mut touched = Vec::new();
-        for ((start, end), places) in ranges.iter() {
+        for ((start, end), subscriptions) in ranges.iter() {
             let range = |e: &&Arc<Event>| e.kv.key >= *start && (end[..] == [0] || e.kv.key < *end);
             let events: Vec<_> = events.iter().filter(range).cloned().collect();
             if !events.is_empty() {
-                Index::gather(feeds, places, Published { revision, events, ..Default::default() }, &mut touched);
+                Index::gather(
+                    feeds,
+                    subscriptions,
+                    PublishedEvents { revision, events, ..Default::default() },
+                    &mut touched,
+                );
             }
         }
         if !keys.is_empty() {
@@ -163,8 +174,13 @@ impl Hub {
                 }
             }
             for (key, events) in of_key {
-                if let Some(places) = keys.get(key) {
-                    Index::gather(feeds, places, Published { revision, events, ..Default::default() }, &mut touched);
+                if let Some(subscriptions) = keys.get(key) {
+                    Index::gather(
+                        feeds,
+                        subscriptions,
+                        PublishedEvents { revision, events, ..Default::default() },
+                        &mut touched,
+                    );
                 }
             }
         }
@@ -172,8 +188,8 @@ impl Hub {
         for feed in touched {
             let Some(sink) = index.feeds.get_mut(&feed) else { continue };
             let batch = std::mem::take(&mut sink.batch);
-            if let Err(refused) = sink.queue.try_send(batch) {
-                if let mpsc::error::TrySendError::Full(_) = refused {
+            if let Err(error) = sink.queue.try_send(batch) {
+                if let mpsc::error::TrySendError::Full(_) = error {
                     sink.lagged.store(published + 1, Ordering::Release);
                 }
                 index.drop_feed(feed);
@@ -182,7 +198,7 @@ impl Hub {
         index.published = revision;
     }
 
-    /// Ends every feed: the machine was replaced by a snapshot, and what lies between is not known.
+    /// Drops every feed as lagged, because a snapshot replaced the machine and the events in between are unknown.
     pub fn interrupt(&self) {
         let mut index = lock(&self.index);
         let published = index.published;
@@ -193,14 +209,14 @@ impl Hub {
         *index = Index { published, next_feed, ..Default::default() };
     }
 
-    /// Ends every feed for good.
+    /// Closes every feed permanently.
     pub fn close(&self) {
         let mut index = lock(&self.index);
         let next_feed = index.next_feed;
         *index = Index { next_feed, ..Default::default() };
     }
 
-    /// Ranges that are watched, each counted once a feed.
+    /// Number of watched ranges, counted once per feed.
     pub fn watches(&self) -> usize {
         lock(&self.index).feeds.values().map(|sink| sink.joined.len()).sum()
     }
@@ -219,7 +235,7 @@ impl Hub {
         Feed { index: self.index.clone(), id, incoming, lagged, published }
     }
 
-    /// Begins a watch. Called while the machine is locked for reading.
+    /// Starts a watch. Called while the machine is locked for reading.
     pub fn register(
         &self,
         request: WatchRequest,
@@ -228,7 +244,7 @@ impl Hub {
     ) -> Result<Watcher, WatchError> {
         let start = if request.start_revision == 0 { kv.revision() + 1 } else { request.start_revision };
         let Some(past) = kv.changes_from(start + bug!("watch_skips_a_revision") as u64) else {
-            return Err(WatchError::Compacted { asked: start, oldest: kv.compacted() + 1 });
+            return Err(WatchError::Compacted { requested: start, oldest: kv.compacted() + 1 });
         };
         let mut backlog: VecDeque<WatchBatch> = VecDeque::new();
         for change in past.filter(|change| request.range.contains(change.key())) {
@@ -244,7 +260,7 @@ impl Hub {
     }
 }
 
-/// One queue for any number of watches. Dropping it ends them.
+/// One queue for any number of watches. Dropping it cancels them.
 pub struct Feed {
     index: Arc<Mutex<Index>>,
     id: u64,
@@ -253,19 +269,20 @@ pub struct Feed {
     published: watch::Receiver<(u64, Revision)>,
 }
 
-/// A piece of a range's past, and whether its future comes by the feed from here on.
+/// A chunk of a range's history, and whether the range has now joined the feed.
 pub struct CatchUp {
-    /// In order; whole revisions.
+    /// Complete revisions, in order.
     pub events: Vec<Arc<Event>>,
     /// The first revision that is not among them.
     pub next: Revision,
-    /// What the range is called in the feed's parcels, which hold everything from `next` on (and may hold what is before); None while there
-    /// is more of the past.
-    pub joined: Option<Token>,
+    /// The range's token in the feed's batches, which hold everything from `next` on (and possibly earlier events);
+    /// `None` while history remains.
+    pub joined: Option<RangeToken>,
 }
 
 impl Feed {
-    /// The next batch. Cancel safe. After [`WatchError::Lagged`] every range has had everything up to the revision that it names.
+    /// The next batch. Cancel safe. After [`WatchError::Lagged`] every range has had everything up to the revision that
+    /// it names.
     pub async fn next(&mut self) -> Result<FeedBatch, WatchError> {
         match self.incoming.recv().await {
             Some(batch) => Ok(batch),
@@ -276,20 +293,21 @@ impl Feed {
         }
     }
 
-    /// The next batch if it is there already. Never waits.
+    /// The next batch if one is ready. Never waits.
     pub fn try_next(&mut self) -> Option<FeedBatch> {
         self.incoming.try_recv().ok()
     }
 
-    /// A revision up to which everything was queued; None if this feed was too slow. A revision is published only after its events are
-    /// queued, and who lagged is marked before what it missed is published.
+    /// A revision up to which all events were queued; `None` if this feed has lagged. A revision is published only
+    /// after its events are queued and lagging feeds are marked.
     pub fn published(&self) -> Option<Revision> {
         let revision = self.published.borrow().1;
         (self.lagged.load(Ordering::Acquire) == 0).then_some(revision)
     }
 
-    /// Gives up to about `events_max` events of a range from a revision on, and joins the range when that was all. Called while the machine
-    /// is locked for reading. [`WatchError::Lagged`] if this feed has ended meanwhile.
+    /// Returns up to about `events_max` events of a range from a revision on, and joins the range once it has caught
+    /// up. Called while the machine is locked for reading. Fails with [`WatchError::Lagged`] if this feed was dropped
+    /// meanwhile.
     pub fn catch_up(
         &self,
         kv: &Kv,
@@ -298,11 +316,11 @@ impl Feed {
         events_max: usize,
     ) -> Result<CatchUp, WatchError> {
         let Some(past) = kv.changes_from(from) else {
-            return Err(WatchError::Compacted { asked: from, oldest: kv.compacted() + 1 });
+            return Err(WatchError::Compacted { requested: from, oldest: kv.compacted() + 1 });
         };
         let mut found = CatchUp { events: Vec::new(), next: from, joined: None };
-        for (looked, change) in past.enumerate() {
-            let enough = looked >= CHANGES_A_LOOK || found.events.len() >= events_max;
+        for (scanned, change) in past.enumerate() {
+            let enough = scanned >= CHANGES_PER_SCAN || found.events.len() >= events_max;
             if enough && change.revision() >= found.next {
                 return Ok(found);
             }
@@ -319,7 +337,7 @@ impl Feed {
         }
     }
 
-    /// Hears no more of a range.
+    /// Unsubscribes from a range.
     pub fn leave(&self, range: &KeyRange) {
         lock(&self.index).leave(self.id, range);
     }
@@ -331,7 +349,7 @@ impl Drop for Feed {
     }
 }
 
-/// A running watch of one range. Dropping it ends it.
+/// A watch of one range, cancelled on drop.
 pub struct Watcher {
     backlog: VecDeque<WatchBatch>,
     feed: Feed,
@@ -339,17 +357,17 @@ pub struct Watcher {
     start: Revision,
 }
 
-/// What a feed with one range brings.
-fn only(batch: FeedBatch) -> WatchBatch {
+/// Converts the batch of a single-range feed.
+fn to_watch_batch(batch: FeedBatch) -> WatchBatch {
     let published = batch.into_iter().next().map(|(_, published)| published).unwrap_or_default();
     match Arc::try_unwrap(published) {
-        Ok(Published { revision, events, .. }) => WatchBatch { revision, events },
+        Ok(PublishedEvents { revision, events, .. }) => WatchBatch { revision, events },
         Err(shared) => WatchBatch { revision: shared.revision, events: shared.events.clone() },
     }
 }
 
 impl Watcher {
-    /// The next events, or, after some idle seconds, an empty batch that says how far the watch has come. Cancel safe.
+    /// The next events, or an empty progress batch after a few idle seconds. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         if let Some(batch) = self.backlog.pop_front() {
             self.delivered = batch.revision;
@@ -361,14 +379,14 @@ impl Watcher {
         }
     }
 
-    /// The next events if they are there already. Never waits.
+    /// The next events if they are ready. Never waits.
     pub fn try_next(&mut self) -> Option<WatchBatch> {
         if let Some(batch) = self.backlog.pop_front() {
             self.delivered = batch.revision;
             return Some(batch);
         }
         while let Some(batch) = self.feed.try_next() {
-            let batch = only(batch);
+            let batch = to_watch_batch(batch);
             if batch.revision >= self.start {
                 self.delivered = batch.revision;
                 return Some(batch);
@@ -379,8 +397,8 @@ impl Watcher {
 
     async fn receive(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
-            match self.feed.next().await.map(only) {
-                // A watch that begins in the future waits for it.
+            match self.feed.next().await.map(to_watch_batch) {
+                // A watch that starts at a future revision skips earlier events.
                 Ok(batch) if batch.revision < self.start => continue,
                 Ok(batch) => {
                     self.delivered = batch.revision;
@@ -392,7 +410,7 @@ impl Watcher {
         }
     }
 
-    /// How far this watch has come, if nothing is waiting.
+    /// A progress notification, which advances only if no events are queued.
     pub fn progress(&mut self) -> WatchBatch {
         if let Some(revision) = self.feed.published()
             && self.backlog.is_empty()
@@ -408,16 +426,16 @@ impl Watcher {
 mod tests {
     use super::*;
 
-    /// A hub over a map, with what the apply thread does between them.
-    struct World {
+    /// A hub and a store, connected as by the apply thread.
+    struct Fixture {
         hub: Hub,
         kv: Kv,
         applied: watch::Sender<(u64, Revision)>,
     }
 
-    impl World {
-        fn new() -> World {
-            World { hub: Hub::default(), kv: Kv::new(), applied: watch::Sender::new((0, 1)) }
+    impl Fixture {
+        fn new() -> Fixture {
+            Fixture { hub: Hub::default(), kv: Kv::new(), applied: watch::Sender::new((0, 1)) }
         }
 
         fn put(&mut self, key: &'static str) -> Revision {
@@ -437,8 +455,8 @@ mod tests {
     }
 
     #[test]
-    fn a_range_catches_up_a_piece_at_a_time_and_then_hears_the_rest() {
-        let mut w = World::new();
+    fn range_catches_up_in_chunks_then_joins_feed() {
+        let mut w = Fixture::new();
         let mut feed = w.feed();
         let all: Vec<_> = (0..5).map(|_| w.put("k")).collect();
         let range = KeyRange::key("k");
@@ -460,7 +478,7 @@ mod tests {
 
     #[test]
     fn feeds_of_one_range_share_what_is_published() {
-        let mut w = World::new();
+        let mut w = Fixture::new();
         let mut feeds = [w.feed(), w.feed()];
         for feed in &feeds {
             for range in [KeyRange::key("k"), KeyRange::prefix("k"), KeyRange::key("other")] {
@@ -474,8 +492,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_feed_that_is_too_slow_is_told_up_to_where_it_has_everything() {
-        let mut w = World::new();
+    async fn lagging_feed_reports_last_delivered_revision() {
+        let mut w = Fixture::new();
         let mut feed = w.feed();
         let range = KeyRange::key("k");
         feed.catch_up(&w.kv, &range, w.kv.revision() + 1, 10).unwrap();

@@ -1,34 +1,34 @@
-//! Counts the leases' time, on the leader only and in its memory.
+//! Lease expiry tracking, in memory and on the leader only.
 //!
-//! Renewals are not written to the log, so a new leader does not know when the last one was: it gives every lease its full time
-//! again. A lease may therefore live longer than it was granted, never shorter. What is due is proposed for its end; only
-//! when that is applied is the lease gone. Time comes in as a number (see `clock`).
+//! Renewals are not written to the log, so a new leader restarts every lease at its full TTL. A lease may therefore
+//! outlive its TTL, but never expires early. An expired lease is proposed for revocation, and exists until that is
+//! applied. The time is passed in (see `clock`).
 
-use crate::machine::LeaseNews;
+use crate::machine::LeaseEvent;
 use crate::types::*;
 use std::collections::{BTreeSet, HashMap};
 
 /// The leases' deadlines.
 #[derive(Default)]
 pub struct Lessor {
-    /// The term that this member counts for; 0 = it does not.
+    /// The term in which this member tracks leases; 0 if it does not.
     term: Term,
-    leases: HashMap<LeaseId, Counted>,
+    leases: HashMap<LeaseId, TrackedLease>,
     by_deadline: BTreeSet<(u64, LeaseId)>,
 }
 
-struct Counted {
+struct TrackedLease {
     ttl_s: i64,
     deadline_ms: u64,
 }
 
 impl Lessor {
-    /// The term that is counted for; None while this member does not.
+    /// The tracked term; `None` while inactive.
     pub fn term(&self) -> Option<Term> {
         (self.term != 0).then_some(self.term)
     }
 
-    /// Begins to count: every lease has its full time from now.
+    /// Starts tracking, with every lease at its full TTL.
     pub fn lead(&mut self, term: Term, leases: impl Iterator<Item = Lease>, now_ms: u64) {
         self.stop();
         self.term = term;
@@ -36,49 +36,49 @@ impl Lessor {
         leases.for_each(|lease| self.set(lease, now_ms.saturating_sub(early_ms)));
     }
 
-    /// Another member counts, or nobody does.
+    /// Stops tracking.
     pub fn stop(&mut self) {
         *self = Lessor::default();
     }
 
-    /// A lease was granted or has ended.
-    pub fn heard(&mut self, news: LeaseNews, now_ms: u64) {
-        match news {
+    /// Handles a granted or revoked lease.
+    pub fn on_event(&mut self, event: LeaseEvent, now_ms: u64) {
+        match event {
             _ if self.term == 0 => {}
-            LeaseNews::Granted(lease) => self.set(lease, now_ms),
-            LeaseNews::Ended(id) => self.remove(id),
+            LeaseEvent::Granted(lease) => self.set(lease, now_ms),
+            LeaseEvent::Revoked(id) => self.remove(id),
         }
     }
 
     fn set(&mut self, lease: Lease, now_ms: u64) {
         self.remove(lease.id);
         let deadline_ms = now_ms.saturating_add((lease.ttl_s.max(0) as u64).saturating_mul(1000));
-        self.leases.insert(lease.id, Counted { ttl_s: lease.ttl_s, deadline_ms });
+        self.leases.insert(lease.id, TrackedLease { ttl_s: lease.ttl_s, deadline_ms });
         self.by_deadline.insert((deadline_ms, lease.id));
     }
 
     fn remove(&mut self, id: LeaseId) {
-        if let Some(counted) = self.leases.remove(&id) {
-            self.by_deadline.remove(&(counted.deadline_ms, id));
+        if let Some(tracked) = self.leases.remove(&id) {
+            self.by_deadline.remove(&(tracked.deadline_ms, id));
         }
     }
 
-    /// Begins a lease's time anew. None if there is no such lease or its time is up: its end is being proposed.
+    /// Renews a lease. `None` if it does not exist, or has expired and is being revoked.
     pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Option<LeaseTime> {
-        let counted = self.leases.get(&id).filter(|c| c.deadline_ms > now_ms)?;
-        let ttl_s = counted.ttl_s;
+        let tracked = self.leases.get(&id).filter(|c| c.deadline_ms > now_ms)?;
+        let ttl_s = tracked.ttl_s;
         self.set(Lease { id, ttl_s }, now_ms);
         Some(LeaseTime { left_ms: ttl_s.saturating_mul(1000), granted_s: ttl_s })
     }
 
-    /// What a lease has left; 0 once its time is up.
+    /// A lease's remaining time; 0 once expired.
     pub fn left(&self, id: LeaseId, now_ms: u64) -> Option<LeaseTime> {
-        let counted = self.leases.get(&id)?;
-        let left_ms = counted.deadline_ms.saturating_sub(now_ms).min(i64::MAX as u64) as i64;
-        Some(LeaseTime { left_ms, granted_s: counted.ttl_s })
+        let tracked = self.leases.get(&id)?;
+        let left_ms = tracked.deadline_ms.saturating_sub(now_ms).min(i64::MAX as u64) as i64;
+        Some(LeaseTime { left_ms, granted_s: tracked.ttl_s })
     }
 
-    /// Up to `max` leases whose time is up, the longest overdue first.
+    /// Up to `max` expired leases, the longest overdue first.
     pub fn due(&self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         self.by_deadline.iter().take_while(|(at, _)| *at <= now_ms).take(max).map(|(_, id)| *id).collect()
     }
@@ -98,12 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_due_after_their_time_and_renewals_put_that_off() {
+    fn leases_expire_after_ttl_unless_renewed() {
         let mut lessor = Lessor::default();
-        lessor.heard(LeaseNews::Granted(lease(1, 5)), 0);
-        assert_eq!(lessor.due(u64::MAX, 9), [0; 0], "who does not lead does not count");
+        lessor.on_event(LeaseEvent::Granted(lease(1, 5)), 0);
+        assert_eq!(lessor.due(u64::MAX, 9), [0; 0], "only the leader expires leases");
         lessor.lead(3, [lease(1, 5), lease(2, 10)].into_iter(), 1_000);
-        lessor.heard(LeaseNews::Granted(lease(3, 1)), 2_000);
+        lessor.on_event(LeaseEvent::Granted(lease(3, 1)), 2_000);
         assert_eq!(lessor.due(2_999, 9), [0; 0]);
         assert_eq!(lessor.due(3_000, 9), [3]);
         assert!(lessor.renew(3, 3_000).is_none(), "too late: its end is being proposed");
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(lessor.due(10_998, 9), [3]);
         assert_eq!(lessor.due(11_000, 9), [3, 1, 2]);
         assert_eq!(lessor.due(11_000, 2), [3, 1]);
-        lessor.heard(LeaseNews::Ended(3), 11_000);
+        lessor.on_event(LeaseEvent::Revoked(3), 11_000);
         assert_eq!(lessor.left(3, 11_000), None);
         assert_eq!(lessor.left(2, 4_000), Some(LeaseTime { left_ms: 7_000, granted_s: 10 }));
         assert_eq!(lessor.next_due_ms(), Some(10_999));

@@ -1,21 +1,22 @@
-//! What the readers of an event make of it once, for all of them.
+//! A cache slot on each watch event, so that data derived from the event is computed once for all watchers.
 //!
-//! One change may go to hundreds of watches that each ask the same of it (which labels has it, how does it look on the wire). The store knows nothing of such
-//! questions; it only gives the answer a place beside the event, which all watches share.
+//! One change may go to hundreds of watches that derive the same data from it, such as its labels or wire encoding. The
+//! store treats that data as opaque, and only provides a shared slot in the event.
 
 use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// A place for one value of the readers' own type. Clones share what is in it at that time.
+/// A slot for one value of any type. Clones share the value that it holds at that time.
 #[derive(Clone, Default)]
 pub struct Memo(OnceLock<Arc<dyn Any + Send + Sync>>);
 
 impl Memo {
-    /// What is noted here; made now if nothing is. What a reader of another kind has noted stays, and this one gets its own each time.
-    pub fn get_or_make<T: Any + Send + Sync>(&self, make: impl Fn() -> T) -> Arc<T> {
-        let noted = self.0.get_or_init(|| Arc::new(make()));
-        noted.clone().downcast().unwrap_or_else(|_| Arc::new(make()))
+    /// Returns the cached value, computing it if the slot is empty. If it holds another type, the value is computed on
+    /// every call.
+    pub fn get_or_init<T: Any + Send + Sync>(&self, make: impl Fn() -> T) -> Arc<T> {
+        let cached = self.0.get_or_init(|| Arc::new(make()));
+        cached.clone().downcast().unwrap_or_else(|_| Arc::new(make()))
     }
 }
 
@@ -31,16 +32,16 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn it_is_made_once_for_readers_of_one_type() {
+    fn computes_value_once_per_type() {
         let (memo, made) = (Memo::default(), Cell::new(0));
         let length = |text: &'static str| {
-            memo.get_or_make(|| {
+            memo.get_or_init(|| {
                 made.set(made.get() + 1);
                 text.len()
             })
         };
         assert_eq!((*length("four"), *length("whatever comes later"), made.get()), (4, 4, 1));
-        assert_eq!(*memo.get_or_make(|| "another type"), "another type");
+        assert_eq!(*memo.get_or_init(|| "another type"), "another type");
         assert_eq!((*length(""), made.get()), (4, 1));
     }
 }

@@ -1,4 +1,4 @@
-//! What the rest of the process asks of the store: the handle, watches, leases.
+//! The store's in-process API: the handle, watches and leases.
 
 pub mod hub;
 pub mod leases;

@@ -1,17 +1,17 @@
-//! The handle that the rest of the process holds: requests in, answers out, whoever leads.
+//! The store handle: reads, writes and watches on any member, regardless of which one leads.
 //!
-//! A write goes to the leader, wherever that is, and is answered once *this* member has applied it; so a read that follows on the
-//! same member sees it. While the leader is being replaced, the same command is sent again: the machine applies it once.
+//! A write goes to the leader and returns once *this* member has applied it, so a later read on the same member sees
+//! it. During a leader change the command is resent, and the state machine applies it only once.
 
-use crate::command::{Command, Kind, Proposal};
+use crate::command::{Command, CommandKind, Proposal};
 use crate::config::Limits;
 use crate::error::{Error, WatchError};
 use crate::kv::sweep::Hasher;
 use crate::lock::lock;
 use crate::machine::Machine;
-use crate::peers::keys::Keys;
+use crate::peers::keys::KeyBindings;
 use crate::peers::transport::Transport;
-use crate::raft::replica::{Input, Progress, foremost};
+use crate::raft::replica::{Input, Progress, most_up_to_date};
 use crate::raft::shared::{Shared, Wake};
 use crate::serving::hub::{CatchUp, Feed, Watcher};
 use crate::snapshots::file as snapshot;
@@ -23,23 +23,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-/// How often a member stands for election after a leader's connection ended.
-const STAND_AGAIN: u64 = 5;
-/// A request that has not been answered by then fails; whether it happened is not known.
+/// Election attempts after a leader's connection closes.
+const CAMPAIGN_ATTEMPTS: u64 = 5;
+/// Request timeout, after which the outcome is unknown.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_ATTEMPT: Duration = Duration::from_millis(300);
-/// Writes under way at once from this process; more wait.
+/// Maximum in-flight writes of this process; further ones wait.
 const WRITES_MAX: usize = 4096;
-/// Reads that wait for the question to the leader which they share.
+/// Maximum reads waiting for a shared ReadIndex request.
 const READS_MAX: usize = 4096;
 /// The log's limit on a command; servers in front of the store may set a lower one.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// How a member whose connection closed is asked whether it is there still.
+/// Attempts, timeout and interval for probing a member whose connection closed.
 const DIALS: usize = 8;
-const DIAL_MAX: Duration = Duration::from_millis(200);
-const DIAL_AGAIN: Duration = Duration::from_millis(10);
-/// Keys looked at under one lock when a whole store is digested.
-const KEYS_A_LOOK: usize = 2000;
+const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
+const DIAL_INTERVAL: Duration = Duration::from_millis(10);
+/// Keys scanned per lock acquisition when hashing the store.
+const KEYS_PER_SCAN: usize = 2000;
 
 /// A member of the replicated store. Cheap to clone; the member stops when [`Store::stop`] is called.
 #[derive(Clone)]
@@ -59,10 +59,10 @@ struct Inner {
 }
 
 impl Store {
-    /// The handle on a replica that runs.
-    pub(crate) fn over(shared: Arc<Shared>, transport: Transport, limits: Limits) -> Store {
+    /// Creates the handle for a running replica.
+    pub(crate) fn from_replica(shared: Arc<Shared>, transport: Transport, limits: Limits) -> Store {
         let (reads, read_queue) = mpsc::channel(READS_MAX);
-        tokio::spawn(answer_reads(shared.clone(), read_queue));
+        tokio::spawn(serve_read_index(shared.clone(), read_queue));
         let inner = Inner {
             shared,
             transport,
@@ -76,13 +76,13 @@ impl Store {
         Store { inner: Arc::new(inner) }
     }
 
-    /// Stops this member. A leader hands over first where it can, so that nobody waits for an election.
+    /// Stops this member. A leader first transfers leadership if it can, to avoid an election timeout.
     pub async fn stop(&self) {
         let progress = self.progress().await;
         let leads = self.leadership().borrow().is_leader();
-        let heir = foremost(&progress, |m| m.votes && m.id != self.id());
-        if let (true, Some(heir)) = (leads, heir) {
-            self.shared().input(Input::TransferTo(heir));
+        let transferee = most_up_to_date(&progress, |m| m.votes && m.id != self.id());
+        if let (true, Some(transferee)) = (leads, transferee) {
+            self.shared().input(Input::TransferTo(transferee));
             let mut leadership = self.leadership();
             let _ = tokio::time::timeout(Duration::from_secs(2), leadership.wait_for(|l| !l.is_leader())).await;
         }
@@ -117,16 +117,16 @@ impl Store {
         self.shared().cluster_id
     }
 
-    /// Whether a certificate of this key (its hash) is a member's, as far as this member knows; else why not. For groups in which each member has a key of
-    /// its own ([`PeerTls::with_own_keys`]).
+    /// Checks that a certificate's key hash belongs to a member, as far as this member knows. For groups with
+    /// per-member keys ([`PeerTls::with_own_keys`]).
     pub fn check_key(&self, hash: &str) -> Result<(), crate::error::UnknownKey> {
-        let machine = self.shared().look();
-        Keys { members: &machine.members, removed: &machine.removed_keys }
-            .may_speak(hash)
+        let machine = self.shared().read_machine();
+        KeyBindings { members: &machine.members, removed: &machine.removed_keys }
+            .authorize_member(hash)
             .map_err(crate::error::UnknownKey)
     }
 
-    /// Who leads, as this member knows it.
+    /// The current leader, as known to this member.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared().leadership.subscribe()
     }
@@ -146,10 +146,10 @@ impl Store {
         self.shared().applied.borrow().1
     }
 
-    /// How this member is doing.
+    /// This member's status.
     pub fn status(&self) -> Status {
         let shared = self.shared();
-        let machine = shared.look();
+        let machine = shared.read_machine();
         Status {
             leadership: shared.leadership.borrow().clone(),
             committed_index: shared.committed_index.load(Ordering::Acquire),
@@ -163,42 +163,43 @@ impl Store {
         }
     }
 
-    /// Reads keys. Linearizable unless the request says `serializable`.
+    /// Reads keys. Linearizable unless the request sets `serializable`.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         if request.serializable {
-            return self.shared().look().kv.range(&request);
+            return self.shared().read_machine().kv.range(&request);
         }
         self.linearizable(|machine| machine.kv.range(&request)).await?
     }
 
-    /// Some keys' pairs in the order of the keys, as of `revision` (0 = the latest), from this member's state as it is; keys that are not there are left out.
+    /// The pairs of the given keys, in that order, at `revision` (0 = the latest), from this member's possibly stale
+    /// state. Missing keys are omitted.
     ///
     /// # Errors
-    /// The revision is compacted, or this member has not come so far.
+    /// The revision is compacted, or this member has not reached it.
     pub fn pairs<'k>(
         &self,
         keys: impl IntoIterator<Item = &'k [u8]>,
         revision: Revision,
     ) -> Result<Vec<KeyValue>, Error> {
-        self.shared().look().kv.pairs(keys, revision)
+        self.shared().read_machine().kv.pairs(keys, revision)
     }
 
-    /// Looks at the state once it covers every write that was acknowledged before this call, wherever.
-    pub(crate) async fn linearizable<T>(&self, look: impl Fn(&Machine) -> T) -> Result<T, Error> {
+    /// Reads the state once it includes every write that any member acknowledged before this call.
+    pub(crate) async fn linearizable<T>(&self, read: impl Fn(&Machine) -> T) -> Result<T, Error> {
         let shared = self.shared();
-        // Under a lease nobody else can have acknowledged anything that this member has not seen committed.
+        // Under a read lease, no other member can have acknowledged a write that this one has not seen committed.
         if shared.has_lease() {
             let committed = shared.committed_index.load(Ordering::Acquire);
             self.wait_index(committed).await?;
-            let seen = look(&shared.look());
-            // The look may have taken longer than the lease lasted.
+            let seen = read(&shared.read_machine());
+            // The lease may have expired during the read.
             if shared.has_lease() {
                 return Ok(seen);
             }
         }
         let index = self.read_index().await?;
         self.wait_index(index).await?;
-        Ok(look(&shared.look()))
+        Ok(read(&shared.read_machine()))
     }
 
     /// Returns once this member has seen every write that was acknowledged before the call.
@@ -206,16 +207,16 @@ impl Store {
         self.linearizable(|_| ()).await
     }
 
-    /// Begins a watch.
+    /// Starts a watch.
     pub async fn watch(&self, request: WatchRequest) -> Result<Watcher, WatchError> {
         if self.shared().failure.borrow().is_some() || *self.inner.stopped.borrow() {
             return Err(WatchError::Stopped);
         }
-        let machine = self.shared().look();
+        let machine = self.shared().read_machine();
         self.shared().hub.register(request, &machine.kv, self.shared().applied.subscribe())
     }
 
-    /// A feed for many watches; see [`Store::catch_up`] for how they begin.
+    /// A feed for many watches, which are started with [`Store::catch_up`].
     pub fn feed(&self) -> Result<Feed, WatchError> {
         if self.shared().failure.borrow().is_some() || *self.inner.stopped.borrow() {
             return Err(WatchError::Stopped);
@@ -223,7 +224,7 @@ impl Store {
         Ok(self.shared().hub.feed(self.shared().applied.subscribe()))
     }
 
-    /// Up to about `events_max` events of a range from revision `from` on. Once that is all there is, the range has joined the feed.
+    /// Up to about `events_max` events of a range from revision `from` on. Once caught up, the range joins the feed.
     pub fn catch_up(
         &self,
         feed: &Feed,
@@ -231,10 +232,10 @@ impl Store {
         from: Revision,
         events_max: usize,
     ) -> Result<CatchUp, WatchError> {
-        feed.catch_up(&self.shared().look().kv, range, from, events_max)
+        feed.catch_up(&self.shared().read_machine().kv, range, from, events_max)
     }
 
-    /// Carries out a transaction, wherever the leader is. After [`Error::Unknown`] it may or may not have happened.
+    /// Executes a transaction through the leader. After [`Error::Unknown`] it may or may not have been applied.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, Error> {
         if txn.fence.is_none() && txn.is_read_only() {
             return self.linearizable(|machine| machine.kv.read_txn(&txn)).await?;
@@ -243,15 +244,15 @@ impl Store {
         if txn.may_put() {
             self.check_disk()?;
             if self.inner.limits.quota_bytes > 0 {
-                self.check_room(&txn).await?;
+                self.check_quota(&txn).await?;
             }
         }
-        self.submit(fence, Kind::Txn(txn)).await
+        self.submit(fence, CommandKind::Txn(txn)).await
     }
 
     /// Drops history before `revision`. With `physical`, waits until its memory is free again.
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<(), Error> {
-        self.submit(0, Kind::Compact(revision)).await?;
+        self.submit(0, CommandKind::Compact(revision)).await?;
         if physical {
             let mut swept = self.shared().swept.subscribe();
             let _ = tokio::time::timeout(REQUEST_TIMEOUT, swept.wait_for(|at| *at >= revision)).await;
@@ -259,27 +260,27 @@ impl Store {
         Ok(())
     }
 
-    /// Raises or ends an alarm.
+    /// Raises or clears an alarm.
     pub async fn alarm(&self, alarm: Alarm, raise: bool) -> Result<(), Error> {
-        self.submit(0, Kind::Alarm { alarm, raise }).await.map(|_| ())
+        self.submit(0, CommandKind::Alarm { alarm, raise }).await.map(|_| ())
     }
 
     pub fn alarms(&self) -> Vec<Alarm> {
-        self.shared().look().alarms.iter().copied().collect()
+        self.shared().read_machine().alarms.iter().copied().collect()
     }
 
-    /// A digest of what is readable at `revision` (0 = the latest): (digest, compacted revision, revision). Members that agree
-    /// on both revisions have the same.
+    /// Hashes the data readable at `revision` (0 = the latest): (hash, compacted revision, revision). Members with the
+    /// same two revisions have the same hash.
     pub async fn hash_kv(&self, revision: Revision) -> Result<(u32, Revision, Revision), Error> {
         let (compacted, at) = {
             let mut machine = self.shared().machine.write().unwrap_or_else(|e| e.into_inner());
             let current = machine.kv.revision();
             if revision > current {
-                return Err(Error::Future { asked: revision, current });
+                return Err(Error::Future { requested: revision, current });
             }
             let (compacted, at) = (machine.kv.compacted(), if revision == 0 { current } else { revision });
             if at < compacted {
-                return Err(Error::Compacted { asked: at, oldest: compacted });
+                return Err(Error::Compacted { requested: at, oldest: compacted });
             }
             machine.kv.pin();
             (compacted, at)
@@ -289,7 +290,7 @@ impl Store {
             let mut hasher = Hasher::new(compacted, at);
             let mut after: Option<Bytes> = None;
             loop {
-                let (pairs, last) = shared.look().kv.chunk_after(after.as_ref(), KEYS_A_LOOK, at);
+                let (pairs, last) = shared.read_machine().kv.chunk_after(after.as_ref(), KEYS_PER_SCAN, at);
                 pairs.iter().for_each(|pair| hasher.feed(pair));
                 match last {
                     Some(key) => after = Some(key),
@@ -302,7 +303,7 @@ impl Store {
         digest.map(|digest| (digest, compacted, at)).map_err(|e| Error::Failed(e.to_string()))
     }
 
-    /// A snapshot of the state as it is now, as a stream of chunks; `(bytes that are left after it, chunk)`.
+    /// Streams a snapshot of the current state as `(remaining bytes, chunk)`.
     pub async fn export(&self) -> Result<mpsc::Receiver<std::io::Result<(u64, Bytes)>>, Error> {
         let shared = self.shared().clone();
         let name = format!("tmp-export-{}", self.inner.exports.fetch_add(1, Ordering::Relaxed));
@@ -341,12 +342,12 @@ impl Store {
 
     /// An index that covers every write acknowledged before this call.
     async fn read_index(&self) -> Result<u64, Error> {
-        let (answer, index) = oneshot::channel();
-        self.inner.reads.send(answer).await.map_err(|_| Error::Stopped)?;
+        let (reply, index) = oneshot::channel();
+        self.inner.reads.send(reply).await.map_err(|_| Error::Stopped)?;
         index.await.map_err(|_| Error::Stopped)?
     }
 
-    pub(crate) async fn submit(&self, fence: Term, kind: Kind) -> Result<TxnResponse, Error> {
+    pub(crate) async fn submit(&self, fence: Term, kind: CommandKind) -> Result<TxnResponse, Error> {
         let shared = self.shared();
         if shared.failed.load(Ordering::Acquire) {
             return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
@@ -359,7 +360,7 @@ impl Store {
             return Err(Error::TooLarge { size, limit: REQUEST_BYTES_MAX });
         }
         shared.counters.proposals.fetch_add(1, Ordering::Relaxed);
-        let (answer, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         let now = shared.clock.now_ms();
         let deadline = now + REQUEST_TIMEOUT.as_millis() as u64;
         let leads = {
@@ -369,21 +370,22 @@ impl Store {
             }
             leadership.is_leader()
         };
-        lock(&shared.pending).add(proposal.clone(), answer, now, deadline, leads);
+        lock(&shared.pending).add(proposal.clone(), reply, now, deadline, leads);
         if leads {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         } else {
             shared.pending_changed.notify_one();
         }
-        // Whoever fails drains the pending commands first; one that came after that is told here.
+        // A failing replica drains the pending commands once, so one added after that is failed here.
         if shared.failed.load(Ordering::Acquire) {
             return Err(Error::Failed(shared.failure.borrow().clone().unwrap_or_default()));
         }
         outcome.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Whether a member is this one, or has sent it a Raft message within `window`. Only a leader hears from all live members.
-    pub fn has_heard(&self, member: MemberId, window: Duration) -> bool {
+    /// Whether a member is this one, or has sent it a Raft message within `window`. Only a leader hears from all live
+    /// members.
+    pub fn is_recently_active(&self, member: MemberId, window: Duration) -> bool {
         let shared = self.shared();
         let last_ms = crate::lock::lock(&shared.last_heard_ms).get(&member).copied();
         let silence = last_ms.map(|last_ms| Duration::from_millis(shared.clock.now_ms().saturating_sub(last_ms)));
@@ -391,34 +393,36 @@ impl Store {
     }
 
     pub(crate) async fn progress(&self) -> Vec<Progress> {
-        let (answer, progress) = oneshot::channel();
-        let _ = self.shared().inbox.send(Wake::Progress(answer));
+        let (reply, progress) = oneshot::channel();
+        let _ = self.shared().inbox.send(Wake::Progress(reply));
         progress.await.unwrap_or_default()
     }
 
-    /// A peer's stream ended. If that peer led and nobody listens at its address any more, its process is dead: stand for
-    /// election, one member a little after the other. A connection that was merely cut proves nothing: that leader may hold a lease still.
+    /// Handles a closed peer stream. If that peer was the leader and its port refuses connections, its process is dead,
+    /// so members campaign in staggered order. A mere disconnect proves nothing: that leader may still hold a read
+    /// lease.
     pub(crate) fn peer_closed(&self, id: MemberId) {
         if *self.inner.stopped.borrow() || self.shared().leadership.borrow().leader != Some(id) {
             return;
         }
         let members = self.members();
         let Some(addr) = members.iter().find(|m| m.id == id).map(|m| m.peer_addr.clone()) else { return };
-        // In turn, so that they do not split the votes; the first may lack entries, then the next stands soon after.
-        let turn = members.iter().filter(|m| m.id != id && !m.learner && m.id < self.id()).count() as u64;
+        // Staggered to avoid split votes. If the first lacks entries, the next campaigns soon after.
+        let slot = members.iter().filter(|m| m.id != id && !m.learner && m.id < self.id()).count() as u64;
         let shared = self.shared().clone();
         tokio::spawn(async move {
             if !is_refused(&addr).await {
                 return;
             }
             shared.input(Input::Closed(id));
-            // Two that stand at the same moment split the votes: they stand again, apart anew, rather than wait for the silence to be long enough.
-            for round in 0..STAND_AGAIN {
-                let apart = match round {
-                    0 => turn * 40 + rand::rng().random_range(2..12),
+            // Simultaneous candidates split the vote, so they retry with new jitter rather than wait for the election
+            // timeout.
+            for round in 0..CAMPAIGN_ATTEMPTS {
+                let delay_ms = match round {
+                    0 => slot * 40 + rand::rng().random_range(2..12),
                     _ => rand::rng().random_range(65..120),
                 };
-                tokio::time::sleep(Duration::from_millis(apart)).await;
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 if shared.leadership.borrow().leader.is_some_and(|leader| leader != id) {
                     return;
                 }
@@ -429,50 +433,54 @@ impl Store {
 
     /// Prometheus text.
     pub fn metrics(&self) -> String {
-        self.gauges() + &self.counts()
+        self.gauges() + &self.counters_text()
     }
 
-    /// What this member holds, and what it is in its group.
+    /// Gauges of this member's data and role.
     fn gauges(&self) -> String {
         let shared = self.shared();
-        let machine = shared.look();
+        let machine = shared.read_machine();
         let leadership = shared.leadership.borrow();
         let mut text = String::new();
         let mut line = |name, help, value| text.push_str(&metric(name, help, value));
         line("skiff_store_revision", "The revision applied here.", machine.kv.revision());
-        line("skiff_store_compacted_revision", "History before it is gone.", machine.kv.compacted());
-        line("skiff_store_bytes", "Keys and values of all versions.", machine.kv.size() as u64);
+        line(
+            "skiff_store_compacted_revision",
+            "The revision before which history is compacted.",
+            machine.kv.compacted(),
+        );
+        line("skiff_store_bytes", "Size of the keys and values of all versions, in bytes.", machine.kv.size() as u64);
         let keys = machine.kv.key_count() as u64;
-        line("skiff_store_keys", "Keys, deleted ones that are not compacted among them.", keys);
+        line("skiff_store_keys", "Number of keys, including deleted ones that are not yet compacted.", keys);
         line("skiff_store_watchers", "Running watches.", shared.hub.watches() as u64);
         line("skiff_store_is_leader", "1 while this member leads.", leadership.is_leader() as u64);
         line("skiff_store_has_leader", "1 while a leader is known.", leadership.leader.is_some() as u64);
-        line("skiff_store_alarms", "Alarms that are raised.", machine.alarms.len() as u64);
-        line("skiff_store_leases", "Leases that have not ended.", machine.kv.leases().count() as u64);
+        line("skiff_store_alarms", "Active alarms.", machine.alarms.len() as u64);
+        line("skiff_store_leases", "Active leases.", machine.kv.leases().count() as u64);
         line("skiff_store_term", "The Raft term.", leadership.term);
         line("skiff_store_applied_index", "The last applied entry.", machine.index);
         text
     }
 
-    /// What happened since the process began.
-    fn counts(&self) -> String {
+    /// Counters since the process started.
+    fn counters_text(&self) -> String {
         let counters = &self.shared().counters;
         let mut text = String::new();
         let mut line = |name, help, count: &AtomicU64| {
             text.push_str(&metric(name, help, count.load(Ordering::Relaxed)));
         };
-        line("skiff_store_proposals_total", "Writes asked for here.", &counters.proposals);
+        line("skiff_store_proposals_total", "Writes proposed on this member.", &counters.proposals);
         line("skiff_store_syncs_total", "Batches written to disk.", &counters.syncs);
         line("skiff_store_entries_total", "Entries written to disk.", &counters.entries);
         line("skiff_store_elections_won_total", "Times this member became leader.", &counters.elections);
         line(
             "skiff_store_snapshots_sent_total",
-            "Snapshots that another member has taken from here.",
+            "Snapshots sent completely to other members.",
             &counters.snapshots_sent,
         );
         line(
             "skiff_store_snapshots_broken_total",
-            "Times that sending a snapshot to another member failed; it goes on later.",
+            "Failed snapshot transfers to other members; they resume later.",
             &counters.snapshots_broken,
         );
         line(
@@ -482,7 +490,7 @@ impl Store {
         );
         line(
             "skiff_store_snapshot_resumed_bytes_total",
-            "Bytes of snapshots not sent again, because the other member had them from before.",
+            "Bytes of snapshots skipped on resume, because the receiver already had them.",
             &counters.snapshot_resumed_bytes,
         );
         line(
@@ -499,22 +507,22 @@ fn metric(name: &str, help: &str, value: u64) -> String {
     skiff_daemon::metrics::single(name, help, value as f64)
 }
 
-/// Whether nobody listens at an address. A process that is dying closes its connections and its listener one after the other, so it is
-/// asked a few times.
+/// Whether connections to an address are refused. A dying process closes its connections before its listener, so this
+/// probes several times.
 async fn is_refused(addr: &str) -> bool {
     for _ in 0..DIALS {
-        let dial = tokio::time::timeout(DIAL_MAX, tokio::net::TcpStream::connect(addr)).await;
+        let dial = tokio::time::timeout(DIAL_TIMEOUT, tokio::net::TcpStream::connect(addr)).await;
         if matches!(dial, Ok(Err(e)) if e.kind() == std::io::ErrorKind::ConnectionRefused) {
             return true;
         }
-        tokio::time::sleep(DIAL_AGAIN).await;
+        tokio::time::sleep(DIAL_INTERVAL).await;
     }
     false
 }
 
-/// Answers reads by ReadIndex, all that wait by one round. Raft drops the question silently while a new leader has not committed
-/// in its term, so each attempt has a number of its own and is repeated.
-async fn answer_reads(shared: Arc<Shared>, mut queue: mpsc::Receiver<oneshot::Sender<Result<u64, Error>>>) {
+/// Serves all waiting reads with one ReadIndex round. Raft silently drops the request until a new leader has committed
+/// in its term, so it is retried, each time with a new number.
+async fn serve_read_index(shared: Arc<Shared>, mut queue: mpsc::Receiver<oneshot::Sender<Result<u64, Error>>>) {
     while let Some(first) = queue.recv().await {
         let mut waiting = vec![first];
         while let Ok(more) = queue.try_recv() {
@@ -527,8 +535,8 @@ async fn answer_reads(shared: Arc<Shared>, mut queue: mpsc::Receiver<oneshot::Se
                 break Err(Error::Stopped);
             }
             let number = shared.next_read();
-            let (answer, index) = oneshot::channel();
-            lock(&shared.reads).insert(number, answer);
+            let (reply, index) = oneshot::channel();
+            lock(&shared.reads).insert(number, reply);
             leadership.borrow_and_update();
             shared.input(Input::ReadIndex(number));
             let attempt = tokio::select! {

@@ -1,4 +1,4 @@
-//! What members apply, for a simulation to look at.
+//! Records the Raft log entries that a member applied, for the deterministic simulation to inspect.
 
 use crate::command::Command;
 use crate::raft::replica::Committed;
@@ -7,19 +7,19 @@ use raft::eraftpb::ConfState;
 use std::cell::RefCell;
 
 thread_local! {
-    static APPLIED: RefCell<Vec<Applied>> = const { RefCell::new(Vec::new()) };
+    static APPLIED: RefCell<Vec<AppliedEntry>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An entry that a member of this thread has begun to apply.
-pub struct Applied {
+/// An entry that a member on this thread has started to apply.
+pub struct AppliedEntry {
     pub index: u64,
     pub term: Term,
     pub commands: Vec<Command>,
     pub conf_state: Option<ConfState>,
 }
 
-pub(crate) fn note_applied(entries: &[Committed]) {
-    let applied = |e: &Committed| Applied {
+pub(crate) fn record_applied(entries: &[Committed]) {
+    let applied = |e: &Committed| AppliedEntry {
         index: e.index,
         term: e.term,
         commands: e.commands.iter().cloned().collect(),
@@ -28,7 +28,7 @@ pub(crate) fn note_applied(entries: &[Committed]) {
     APPLIED.with_borrow_mut(|all| all.extend(entries.iter().map(applied)));
 }
 
-/// What was applied since the last call.
-pub fn take_applied() -> Vec<Applied> {
+/// The entries applied since the last call.
+pub fn take_applied() -> Vec<AppliedEntry> {
     APPLIED.take()
 }

@@ -1,49 +1,51 @@
-//! What a simulator of whole groups needs of the store's inside (feature `simulation`): its parts, a say in what is random, the turns of
-//! background work, and the planted bugs.
+//! Hooks for deterministic simulation of Raft groups (feature `simulation`): store internals, seeded randomness,
+//! scheduling of background work, and injected bugs.
 //!
-//! A simulation runs on one thread, and so does everything here: each thread has its own.
+//! A simulation runs on one thread, so all state here is thread-local.
 
 mod applied;
-mod turns;
+mod control;
 
 pub use crate::clock::Clock;
-pub use crate::command::{Command, Kind, Proposal, decode_batch};
-pub use crate::config::{Group, read_identity, write_identity};
+pub use crate::command::{Command, CommandKind, Proposal, decode_batch};
+pub use crate::config::{InitialCluster, read_identity, write_identity};
 pub use crate::disk::files::{Disk, MemoryDisk};
 pub use crate::disk::log::Log;
-pub use crate::disk::record::{Next, next as next_record};
+pub use crate::disk::record::{ReadResult, next as next_record};
 pub use crate::kv::Kv;
 pub use crate::kv::sweep::Hasher;
 pub use crate::lock::lock;
 pub use crate::machine::Machine;
-pub use crate::raft::apply::{Applier, ToApply};
+pub use crate::raft::apply::{Applier, ApplyTask};
 pub use crate::raft::driver::{LEASE, Queues, RaftThread, Round, assemble};
-pub use crate::raft::pending::Pending;
+pub use crate::raft::pending::PendingProposals;
 pub use crate::raft::raftlog::RaftLog;
 pub use crate::raft::replica::{
-    Authority, Commands, Committed, Input, Persist, Replica, Timing, change_of, is_snapshot,
+    Commands, Committed, Input, Persist, ReadAuthority, Replica, Timing, conf_change, is_snapshot,
 };
 pub use crate::raft::shared::{Counters, Outbox, Shared, Wake};
 pub use crate::serving::hub::Hub;
 pub use crate::serving::lessor::Lessor;
 pub use crate::sizes::Sizes;
-pub use crate::snapshots::incoming::{Begun, Identity, Incoming, Offer, Refused, check_part};
-pub use crate::snapshots::outgoing::{Sending, read_chunk};
-pub(crate) use applied::note_applied;
-pub use applied::{Applied, take_applied};
+pub use crate::snapshots::incoming::{
+    ReceiveError, SnapshotId, SnapshotOffer, SnapshotReceiver, TransferStart, check_part,
+};
+pub use crate::snapshots::outgoing::{SnapshotSender, read_chunk};
+pub(crate) use applied::record_applied;
+pub use applied::{AppliedEntry, take_applied};
 pub mod snapshots {
     //! Snapshot files, as members write and read them.
     pub use crate::snapshots::file::*;
     pub use crate::snapshots::incoming::sweep_unfinished;
-    pub use crate::snapshots::outgoing::tidy;
+    pub use crate::snapshots::outgoing::remove_outdated;
 }
-pub use crate::raft::writer::{DiskWriter, LOOK_EVERY, ToDisk};
+pub use crate::raft::writer::{DISK_FULL_POLL_INTERVAL, DiskTask, DiskWriter};
 pub use crate::types::*;
-pub(crate) use turns::postpone;
-pub use turns::{Lots, is_planted, is_running, plant, take_postponed};
+pub(crate) use control::postpone;
+pub use control::{SeededTimeouts, is_planted, is_running, plant, take_postponed};
 
-/// This thread runs a simulation from now on, with this seed.
+/// Starts a simulation on this thread with the given seed.
 pub fn begin(seed: u64) {
-    turns::begin(seed);
+    control::begin(seed);
     take_applied();
 }

@@ -1,11 +1,11 @@
-//! Snapshots: the whole state at one revision in one file, written beside the running store.
+//! Snapshot files: the full state at one revision, written while the store keeps running.
 //!
-//! The file is records (see `record`): a header, chunks of pairs, and a last record that says how many pairs there are. The writer
-//! pins a revision, walks the map a thousand keys at a time under a read lock, and so stops nobody; while it runs, the
-//! history before the pinned revision is not compacted. The file gets its name only when it is whole and synced.
+//! A file consists of records (see `record`): a header, chunks of pairs, and a final record with the pair count. The
+//! writer pins a revision and reads a thousand keys at a time under a read lock, so it does not block the store;
+//! sweeping is suspended meanwhile. The file is renamed into place only when it is complete and synced.
 
 use crate::disk::files::Disk;
-use crate::disk::record::{self, Next};
+use crate::disk::record::{self, ReadResult};
 use crate::machine::Machine;
 use crate::sizes::Sizes;
 use crate::types::{KeyValue, Revision};
@@ -36,7 +36,7 @@ pub fn file_name(index: u64) -> String {
     format!("{PREFIX}{index:016x}")
 }
 
-/// The newest snapshot in the folder.
+/// The newest snapshot in the directory.
 pub fn newest(disk: &dyn Disk) -> io::Result<Option<String>> {
     Ok(disk.list()?.into_iter().filter(|n| n.starts_with(PREFIX)).max())
 }
@@ -46,7 +46,7 @@ pub fn index_of(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()
 }
 
-/// Writes the state as it is now to disk, so many keys a record; returns the header that was written.
+/// Writes the current state to disk with `keys` keys per record, and returns its header.
 pub fn write(
     disk: &dyn Disk,
     machine: &RwLock<Machine>,
@@ -59,9 +59,9 @@ pub fn write(
         machine.header(cluster_id)
     };
     let name = file_name(header.index);
-    // One that is there stays as it is: others may have a part of it.
-    let is_there = disk.list().map(|names| names.contains(&name));
-    let written = match is_there {
+    // An existing file is not rewritten, because other members may have received part of it.
+    let exists = disk.list().map(|names| names.contains(&name));
+    let written = match exists {
         Ok(false) => {
             write_pinned(disk, machine, &header, UNFINISHED, keys).and_then(|()| disk.rename(UNFINISHED, &name))
         }
@@ -70,14 +70,14 @@ pub fn write(
     };
     machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
     if written.is_err() {
-        // Where there is no room, a part of a snapshot must not take what others make.
+        // On a full disk, a partial snapshot must not use up space that is being freed.
         let _ = disk.remove(UNFINISHED);
     }
     written?;
     Ok(header)
 }
 
-/// Writes the state as it is now to a file of this name, which is no part of this member's data: for somebody to take away.
+/// Writes the current state to an export file of this name, which is not part of the member's data.
 pub fn export(disk: &dyn Disk, machine: &RwLock<Machine>, cluster_id: u64, name: &str) -> io::Result<()> {
     let header = {
         let mut machine = machine.write().unwrap_or_else(|e| e.into_inner());
@@ -89,8 +89,8 @@ pub fn export(disk: &dyn Disk, machine: &RwLock<Machine>, cluster_id: u64, name:
     written
 }
 
-/// Writes a state that nobody else holds.
-pub fn write_whole(disk: &dyn Disk, machine: Machine, cluster_id: u64) -> io::Result<pb::SnapshotHeader> {
+/// Writes a state machine that is not shared.
+pub fn write_owned(disk: &dyn Disk, machine: Machine, cluster_id: u64) -> io::Result<pb::SnapshotHeader> {
     write(disk, &RwLock::new(machine), cluster_id, Sizes::default().snapshot_keys)
 }
 
@@ -111,13 +111,13 @@ fn write_pinned(
             machine.kv.chunk_after(after.as_ref(), keys, header.revision)
         };
         total += pairs.len() as u64;
-        for some in pairs.chunk_by(small_together()) {
+        for some in pairs.chunk_by(fits_in_record()) {
             let pairs = some.iter().map(stored).collect();
             record::push(&mut buffer, &pb::SnapshotPairs { pairs, ..Default::default() }.encode_to_vec());
             if buffer.len() >= FLUSH_BYTES {
                 disk.append(name, &buffer)?;
-                // A little at a time: one large sync at the end would hold up those of the log, and so would a sync each time, which has the
-                // device empty its cache and the file system close its journal.
+                // Incremental writeback. One large sync at the end would stall the log's syncs, and so would a sync per
+                // chunk, which flushes the device cache and commits the journal.
                 disk.write_out(name)?;
                 buffer.clear();
             }
@@ -132,9 +132,9 @@ fn write_pinned(
     disk.sync(name)
 }
 
-/// Whether a pair goes into the record of the one before it: a record is not much larger than this, for whoever receives it continues behind
-/// whole ones, and reads them one at a time.
-fn small_together() -> impl FnMut(&Arc<KeyValue>, &Arc<KeyValue>) -> bool {
+/// Groups pairs into records of bounded size, because a receiver resumes at record boundaries and reads one record at a
+/// time.
+fn fits_in_record() -> impl FnMut(&Arc<KeyValue>, &Arc<KeyValue>) -> bool {
     let mut bytes = 0;
     move |before, _| {
         bytes += before.key.len() + before.value.len();
@@ -163,16 +163,16 @@ pub fn read(disk: &dyn Disk, file: &str) -> Result<(pb::SnapshotHeader, Vec<KeyV
     parse(&data.into()).map_err(|problem| SnapshotError::Damaged { file: file.to_owned(), problem })
 }
 
-/// The header and the pairs in a snapshot's bytes, which the pairs share; anything behind the last record is not looked at.
+/// Parses a snapshot's header and pairs, which share `data`. Bytes after the last record are ignored.
 pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String> {
-    let Next::Record(payload, mut at) = record::next(data, 0) else { return Err("no header at byte 0".into()) };
+    let ReadResult::Record(payload, mut at) = record::next(data, 0) else { return Err("no header at byte 0".into()) };
     let header = pb::SnapshotHeader::decode(payload).map_err(|e| e.to_string())?;
     if header.format > crate::command::COMMAND_FORMAT {
         return Err(format!("its format {} is newer than this version of Skiff", header.format));
     }
     let mut pairs = Vec::new();
     loop {
-        let Next::Record(payload, after) = record::next(data, at) else {
+        let ReadResult::Record(payload, after) = record::next(data, at) else {
             return Err(format!("bad record at byte {at}"));
         };
         at = after;
@@ -194,7 +194,7 @@ pub fn parse(data: &Bytes) -> Result<(pb::SnapshotHeader, Vec<KeyValue>), String
     }
 }
 
-/// A header's place in the log, as Raft wants it.
+/// Converts a header to Raft's snapshot metadata.
 pub fn metadata(header: &pb::SnapshotHeader) -> SnapshotMetadata {
     let conf_state = Some(ConfState::decode(&header.conf_state[..]).unwrap_or_default());
     SnapshotMetadata { index: header.index, term: header.term, conf_state }
@@ -208,7 +208,7 @@ mod tests {
     use crate::types::{Op, Txn};
 
     #[test]
-    fn a_snapshot_is_read_back_whole_or_refused() {
+    fn snapshot_round_trips_and_rejects_damage() {
         let mut machine = Machine::new();
         for i in 0..2500 {
             let txn = Txn { success: vec![Op::put(format!("k{i}"), "v")], ..Default::default() };

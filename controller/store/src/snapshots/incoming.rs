@@ -1,12 +1,12 @@
-//! A snapshot that comes from another member: what is there of it already, whether it fits, and when it is whole.
+//! Resumable receipt and verification of a snapshot from another member.
 //!
-//! What was received lies in `part-INDEX-TERM-SIZE-SUM`. The name says which file it is a part of, down to the bytes: two members' files at one
-//! index need not be equal (they may have swept differently far). So a part outlasts a broken connection, another sender of the very same file,
-//! and a restart. There is one part at a time, and it never grows beyond the size that was offered. A crash may leave holes in what was
-//! not synced; a part that this process has not written itself is therefore cut back to its whole records first.
+//! Received bytes go to `part-INDEX-TERM-SIZE-SUM`. The name identifies the exact file, since two members' files at one
+//! index can differ in sweep progress. A partial file therefore survives a broken connection, another sender of the
+//! same file, and a restart. There is one at a time, and it never exceeds the offered size. A crash may leave holes in
+//! unsynced data, so one that this process did not write is first truncated to its valid records.
 //!
-//! When all bytes are there, the whole is checked; only then it is renamed to `whole-...`, and Raft hears of it. The disk's writer gives it its
-//! final name once Raft has agreed, so that another transfer that begins meanwhile cannot put something else in its place.
+//! A complete file is verified, renamed to `whole-...`, and only then passed to Raft. The disk writer gives it its
+//! final name once Raft has accepted it, so a concurrent transfer cannot replace it.
 
 use crate::disk::files::Disk;
 use crate::disk::record;
@@ -17,180 +17,186 @@ use skiff_proto::store as pb;
 use std::io;
 
 const PART: &str = "part";
-const WHOLE: &str = "whole";
-/// What was received is written out so often, for the one sync at the end to be a short one.
+const COMPLETE: &str = "whole";
+/// Writeback interval, so that the final sync is short.
 const WRITE_OUT_BYTES: u64 = 512 << 10;
 
-/// Which file a snapshot is, byte by byte.
+/// Identifies the exact contents of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Identity {
+pub struct SnapshotId {
     pub index: u64,
     pub term: u64,
     pub size: u64,
-    /// CRC-32 of all of it.
+    /// CRC-32 of the file.
     pub sum: u32,
 }
 
-impl Identity {
+impl SnapshotId {
     fn name(&self, kind: &str) -> String {
         format!("{kind}-{:016x}-{:x}-{:x}-{:08x}", self.index, self.term, self.size, self.sum)
     }
 
-    /// Where its bytes are received.
+    /// Name of the partial file.
     pub fn part(&self) -> String {
         self.name(PART)
     }
 
-    fn whole(&self) -> String {
-        self.name(WHOLE)
+    fn complete(&self) -> String {
+        self.name(COMPLETE)
     }
 
-    fn parse(name: &str, kind: &str) -> Option<Identity> {
+    fn parse(name: &str, kind: &str) -> Option<SnapshotId> {
         let mut fields = name.strip_prefix(kind)?.strip_prefix('-')?.split('-');
         let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
         let (index, term, size, sum) = (next()?, next()?, next()?, next()?);
-        Some(Identity { index, term, size, sum: sum.try_into().ok()? })
+        Some(SnapshotId { index, term, size, sum: sum.try_into().ok()? })
     }
 }
 
-/// What another member would send.
+/// A snapshot offered by another member.
 #[derive(Clone, Debug)]
-pub struct Offer {
-    /// The MsgSnapshot that Raft gets in the end.
+pub struct SnapshotOffer {
+    /// The MsgSnapshot that is passed to Raft after the transfer.
     pub message: Message,
     pub cluster_id: u64,
-    pub identity: Identity,
+    pub identity: SnapshotId,
 }
 
-impl Offer {
+impl SnapshotOffer {
     pub fn to_pb(&self) -> pb::SnapshotOffer {
-        let Identity { size, sum, .. } = self.identity;
+        let SnapshotId { size, sum, .. } = self.identity;
         pb::SnapshotOffer { message: self.message.encode_to_vec().into(), cluster_id: self.cluster_id, size, sum }
     }
 
-    pub fn from_pb(offer: &pb::SnapshotOffer) -> Result<Offer, prost::DecodeError> {
+    pub fn from_pb(offer: &pb::SnapshotOffer) -> Result<SnapshotOffer, prost::DecodeError> {
         let message = Message::decode(&offer.message[..])?;
-        let place = message.get_snapshot().get_metadata();
-        let identity = Identity { index: place.index, term: place.term, size: offer.size, sum: offer.sum };
-        Ok(Offer { message, cluster_id: offer.cluster_id, identity })
+        let metadata = message.get_snapshot().get_metadata();
+        let identity = SnapshotId { index: metadata.index, term: metadata.term, size: offer.size, sum: offer.sum };
+        Ok(SnapshotOffer { message, cluster_id: offer.cluster_id, identity })
     }
 }
 
-/// Why a snapshot is not taken, or not any further.
+/// The reason a transfer was rejected or aborted.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
-    #[error("this snapshot is of another cluster")]
+pub enum ReceiveError {
+    #[error("this snapshot belongs to another cluster")]
     Cluster,
     #[error("a snapshot of a later term is being received here")]
     Older,
-    #[error("another transfer took its place, or its snapshot is not needed any more")]
+    #[error("another transfer replaced this one, or its snapshot is no longer needed")]
     Superseded,
-    #[error("{have} bytes of a snapshot arrived that was offered as {offered}")]
-    TooMuch { have: u64, offered: u64 },
+    #[error("received {have} bytes of a snapshot that was offered as {offered}")]
+    TooLarge { have: u64, offered: u64 },
     #[error(
-        "what was received of the snapshot at index {index} is not what was offered: {problem}. It is thrown away, and sent anew"
+        "the received snapshot at index {index} does not match the offer: {problem}. It is discarded and will be resent"
     )]
-    Wrong { index: u64, problem: String },
+    Mismatch { index: u64, problem: String },
     #[error("storing the snapshot: {0}")]
     Io(#[from] io::Error),
 }
 
-/// How a transfer begins.
+/// The start of a transfer.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Begun {
-    /// Go on from byte `have`. The ticket stands for this transfer until another takes its place.
-    From { ticket: u64, have: u64 },
-    /// All of it is here, or this member is past it: Raft can have the message at once.
-    Needless,
+pub enum TransferStart {
+    /// Resume at byte `have`. The ticket identifies this transfer until another replaces it.
+    Resume { ticket: u64, have: u64 },
+    /// The snapshot is already complete or obsolete, so the message can go to Raft immediately.
+    NotNeeded,
 }
 
 /// The one snapshot that is being received.
 #[derive(Default)]
-pub struct Incoming {
+pub struct SnapshotReceiver {
     tickets: u64,
     current: Option<Transfer>,
-    /// The part that this process has written itself, all of it.
-    trusted: Option<Identity>,
+    /// The partial file that was written entirely by this process.
+    trusted: Option<SnapshotId>,
 }
 
 struct Transfer {
     ticket: u64,
-    /// The sender's.
+    /// The sender's term.
     term: u64,
-    identity: Identity,
+    identity: SnapshotId,
     have: u64,
     written_out: u64,
 }
 
-impl Incoming {
-    /// Says where to go on with what is offered. A transfer that is under way ends by this, unless it is of a later term: whoever begins anew
-    /// has given up the one before, though this end may not have heard of it.
-    pub fn begin(&mut self, disk: &dyn Disk, offer: &Offer, cluster_id: u64, applied: u64) -> Result<Begun, Refused> {
-        let (wanted, term) = (offer.identity, offer.message.term);
+impl SnapshotReceiver {
+    /// Starts a transfer and returns where to resume. It replaces a running one, unless that has a later term: a sender
+    /// that starts again has abandoned its previous transfer, even if the receiver has not noticed.
+    pub fn begin(
+        &mut self,
+        disk: &dyn Disk,
+        offer: &SnapshotOffer,
+        cluster_id: u64,
+        applied: u64,
+    ) -> Result<TransferStart, ReceiveError> {
+        let (offered_id, term) = (offer.identity, offer.message.term);
         if offer.cluster_id != cluster_id {
-            return Err(Refused::Cluster);
+            return Err(ReceiveError::Cluster);
         }
         if self.current.as_ref().is_some_and(|c| c.term > term) {
-            return Err(Refused::Older);
+            return Err(ReceiveError::Older);
         }
         self.current = None;
         let names = disk.list()?;
-        if wanted.index <= applied || names.contains(&wanted.whole()) {
-            return Ok(Begun::Needless);
+        if offered_id.index <= applied || names.contains(&offered_id.complete()) {
+            return Ok(TransferStart::NotNeeded);
         }
-        // A whole one that is newer than the state may wait for Raft at this moment.
+        // A complete file newer than the state may be waiting for Raft, so it is retained.
         for name in &names {
-            let old = Identity::parse(name, WHOLE).is_some_and(|w| w.index <= applied);
-            let other = Identity::parse(name, PART).is_some_and(|p| p != wanted);
-            if other && bug!("part_of_another_snapshot_continued") && disk.size(name)? <= wanted.size {
-                disk.rename(name, &wanted.part())?;
-                self.trusted = Some(wanted);
+            let old = SnapshotId::parse(name, COMPLETE).is_some_and(|w| w.index <= applied);
+            let other = SnapshotId::parse(name, PART).is_some_and(|p| p != offered_id);
+            if other && bug!("part_of_another_snapshot_continued") && disk.size(name)? <= offered_id.size {
+                disk.rename(name, &offered_id.part())?;
+                self.trusted = Some(offered_id);
             } else if old || other {
                 disk.remove(name)?;
             }
         }
-        let have = self.what_is_there(disk, &wanted)?;
+        let have = self.resumable_bytes(disk, &offered_id)?;
         self.tickets += 1;
-        self.trusted = Some(wanted);
-        self.current = Some(Transfer { ticket: self.tickets, term, identity: wanted, have, written_out: have });
-        Ok(Begun::From { ticket: self.tickets, have })
+        self.trusted = Some(offered_id);
+        self.current = Some(Transfer { ticket: self.tickets, term, identity: offered_id, have, written_out: have });
+        Ok(TransferStart::Resume { ticket: self.tickets, have })
     }
 
-    /// Bytes of this very snapshot that can be built on.
-    fn what_is_there(&self, disk: &dyn Disk, wanted: &Identity) -> io::Result<u64> {
-        let name = wanted.part();
+    /// The number of reusable bytes of this exact snapshot.
+    fn resumable_bytes(&self, disk: &dyn Disk, offered_id: &SnapshotId) -> io::Result<u64> {
+        let name = offered_id.part();
         if !disk.list()?.contains(&name) {
             return Ok(0);
         }
         let size = disk.size(&name)?;
-        if self.trusted == Some(*wanted) || bug!("part_not_looked_at_after_a_crash") {
-            return Ok(size.min(wanted.size));
+        if self.trusted == Some(*offered_id) || bug!("part_not_looked_at_after_a_crash") {
+            return Ok(size.min(offered_id.size));
         }
-        let (mut file, mut record, mut whole) = (disk.open_read(&name)?, Vec::new(), 0);
+        let (mut file, mut record, mut complete) = (disk.open_read(&name)?, Vec::new(), 0);
         while record::read_next(&mut *file, &mut record)? {
-            whole += record.len() as u64;
+            complete += record.len() as u64;
         }
-        if whole > wanted.size {
+        if complete > offered_id.size {
             disk.remove(&name)?;
             return Ok(0);
         }
-        if whole < size {
-            disk.truncate(&name, whole)?;
+        if complete < size {
+            disk.truncate(&name, complete)?;
         }
-        Ok(whole)
+        Ok(complete)
     }
 
-    fn transfer(&mut self, ticket: u64) -> Result<&mut Transfer, Refused> {
-        self.current.as_mut().filter(|c| c.ticket == ticket).ok_or(Refused::Superseded)
+    fn transfer(&mut self, ticket: u64) -> Result<&mut Transfer, ReceiveError> {
+        self.current.as_mut().filter(|c| c.ticket == ticket).ok_or(ReceiveError::Superseded)
     }
 
-    /// Takes the next bytes; how many are there now.
-    pub fn take(&mut self, disk: &dyn Disk, ticket: u64, data: &[u8]) -> Result<u64, Refused> {
+    /// Appends a chunk and returns the total received.
+    pub fn take(&mut self, disk: &dyn Disk, ticket: u64, data: &[u8]) -> Result<u64, ReceiveError> {
         let current = self.transfer(ticket)?;
         let (have, offered) = (current.have + data.len() as u64, current.identity.size);
         if have > offered {
-            self.give_up(disk, ticket)?;
-            return Err(Refused::TooMuch { have, offered });
+            self.discard(disk, ticket)?;
+            return Err(ReceiveError::TooLarge { have, offered });
         }
         let name = current.identity.part();
         let mut written = disk.append(&name, data);
@@ -200,37 +206,42 @@ impl Incoming {
         }
         current.have = have;
         if let Err(e) = written {
-            // Nobody knows how much of it is there.
+            // It is unknown how much was written.
             (self.trusted, self.current) = (None, None);
             return Err(e.into());
         }
         Ok(have)
     }
 
-    /// The connection ended. What is there stays.
+    /// Ends a transfer after a disconnect, retaining the partial file.
     pub fn leave(&mut self, ticket: u64) {
         self.current.take_if(|c| c.ticket == ticket);
     }
 
-    /// What is there goes: the next transfer begins anew.
-    fn give_up(&mut self, disk: &dyn Disk, ticket: u64) -> Result<(), Refused> {
+    /// Deletes the partial file, so the next transfer starts from zero.
+    fn discard(&mut self, disk: &dyn Disk, ticket: u64) -> Result<(), ReceiveError> {
         let name = self.transfer(ticket)?.identity.part();
         (self.trusted, self.current) = (None, None);
         Ok(disk.remove(&name)?)
     }
 
-    /// Ends a transfer whose bytes are all there, by what [`check_part`] said of them. After this Raft can have the message.
-    pub fn finish(&mut self, disk: &dyn Disk, ticket: u64, checked: Result<(), Refused>) -> Result<(), Refused> {
+    /// Completes a transfer with the result of [`check_part`]. On success the message can go to Raft.
+    pub fn finish(
+        &mut self,
+        disk: &dyn Disk,
+        ticket: u64,
+        checked: Result<(), ReceiveError>,
+    ) -> Result<(), ReceiveError> {
         let identity = self.transfer(ticket)?.identity;
         if let Err(problem) = checked {
-            self.give_up(disk, ticket)?;
+            self.discard(disk, ticket)?;
             return Err(problem);
         }
         (self.trusted, self.current) = (None, None);
-        Ok(disk.rename(&identity.part(), &identity.whole())?)
+        Ok(disk.rename(&identity.part(), &identity.complete())?)
     }
 
-    /// This member is past `index`: what was received of snapshots up to there goes.
+    /// Deletes received snapshots up to `index`, which this member has passed.
     pub fn forget_until(&mut self, disk: &dyn Disk, index: u64) -> io::Result<()> {
         self.current.take_if(|c| c.identity.index <= index);
         for name in disk.list()? {
@@ -242,11 +253,12 @@ impl Incoming {
     }
 }
 
-fn received(name: &str) -> Option<Identity> {
-    Identity::parse(name, PART).or_else(|| Identity::parse(name, WHOLE))
+fn received(name: &str) -> Option<SnapshotId> {
+    SnapshotId::parse(name, PART).or_else(|| SnapshotId::parse(name, COMPLETE))
 }
 
-/// At the start of a member whose newest snapshot is at `newest`: of what was received and never taken in, the newest stays as a part.
+/// At startup, deletes received snapshots that were never installed, except the newest if it is after `newest`, which
+/// remains as a partial file.
 pub fn sweep(disk: &dyn Disk, newest: Option<u64>) -> io::Result<()> {
     let mut all: Vec<_> = disk.list()?.into_iter().filter_map(|name| Some((received(&name)?, name))).collect();
     all.sort();
@@ -260,8 +272,8 @@ pub fn sweep(disk: &dyn Disk, newest: Option<u64>) -> io::Result<()> {
     }
 }
 
-/// Removes what interrupted writers left, and keeps what was received of a newer snapshot. Only before anything else is begun: files that
-/// are being written have such names, too.
+/// Removes files left by interrupted writers, except a partial newer snapshot. Call only at startup, because files
+/// being written have the same names.
 pub fn sweep_unfinished(disk: &dyn Disk) -> io::Result<()> {
     for name in disk.list()?.into_iter().filter(|name| name.starts_with("tmp-")) {
         disk.remove(&name)?;
@@ -270,9 +282,9 @@ pub fn sweep_unfinished(disk: &dyn Disk) -> io::Result<()> {
     sweep(disk, newest.as_deref().and_then(snapshot::index_of))
 }
 
-/// Gives the snapshot that was received of this index and term the name under which members find it.
-pub fn name_whole(disk: &dyn Disk, index: u64, term: u64) -> io::Result<()> {
-    let fits = |name: &String| Identity::parse(name, WHOLE).is_some_and(|w| (w.index, w.term) == (index, term));
+/// Renames the received snapshot of this index and term to its final name.
+pub fn install_received(disk: &dyn Disk, index: u64, term: u64) -> io::Result<()> {
+    let fits = |name: &String| SnapshotId::parse(name, COMPLETE).is_some_and(|w| (w.index, w.term) == (index, term));
     let found = disk.list()?.into_iter().find(fits);
     let missing = || {
         let text =
@@ -282,14 +294,14 @@ pub fn name_whole(disk: &dyn Disk, index: u64, term: u64) -> io::Result<()> {
     disk.rename(&found.ok_or_else(missing)?, &snapshot::file_name(index))
 }
 
-/// Whether a part whose bytes are all there is the snapshot that was offered: each record whole, the last one there, of this cluster, at this
-/// place in the log, and all of it with the checksum that was named. It is synced when this returns. Reads it once, a record at a time.
-pub fn check_part(disk: &dyn Disk, identity: &Identity, cluster_id: u64) -> Result<(), Refused> {
+/// Syncs a fully received file and verifies it against the offer: valid records, a final record, cluster id, log
+/// position and checksum. Reads it once, a record at a time.
+pub fn check_part(disk: &dyn Disk, identity: &SnapshotId, cluster_id: u64) -> Result<(), ReceiveError> {
     disk.sync(&identity.part())?;
     if bug!("received_snapshot_not_checked") {
         return Ok(());
     }
-    let wrong = |problem: String| Refused::Wrong { index: identity.index, problem };
+    let mismatch = |problem: String| ReceiveError::Mismatch { index: identity.index, problem };
     let (mut file, mut record) = (disk.open_read(&identity.part())?, Vec::new());
     let (mut sum, mut at, mut header, mut last) = (crc32fast::Hasher::new(), 0, None, Vec::new());
     while record::read_next(&mut *file, &mut record)? {
@@ -297,22 +309,22 @@ pub fn check_part(disk: &dyn Disk, identity: &Identity, cluster_id: u64) -> Resu
         at += record.len() as u64;
         if header.is_none() {
             let decoded = pb::SnapshotHeader::decode(record.get(record::HEADER..).unwrap_or_default());
-            header = Some(decoded.map_err(|e| wrong(e.to_string()))?);
+            header = Some(decoded.map_err(|e| mismatch(e.to_string()))?);
         }
         std::mem::swap(&mut last, &mut record);
     }
     if !record.is_empty() {
-        return Err(wrong(format!("bad record at byte {at}")));
+        return Err(mismatch(format!("bad record at byte {at}")));
     }
-    let header = header.ok_or_else(|| wrong("it has no header".into()))?;
+    let header = header.ok_or_else(|| mismatch("it has no header".into()))?;
     if header.cluster_id != cluster_id {
-        return Err(Refused::Cluster);
+        return Err(ReceiveError::Cluster);
     }
     let end = pb::SnapshotPairs::decode(last.get(record::HEADER..).unwrap_or_default()).is_ok_and(|pairs| pairs.last);
-    let found = Identity { index: header.index, term: header.term, size: at, sum: sum.finalize() };
+    let found = SnapshotId { index: header.index, term: header.term, size: at, sum: sum.finalize() };
     match found == *identity && end {
         true => Ok(()),
-        false => Err(wrong(format!("{found:?} (its end is there: {end}) where {identity:?} was offered"))),
+        false => Err(mismatch(format!("found {found:?} (final record present: {end}), but {identity:?} was offered"))),
     }
 }
 
@@ -321,14 +333,14 @@ mod tests {
     use super::*;
     use crate::disk::files::MemoryDisk;
     use crate::machine::Machine;
-    use crate::snapshots::outgoing::{Sending, read_chunk};
+    use crate::snapshots::outgoing::{SnapshotSender, read_chunk};
     use crate::types::{Op, Txn};
     use raft::eraftpb::{Snapshot, SnapshotMetadata};
 
     const CLUSTER: u64 = 5;
 
     /// A sender's disk with a snapshot at this index, and its offer.
-    fn sender(index: u64, value: &'static str, term: u64) -> (MemoryDisk, Offer) {
+    fn sender(index: u64, value: &'static str, term: u64) -> (MemoryDisk, SnapshotOffer) {
         let mut machine = Machine::new();
         for i in 0..50 {
             let txn = Txn { success: vec![Op::put(format!("k{i}"), value)], ..Default::default() };
@@ -340,45 +352,45 @@ mod tests {
         let metadata = Some(SnapshotMetadata { index, term: 3, ..Default::default() });
         let snapshot = Some(Snapshot { metadata, ..Default::default() });
         let message = Message { term, snapshot, ..Default::default() };
-        let offer = Sending::default().offer(&disk, message, CLUSTER).unwrap();
+        let offer = SnapshotSender::default().offer(&disk, message, CLUSTER).unwrap();
         (disk, offer)
     }
 
-    fn bytes(disk: &MemoryDisk, offer: &Offer, from: u64, count: usize) -> Vec<u8> {
+    fn bytes(disk: &MemoryDisk, offer: &SnapshotOffer, from: u64, count: usize) -> Vec<u8> {
         let mut file = disk.open_read_at(&snapshot::file_name(offer.identity.index), from).unwrap();
         read_chunk(&mut *file, count).unwrap()
     }
 
-    fn begin(incoming: &mut Incoming, disk: &MemoryDisk, offer: &Offer) -> (u64, u64) {
+    fn begin(incoming: &mut SnapshotReceiver, disk: &MemoryDisk, offer: &SnapshotOffer) -> (u64, u64) {
         match incoming.begin(disk, offer, CLUSTER, 0) {
-            Ok(Begun::From { ticket, have }) => (ticket, have),
+            Ok(TransferStart::Resume { ticket, have }) => (ticket, have),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn goes_on_where_the_last_attempt_ended_and_installs_what_was_offered_only() {
+    fn resumes_and_installs_only_the_offered_snapshot() {
         let (from, offer) = sender(77, "value", 9);
         for first in [0, 1, 100, offer.identity.size as usize - 1, offer.identity.size as usize] {
             for restart in [false, true] {
-                let (disk, mut incoming) = (MemoryDisk::default(), Incoming::default());
+                let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
                 let (ticket, have) = begin(&mut incoming, &disk, &offer);
                 assert_eq!(have, 0);
                 if first > 0 {
                     incoming.take(&disk, ticket, &bytes(&from, &offer, 0, first)).unwrap();
                 }
                 if restart {
-                    incoming = Incoming::default();
+                    incoming = SnapshotReceiver::default();
                     sweep(&disk, Some(76)).unwrap();
                 }
                 let (again, have) = begin(&mut incoming, &disk, &offer);
                 assert!(have <= first as u64 && (restart || have == first as u64), "{first} {restart}: {have}");
-                assert!(restart || matches!(incoming.take(&disk, ticket, b"late"), Err(Refused::Superseded)));
+                assert!(restart || matches!(incoming.take(&disk, ticket, b"late"), Err(ReceiveError::Superseded)));
                 incoming.take(&disk, again, &bytes(&from, &offer, have, 1 << 20)).unwrap();
                 let checked = check_part(&disk, &offer.identity, CLUSTER);
                 incoming.finish(&disk, again, checked).unwrap();
-                assert_eq!(incoming.begin(&disk, &offer, CLUSTER, 0).unwrap(), Begun::Needless);
-                name_whole(&disk, 77, 3).unwrap();
+                assert_eq!(incoming.begin(&disk, &offer, CLUSTER, 0).unwrap(), TransferStart::NotNeeded);
+                install_received(&disk, 77, 3).unwrap();
                 let name = snapshot::file_name(77);
                 assert_eq!(disk.read(&name).unwrap(), from.read(&name).unwrap());
                 assert_eq!(disk.list().unwrap(), [name]);
@@ -387,15 +399,15 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_begun_anew() {
+    fn mismatched_partial_file_is_restarted() {
         let (from, offer) = sender(77, "value", 9);
-        let check = |other: Offer, expect: &str| {
-            let (disk, mut incoming) = (MemoryDisk::default(), Incoming::default());
+        let check = |other: SnapshotOffer, expect: &str| {
+            let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
             let (ticket, _) = begin(&mut incoming, &disk, &offer);
             incoming.take(&disk, ticket, &bytes(&from, &offer, 0, 200)).unwrap();
             let begun = match incoming.begin(&disk, &other, CLUSTER, 70) {
-                Ok(Begun::From { have, .. }) => format!("from {have}, {} files", disk.list().unwrap().len()),
-                Ok(Begun::Needless) => "needless".to_owned(),
+                Ok(TransferStart::Resume { have, .. }) => format!("from {have}, {} files", disk.list().unwrap().len()),
+                Ok(TransferStart::NotNeeded) => "needless".to_owned(),
                 Err(refused) => format!("{refused:?}"),
             };
             assert_eq!(begun, expect);
@@ -406,51 +418,51 @@ mod tests {
         check(sender(70, "value", 9).1, "needless");
         check(sender(77, "value", 8).1, "Older");
         check(sender(77, "value", 10).1, "from 200, 1 files");
-        check(Offer { cluster_id: 6, ..offer.clone() }, "Cluster");
+        check(SnapshotOffer { cluster_id: 6, ..offer.clone() }, "Cluster");
     }
 
     #[test]
-    fn a_wrong_byte_anywhere_is_thrown_away() {
+    fn discards_snapshot_with_any_corrupt_byte() {
         let (from, offer) = sender(77, "value", 9);
         let size = offer.identity.size as usize;
         for at in (0..size).step_by(7) {
-            let (disk, mut incoming) = (MemoryDisk::default(), Incoming::default());
+            let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
             let (ticket, _) = begin(&mut incoming, &disk, &offer);
             let mut data = bytes(&from, &offer, 0, size);
             data[at] ^= 1;
             incoming.take(&disk, ticket, &data).unwrap();
             let checked = check_part(&disk, &offer.identity, CLUSTER);
-            assert!(matches!(incoming.finish(&disk, ticket, checked), Err(Refused::Wrong { .. })), "byte {at}");
+            assert!(matches!(incoming.finish(&disk, ticket, checked), Err(ReceiveError::Mismatch { .. })), "byte {at}");
             assert_eq!(begin(&mut incoming, &disk, &offer).1, 0);
         }
-        let (disk, mut incoming) = (MemoryDisk::default(), Incoming::default());
+        let (disk, mut incoming) = (MemoryDisk::default(), SnapshotReceiver::default());
         let (ticket, _) = begin(&mut incoming, &disk, &offer);
         let much = vec![0; size + 1];
-        assert!(matches!(incoming.take(&disk, ticket, &much), Err(Refused::TooMuch { .. })));
+        assert!(matches!(incoming.take(&disk, ticket, &much), Err(ReceiveError::TooLarge { .. })));
         assert!(disk.list().unwrap().is_empty());
     }
 
     #[test]
-    fn what_is_being_sent_stays_until_it_is_let_go() {
+    fn snapshot_being_sent_is_retained_until_released() {
         let (disk, _) = sender(77, "value", 9);
-        let sending = Sending::default();
+        let sending = SnapshotSender::default();
         sending.hold(77);
         sending.hold(77);
         disk.append(&snapshot::file_name(78), b"newer").unwrap();
         let names = || disk.list().unwrap().len();
-        crate::snapshots::outgoing::tidy(&disk, &sending).unwrap();
-        sending.let_go(&disk, 77).unwrap();
+        crate::snapshots::outgoing::remove_outdated(&disk, &sending).unwrap();
+        sending.release(&disk, 77).unwrap();
         assert_eq!(names(), 2);
-        sending.let_go(&disk, 77).unwrap();
+        sending.release(&disk, 77).unwrap();
         assert_eq!(names(), 1);
     }
 
     #[test]
-    fn a_start_keeps_the_newest_part_that_is_of_use() {
-        let part = |index| Identity { index, term: 3, size: 9, sum: 1 };
+    fn startup_retains_newest_useful_partial_file() {
+        let part = |index| SnapshotId { index, term: 3, size: 9, sum: 1 };
         let check = |newest, expect: &[String]| {
             let disk = MemoryDisk::default();
-            for name in [part(5).part(), part(7).part(), part(8).whole()] {
+            for name in [part(5).part(), part(7).part(), part(8).complete()] {
                 disk.append(&name, b"x").unwrap();
             }
             sweep(&disk, newest).unwrap();

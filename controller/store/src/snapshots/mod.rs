@@ -1,4 +1,4 @@
-//! Snapshots: the file, and its way from one member to another.
+//! Snapshot files and their transfer between members.
 
 pub mod file;
 pub mod incoming;

@@ -1,4 +1,4 @@
-//! The invariants, each with a name. What breaks one ends the run.
+//! Invariants that the store's Raft simulation checks. A violation ends the run.
 
 use crate::model::{Model, digest_of};
 use raft::eraftpb::{HardState, Message, MessageType};
@@ -7,25 +7,25 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 pub const ELECTION_SAFETY: &str = "election safety";
-pub const PROMISES: &str = "votes and terms outlast a restart";
-pub const ONE_AUTHORITY: &str = "no leader beside a read lease";
+pub const PROMISES: &str = "votes and terms survive a restart";
+pub const EXCLUSIVE_READ_LEASE: &str = "no other leader during a read lease";
 pub const LOG_MATCHING: &str = "log matching";
-pub const AGREEMENT: &str = "agreement on what is committed";
+pub const AGREEMENT: &str = "agreement on committed entries";
 pub const LEADER_COMPLETENESS: &str = "leader completeness";
-pub const MEMBERSHIP: &str = "only voters lead, and nobody stands two memberships behind";
-pub const QUESTIONS: &str = "questions to a leader are told apart";
+pub const MEMBERSHIP: &str = "only voters lead, and no candidate is two memberships behind";
+pub const UNIQUE_READ_NUMBERS: &str = "read requests to a leader have unique numbers";
 pub const STATE_EQUALITY: &str = "state-machine equality";
 pub const LINEARIZABILITY: &str = "linearizability";
 pub const ACKNOWLEDGED: &str = "no acknowledged write lost";
 pub const WATCH: &str = "watch = the history";
-pub const LEASES: &str = "leases never end early";
-pub const RECOVERY: &str = "recovery, or an error that says what is damaged";
-/// Also: the file is there while it is sent.
-pub const TRANSFERS: &str = "a snapshot that arrives in pieces is the one that was offered";
+pub const LEASES: &str = "leases never expire early";
+pub const RECOVERY: &str = "recovery, or an error that identifies the damage";
+/// Also checks that the file exists while it is sent.
+pub const TRANSFERS: &str = "a chunked snapshot matches the one that was offered";
 pub const LIVENESS: &str = "progress after healing";
 pub const NO_PANIC: &str = "no broken assertion";
 
-/// What went wrong.
+/// A violated invariant.
 #[derive(Debug, Clone)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -36,23 +36,24 @@ pub fn violated<T>(invariant: &'static str, detail: impl Into<String>) -> Result
     Err(Violation { invariant, detail: detail.into() })
 }
 
-/// What all members together have shown so far.
+/// Global observations of all members so far.
 pub struct Checks {
     pub model: Model,
-    /// The committed log: (term, hash of its commands) by index; it begins after the snapshot at 1 that members start with.
+    /// The committed log: (term, hash of its commands) by index; it begins after the snapshot at 1 that members start
+    /// with.
     log: BTreeMap<u64, (Term, u64)>,
     digests: HashMap<u64, u64>,
     headers: HashMap<u64, u64>,
     leaders: HashMap<Term, MemberId>,
-    /// By member: the newest term in which it has said anything, and whom it voted for in it.
+    /// By member: the newest term in which it sent a message, and its vote in that term.
     promises: HashMap<MemberId, (Term, Option<MemberId>)>,
-    /// By member: the leader that it answered last, in which term, and until when (ms) it votes for nobody else.
-    pub silent: HashMap<MemberId, (MemberId, Term, u64)>,
-    /// Who asked with this number.
-    questions: HashMap<Vec<u8>, MemberId>,
+    /// By member: the last leader that it acknowledged, the term, and until when (ms) it must not vote for another.
+    pub vote_blocked: HashMap<MemberId, (MemberId, Term, u64)>,
+    /// The member that sent each ReadIndex number.
+    read_requests: HashMap<Vec<u8>, MemberId>,
     /// By (index, term): the hash of the entry, and the term of the one before it.
     entries: HashMap<(u64, Term), (u64, Option<Term>)>,
-    /// Leases: the earliest time at which each may end, by what was promised to clients; None = a client asked for its end.
+    /// The earliest time at which each lease may expire, as promised to clients; `None` if a client revoked it.
     pub promised: HashMap<LeaseId, Option<u64>>,
     pub ended: HashMap<LeaseId, u64>,
 }
@@ -63,7 +64,7 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The members of a membership; the order in which they are written down means nothing.
+/// The member ids of a configuration, sorted because their order is irrelevant.
 fn sorted(conf: &raft::eraftpb::ConfState) -> [Vec<u64>; 4] {
     let mut all =
         [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next].map(|members| members.to_vec());
@@ -80,8 +81,8 @@ impl Checks {
             headers: HashMap::new(),
             leaders: HashMap::new(),
             promises: HashMap::new(),
-            silent: HashMap::new(),
-            questions: HashMap::new(),
+            vote_blocked: HashMap::new(),
+            read_requests: HashMap::new(),
             entries: HashMap::new(),
             promised: HashMap::new(),
             ended: HashMap::new(),
@@ -93,7 +94,7 @@ impl Checks {
     }
 
     /// A member is about to apply these entries.
-    pub fn committed(&mut self, member: MemberId, entries: &[Applied], now_ms: u64) -> Result<(), Violation> {
+    pub fn committed(&mut self, member: MemberId, entries: &[AppliedEntry], now_ms: u64) -> Result<(), Violation> {
         for entry in entries {
             let commands = &entry.commands;
             let seen = (entry.term, hash(format!("{commands:?}{:?}", entry.conf_state.as_ref().map(sorted))));
@@ -104,7 +105,7 @@ impl Checks {
             if let Some(known) = self.log.get(&entry.index) {
                 if *known != seen {
                     let detail =
-                        format!("member {member:x} has another entry {} than others: {commands:?}", entry.index);
+                        format!("member {member:x} differs from other members at entry {}: {commands:?}", entry.index);
                     return violated(AGREEMENT, detail);
                 }
                 continue;
@@ -120,7 +121,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A client was promised that a lease lasts until then; None: it asked for its end.
+    /// Records that a lease was promised until this time; `None` if the client revoked it.
     pub fn promise(&mut self, lease: LeaseId, until_ms: Option<u64>) -> Result<(), Violation> {
         let promised = self.promised.entry(lease).or_insert(Some(0));
         *promised = match (*promised, until_ms) {
@@ -134,19 +135,19 @@ impl Checks {
         match (self.promised.get(&lease), self.ended.get(&lease)) {
             // The clocks count whole milliseconds.
             (Some(Some(until)), Some(ended)) if *ended + 2 < *until => {
-                violated(LEASES, format!("lease {lease} ended at {ended} ms, promised until {until} ms"))
+                violated(LEASES, format!("lease {lease} expired at {ended} ms, but was granted until {until} ms"))
             }
             _ => Ok(()),
         }
     }
 
-    /// A member has this state now.
+    /// Checks a member's current state.
     pub fn state(&mut self, member: MemberId, machine: &Machine) -> Result<(), Violation> {
         let index = machine.index;
         if let Some(expected) = self.digests.get(&index)
             && *expected != digest_of(machine)
         {
-            return violated(STATE_EQUALITY, format!("member {member:x} differs from the log's meaning at {index}"));
+            return violated(STATE_EQUALITY, format!("member {member:x} differs from the replayed log at {index}"));
         }
         let mut header = machine.header(1);
         header.conf_state.clear();
@@ -157,7 +158,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A member leads.
+    /// Checks a member that has become leader.
     pub fn leads(&mut self, member: MemberId, term: Term, log: &RaftLog) -> Result<(), Violation> {
         let first = *self.leaders.entry(term).or_insert(member);
         if first != member {
@@ -176,8 +177,8 @@ impl Checks {
         Ok(())
     }
 
-    /// A member sends this.
-    pub fn said(&mut self, member: MemberId, message: &Message, now_ms: u64) -> Result<(), Violation> {
+    /// Checks a message that a member sends.
+    pub fn check_message(&mut self, member: MemberId, message: &Message, now_ms: u64) -> Result<(), Violation> {
         use MessageType::{
             MsgAppend, MsgHeartbeatResponse, MsgReadIndex, MsgRequestPreVote, MsgRequestPreVoteResponse,
             MsgRequestVote, MsgRequestVoteResponse,
@@ -185,20 +186,23 @@ impl Checks {
         match message.get_msg_type() {
             MsgAppend => self.sent(member, &message.entries)?,
             MsgHeartbeatResponse => {
-                self.silent.insert(member, (message.to, message.term, now_ms + LEASE.as_millis() as u64));
+                self.vote_blocked.insert(member, (message.to, message.term, now_ms + LEASE.as_millis() as u64));
             }
             MsgReadIndex => {
                 let question = message.entries.first().map(|e| e.data.to_vec()).unwrap_or_default();
-                // Passed on by a member that leads no more, it still names who asked.
-                let asker = *self.questions.entry(question).or_insert(message.from);
-                if asker != message.from {
-                    return violated(QUESTIONS, format!("{asker:x} and {member:x} ask with the same number"));
+                // A request forwarded by a former leader still names its original sender.
+                let requester = *self.read_requests.entry(question).or_insert(message.from);
+                if requester != message.from {
+                    return violated(
+                        UNIQUE_READ_NUMBERS,
+                        format!("{requester:x} and {member:x} use the same request number"),
+                    );
                 }
             }
             _ => {}
         }
         let vote = match message.get_msg_type() {
-            // These name a term that may never begin.
+            // These carry a term that may never start.
             MsgRequestPreVote | MsgRequestPreVoteResponse => return Ok(()),
             MsgRequestVote => Some(member),
             MsgRequestVoteResponse if !message.reject => Some(message.to),
@@ -213,42 +217,44 @@ impl Checks {
         Ok(())
     }
 
-    /// For whom this message is a vote, and in which term.
+    /// The candidate and term, if this message grants a vote.
     pub fn grants(message: &Message) -> Option<(MemberId, Term)> {
         let granted = message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject;
         granted.then_some((message.to, message.term))
     }
 
-    /// A member stands for election, having applied the log up to an index.
-    pub fn stands(&self, member: MemberId, log: &RaftLog, applied: u64) -> Result<(), Violation> {
+    /// Checks a member that campaigns after applying the log up to `applied`.
+    pub fn check_campaign(&self, member: MemberId, log: &RaftLog, applied: u64) -> Result<(), Violation> {
         let behind = log.changes_after(applied);
         if behind > 1 {
-            return violated(MEMBERSHIP, format!("{member:x} stands for election {behind} memberships behind its log"));
+            return violated(MEMBERSHIP, format!("{member:x} campaigns while {behind} memberships behind its log"));
         }
         Ok(())
     }
 
-    /// A member leads, and has applied this membership.
+    /// Checks that a leader is a voter in its applied configuration.
     pub fn is_voter(&self, member: MemberId, now: &raft::eraftpb::ConfState) -> Result<(), Violation> {
         let voters = sorted(now);
         if voters[0].contains(&member) || voters[2].contains(&member) || voters[0].is_empty() {
             return Ok(());
         }
-        violated(MEMBERSHIP, format!("{member:x} leads and has no vote: {voters:x?}"))
+        violated(MEMBERSHIP, format!("{member:x} leads but is not a voter: {voters:x?}"))
     }
 
-    /// A member starts with this on its disk.
+    /// Checks the hard state that a member restarts with.
     pub fn starts(&self, member: MemberId, found: &HardState) -> Result<(), Violation> {
         let Some((term, voted)) = self.promises.get(&member) else { return Ok(()) };
         let forgot_vote = found.term == *term && voted.is_some_and(|v| v != found.vote);
         if found.term < *term || forgot_vote {
-            let detail = format!("member {member:x} spoke in term {term}, vote {voted:x?}; it starts with {found:?}");
+            let detail =
+                format!("member {member:x} sent a message in term {term}, vote {voted:x?}; it restarts with {found:?}");
             return violated(PROMISES, detail);
         }
         Ok(())
     }
 
-    /// A member sends these entries. (What a leader wrote and nobody was sent may be lost, and be another in its next life.)
+    /// Checks entries that a member sends. Entries that a leader wrote but never sent may be lost and replaced after a
+    /// restart.
     fn sent(&mut self, member: MemberId, entries: &[raft::eraftpb::Entry]) -> Result<(), Violation> {
         let mut before = None;
         for entry in entries {
@@ -256,7 +262,7 @@ impl Checks {
             let known = self.entries.entry((entry.index, entry.term)).or_insert((data, before));
             known.1 = known.1.or(before);
             if known.0 != data || (before.is_some() && known.1 != before) {
-                let detail = format!("member {member:x} has another entry {} of term {}", entry.index, entry.term);
+                let detail = format!("member {member:x} has a different entry {} of term {}", entry.index, entry.term);
                 return violated(LOG_MATCHING, detail);
             }
             before = Some(entry.term);
@@ -278,7 +284,7 @@ impl Checks {
             .iter()
             .map(|e| (e.kv.mod_revision, e.kv.key.to_vec(), e.kind == EventKind::Delete, e.kv.value.to_vec()))
             .collect();
-        // Within a revision, a member that began from a snapshot has the order of the keys, others that of the operations.
+        // Within a revision, a member restored from a snapshot delivers in key order, and others in operation order.
         if !seen.is_sorted_by_key(|e| e.0) {
             return violated(WATCH, format!("revisions out of order: {seen:?}"));
         }

@@ -1,5 +1,6 @@
-//! Clients, and what a member's tasks do for them: sending commands again, reads, the counting of leases. What decides is the store's
-//! own (`Pending`, `Shared::has_lease`, `Lessor`); what waits is written out here, because nothing may wait in a simulation.
+//! Simulated store clients, and the server-side tasks that handle their retries, reads and lease expiry. The logic is
+//! the store's own (`PendingProposals`, `Shared::has_lease`, `Lessor`); the waiting is reimplemented here, because
+//! nothing may block in a simulation.
 
 use crate::checks::{ACKNOWLEDGED, Checks, LINEARIZABILITY, Violation, violated};
 use crate::model::pairs;
@@ -21,11 +22,11 @@ type Outcome = oneshot::Receiver<Result<TxnResponse, Error>>;
 struct Write {
     node: usize,
     id: (u64, u64),
-    answer: Outcome,
-    /// The newest revision that anybody had seen when it was asked for.
+    reply: Outcome,
+    /// The newest revision that any client had seen when it was submitted.
     floor: Revision,
     client: Option<usize>,
-    /// Granted by it: (lease, ms from now that it lasts).
+    /// The lease that it grants, and its TTL in ms.
     lease: Option<(LeaseId, u64)>,
     /// Its result is a revision that the model knows.
     compared: bool,
@@ -33,7 +34,7 @@ struct Write {
 
 enum Stage {
     Lease(u64),
-    Asked { answer: oneshot::Receiver<u64>, since: u64 },
+    Requested { reply: oneshot::Receiver<u64>, since: u64 },
     Wait(u64),
 }
 
@@ -42,7 +43,7 @@ enum Purpose {
         key: Vec<u8>,
         at: Revision,
     },
-    /// Before leases are counted in this term.
+    /// The barrier before leases are tracked in this term.
     Count(Term),
     KeepAlive {
         lease: LeaseId,
@@ -72,9 +73,9 @@ pub struct Clients {
     writes: Vec<Write>,
     reads: Vec<Read>,
     watches: Vec<Watch>,
-    /// The newest revision that an answer has shown.
+    /// The newest revision seen in any response.
     pub seen: Revision,
-    /// Writes that were answered.
+    /// Number of acknowledged writes.
     pub acknowledged: u64,
     next_value: u64,
     leases: Vec<(LeaseId, u64)>,
@@ -83,7 +84,7 @@ pub struct Clients {
 impl Clients {
     pub const COUNT: usize = 5;
 
-    /// Its clients never hear of what they asked.
+    /// Drops the requests of a crashed member, whose clients get no response.
     pub fn member_died(&mut self, node: usize) {
         self.writes.retain(|w| w.node != node);
         self.reads.retain(|r| r.node != node);
@@ -111,7 +112,7 @@ impl Clients {
 }
 
 impl World {
-    /// A client's turn: it asks for the next thing, or gives up waiting.
+    /// A client's step: it sends its next request, or gives up waiting.
     pub fn client(&mut self, client: usize) -> Result<(), Violation> {
         if self.clients.is_busy(client) && self.rng.chance(985) {
             self.after(5_000, Event::Client(client));
@@ -123,12 +124,12 @@ impl World {
         self.after(us + 500, Event::Client(client));
         let up: Vec<_> = (0..self.nodes.len()).filter(|i| self.nodes[*i].run.is_some()).collect();
         let Some(node) = self.rng.pick(&up) else { return Ok(()) };
-        self.ask(client, node);
+        self.send_request(client, node);
         self.raft_later(node);
         self.poll(node)
     }
 
-    fn ask(&mut self, client: usize, node: usize) {
+    fn send_request(&mut self, client: usize, node: usize) {
         let key = |n: u64| format!("k{n}").into_bytes();
         let (one, two) = (self.rng.below(KEYS), self.rng.below(KEYS));
         self.clients.next_value += 1;
@@ -136,7 +137,7 @@ impl World {
         let latest = self.clients.seen;
         let put = |k: u64| Op::put(key(k), value.clone());
         let lease = self.clients.leases.get(self.rng.below(6) as usize).map(|l| l.0);
-        let txn = |success| Kind::Txn(Txn { success, ..Default::default() });
+        let txn = |success| CommandKind::Txn(Txn { success, ..Default::default() });
         let kind = match self.rng.below(100) {
             0..22 => txn(vec![put(one)]),
             22..28 => txn(vec![Op::delete(key(one))]),
@@ -144,7 +145,12 @@ impl World {
                 let known = self.checks.model.history.range(..=latest).next_back();
                 let revision = known.and_then(|(_, (_, keys))| keys.get(&key(one))).map_or(0, |p| p.modified);
                 let compare = vec![Compare::mod_revision(key(one), revision)];
-                Kind::Txn(Txn { compare, success: vec![put(one)], failure: vec![Op::get(key(one))], fence: None })
+                CommandKind::Txn(Txn {
+                    compare,
+                    success: vec![put(one)],
+                    failure: vec![Op::get(key(one))],
+                    fence: None,
+                })
             }
             34..38 => txn(vec![put(one), put(two)]),
             38..44 => {
@@ -153,7 +159,14 @@ impl World {
                 self.clients.leases.insert(0, (id, ttl_s as u64));
                 self.clients.leases.truncate(12);
                 let promised = Some((id, self.now_ms() + ttl_s as u64 * 1000));
-                return self.submit(node, 0, Kind::LeaseGrant(Lease { id, ttl_s }), Some(client), promised, true);
+                return self.submit(
+                    node,
+                    0,
+                    CommandKind::LeaseGrant(Lease { id, ttl_s }),
+                    Some(client),
+                    promised,
+                    true,
+                );
             }
             44..50 => match lease {
                 Some(lease) => {
@@ -166,13 +179,13 @@ impl World {
             60..62 => match lease {
                 Some(lease) => {
                     let _ = self.checks.promise(lease, None);
-                    Kind::LeaseRevoke(lease)
+                    CommandKind::LeaseRevoke(lease)
                 }
                 None => return,
             },
             62..65 => {
                 let at = self.rng.between(latest.saturating_sub(12), latest + 1);
-                return self.submit(node, 0, Kind::Compact(at), Some(client), None, false);
+                return self.submit(node, 0, CommandKind::Compact(at), Some(client), None, false);
             }
             65..69 => {
                 let term = self.nodes[node].run.as_ref().map_or(0, |r| r.shared.leadership.borrow().term);
@@ -194,7 +207,7 @@ impl World {
         &mut self,
         node: usize,
         fence: Term,
-        kind: Kind,
+        kind: CommandKind,
         client: Option<usize>,
         lease: Option<(LeaseId, u64)>,
         compared: bool,
@@ -203,16 +216,16 @@ impl World {
         run.sequence += 1;
         let (shared, sequence) = (&run.shared, run.sequence);
         let proposal = Arc::new(Proposal::new(Command { origin: shared.origin, sequence, fence, kind }));
-        let (answer, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         let leads = shared.leadership.borrow().is_leader();
         let now = shared.clock.now_ms();
-        lock(&shared.pending).add(proposal.clone(), answer, now, now + 10_000, leads);
+        lock(&shared.pending).add(proposal.clone(), reply, now, now + 10_000, leads);
         if leads {
             let _ = shared.inbox.send(Wake::Propose(proposal));
         }
         let id = (shared.origin, sequence);
         let floor = self.clients.seen;
-        self.clients.writes.push(Write { node, id, answer: outcome, floor, client, lease, compared });
+        self.clients.writes.push(Write { node, id, reply: outcome, floor, client, lease, compared });
         self.raft_later(node);
     }
 
@@ -236,7 +249,7 @@ impl World {
         let Some(run) = &self.nodes[node].run else { return };
         let single = self.rng.chance(400);
         let range = if single { KeyRange::key(format!("k{}", self.rng.below(KEYS))) } else { KeyRange::prefix("k") };
-        let machine = run.shared.look();
+        let machine = run.shared.read_machine();
         let back = self.rng.below(8);
         let start = (machine.kv.revision() + 1).saturating_sub(back).max(machine.kv.compacted() + 1);
         let request = WatchRequest { range: range.clone(), start_revision: start };
@@ -251,23 +264,23 @@ impl World {
         let Some(run) = &self.nodes[node].run else { return };
         let stage = match run.shared.has_lease() {
             true => Stage::Lease(run.shared.committed_index.load(Ordering::Relaxed)),
-            false => self.asked(node),
+            false => self.request_read_index(node),
         };
         let (floor, since) = (self.clients.seen, self.now());
         self.clients.reads.push(Read { node, stage, floor, since, purpose, client });
     }
 
-    fn asked(&self, node: usize) -> Stage {
-        let (question, answer) = oneshot::channel();
+    fn request_read_index(&self, node: usize) -> Stage {
+        let (sender, reply) = oneshot::channel();
         if let Some(run) = &self.nodes[node].run {
             let number = run.shared.next_read();
-            lock(&run.shared.reads).insert(number, question);
+            lock(&run.shared.reads).insert(number, sender);
             run.shared.input(Input::ReadIndex(number));
         }
-        Stage::Asked { answer, since: self.now() }
+        Stage::Requested { reply, since: self.now() }
     }
 
-    /// Looks what has come for the clients of a member.
+    /// Polls the requests of a member's clients.
     pub fn poll(&mut self, node: usize) -> Result<(), Violation> {
         let now = self.now();
         if self.nodes[node].is_paused(now) {
@@ -276,7 +289,7 @@ impl World {
         self.poll_writes(node)?;
         self.poll_reads(node)?;
         self.poll_watches(node)?;
-        self.carry(node);
+        self.deliver_proposals(node);
         Ok(())
     }
 
@@ -284,33 +297,34 @@ impl World {
         let mut at = 0;
         while at < self.clients.writes.len() {
             let write = &mut self.clients.writes[at];
-            let answer =
-                if write.node == node { write.answer.try_recv() } else { Err(oneshot::error::TryRecvError::Empty) };
-            match answer {
+            let reply =
+                if write.node == node { write.reply.try_recv() } else { Err(oneshot::error::TryRecvError::Empty) };
+            match reply {
                 Err(oneshot::error::TryRecvError::Empty) => at += 1,
                 Err(oneshot::error::TryRecvError::Closed) => drop(self.clients.writes.swap_remove(at)),
                 Ok(result) => {
                     let write = self.clients.writes.swap_remove(at);
-                    self.answered(write, result)?;
+                    self.on_write_result(write, result)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn answered(&mut self, write: Write, result: Result<TxnResponse, Error>) -> Result<(), Violation> {
+    fn on_write_result(&mut self, write: Write, result: Result<TxnResponse, Error>) -> Result<(), Violation> {
         let meant = self.checks.model.results.get(&write.id).copied();
         match result {
             Ok(response) => {
                 let Some(meant) = meant else {
-                    return violated(ACKNOWLEDGED, format!("{:?} was answered and is not in the log", write.id));
+                    return violated(ACKNOWLEDGED, format!("{:?} was acknowledged but is not in the log", write.id));
                 };
                 if write.compared && meant != Some((response.revision, response.succeeded)) {
-                    let detail = format!("{:?} was answered {response:?}; the log says {meant:?}", write.id);
+                    let detail = format!("{:?} returned {response:?}; the log implies {meant:?}", write.id);
                     return violated(LINEARIZABILITY, detail);
                 }
                 if response.revision < write.floor {
-                    let detail = format!("a write at {} began after {} had been seen", response.revision, write.floor);
+                    let detail =
+                        format!("a write at {} started after {} had been observed", response.revision, write.floor);
                     return violated(LINEARIZABILITY, detail);
                 }
                 self.clients.seen = self.clients.seen.max(response.revision);
@@ -321,7 +335,7 @@ impl World {
             }
             Err(Error::Unknown(_) | Error::NoLeader | Error::Stopped | Error::Failed(_)) => {}
             Err(error) if write.compared && matches!(meant, Some(Some(_))) => {
-                return violated(LINEARIZABILITY, format!("{:?} was refused ({error}) and carried out", write.id));
+                return violated(LINEARIZABILITY, format!("{:?} was rejected ({error}) but applied", write.id));
             }
             Err(_) => {}
         }
@@ -343,12 +357,12 @@ impl World {
             let (next, done) = match &mut read.stage {
                 Stage::Lease(index) if shared.has_applied(*index) => match shared.has_lease() {
                     true => (None, true),
-                    false => (Some(self.asked(node)), false),
+                    false => (Some(self.request_read_index(node)), false),
                 },
                 Stage::Wait(index) => (None, shared.has_applied(*index)),
-                Stage::Asked { answer, since } => match answer.try_recv() {
+                Stage::Requested { reply, since } => match reply.try_recv() {
                     Ok(index) => (Some(Stage::Wait(index)), false),
-                    Err(_) if now > *since + READ_ATTEMPT_US => (Some(self.asked(node)), false),
+                    Err(_) if now > *since + READ_ATTEMPT_US => (Some(self.request_read_index(node)), false),
                     Err(_) => (None, false),
                 },
                 Stage::Lease(_) => (None, false),
@@ -356,7 +370,7 @@ impl World {
             let read = &mut self.clients.reads[at];
             let moved = next.is_some();
             if let Some(next) = next {
-                if matches!(next, Stage::Asked { .. }) {
+                if matches!(next, Stage::Requested { .. }) {
                     read.stage = next;
                     self.raft_later(node);
                 } else {
@@ -366,7 +380,7 @@ impl World {
             }
             if done {
                 let read = self.clients.reads.swap_remove(at);
-                self.looked(&shared, read)?;
+                self.on_read_result(&shared, read)?;
             } else if !moved && now > self.clients.reads[at].since + 10_000_000 {
                 self.clients.reads.swap_remove(at);
             } else {
@@ -376,10 +390,10 @@ impl World {
         Ok(())
     }
 
-    fn looked(&mut self, shared: &Shared, read: Read) -> Result<(), Violation> {
+    fn on_read_result(&mut self, shared: &Shared, read: Read) -> Result<(), Violation> {
         match read.purpose {
             Purpose::Get { key, at } => {
-                let machine = shared.look();
+                let machine = shared.read_machine();
                 let request = RangeRequest { range: KeyRange::key(key.clone()), revision: at, ..Default::default() };
                 let response = match machine.kv.range(&request) {
                     Ok(response) => response,
@@ -388,7 +402,7 @@ impl World {
                 };
                 if response.revision < read.floor {
                     let detail = format!(
-                        "member {:x} answered revision {}, {} had been seen",
+                        "member {:x} returned revision {}, but {} had been observed",
                         shared.id, response.revision, read.floor
                     );
                     return violated(LINEARIZABILITY, detail);
@@ -399,7 +413,7 @@ impl World {
                 if seen != meant {
                     return violated(
                         LINEARIZABILITY,
-                        format!("{key:?} at {revision}: {seen:?}, the log says {meant:?}"),
+                        format!("{key:?} at {revision}: {seen:?}, the log implies {meant:?}"),
                     );
                 }
                 self.clients.seen = self.clients.seen.max(response.revision);
@@ -409,12 +423,12 @@ impl World {
                     run.counting = None;
                 }
                 if shared.leadership.borrow().term == term && shared.leadership.borrow().is_leader() {
-                    let machine = shared.look();
+                    let machine = shared.read_machine();
                     lock(&shared.lessor).lead(term, machine.kv.leases(), shared.clock.now_ms());
                 }
             }
             Purpose::KeepAlive { lease, term, until_ms } => {
-                if shared.counts_for(term) {
+                if shared.tracks_leases_in(term) {
                     self.checks.promise(lease, Some(until_ms))?;
                 }
             }
@@ -440,15 +454,15 @@ impl World {
                     self.checks.watched(&watch.range, watch.delivered, &batch)?;
                     watch.delivered = batch.revision;
                 }
-                // Its client would begin again, elsewhere perhaps.
+                // Its client would restart the watch, possibly on another member.
                 Poll::Ready(Err(_)) => drop(self.clients.watches.swap_remove(at)),
             }
         }
         Ok(())
     }
 
-    /// As `transport::carry`.
-    fn carry(&mut self, node: usize) {
+    /// As `transport::deliver_proposals`.
+    fn deliver_proposals(&mut self, node: usize) {
         let Some(run) = &mut self.nodes[node].run else { return };
         let shared = run.shared.clone();
         let now = shared.leadership.borrow().clone();
@@ -480,11 +494,11 @@ impl World {
         }
     }
 
-    /// What a member does now and then: `carry`'s look, and `keeper::count_leases`.
+    /// A member's periodic work: proposal timeouts and `maintenance::expire_leases`.
     pub fn housekeeping(&mut self, node: usize) -> Result<(), Violation> {
         let Some(run) = &mut self.nodes[node].run else { return Ok(()) };
         let shared = run.shared.clone();
-        lock(&shared.pending).look(shared.clock.now_ms(), ATTEMPT_MS);
+        lock(&shared.pending).check_timeouts(shared.clock.now_ms(), ATTEMPT_MS);
         let leadership = shared.leadership.borrow().clone();
         let counted = lock(&shared.lessor).term();
         if !leadership.is_leader() {
@@ -498,7 +512,7 @@ impl World {
         } else if !self.clients.writes.iter().any(|w| w.node == node && w.client.is_none()) {
             let due = lock(&shared.lessor).due(shared.clock.now_ms(), 256);
             for lease in due {
-                self.submit(node, leadership.term, Kind::LeaseRevoke(lease), None, None, true);
+                self.submit(node, leadership.term, CommandKind::LeaseRevoke(lease), None, None, true);
             }
         }
         self.poll(node)

@@ -1,11 +1,11 @@
-//! A disk that loses, tears and flips what real ones do, and nothing else.
+//! A simulated disk with realistic faults: lost writes, torn writes and bit flips.
 //!
-//! What was written and not synced may be there after a crash, or not, or in part, cut at any byte. A removal that no sync of the
-//! folder followed may be undone. Names that `rename` and the making of files gave are safe, as they are with `RealDisk`.
+//! After a crash, unsynced data may be present, missing, or cut at any byte. A removal without a later directory sync
+//! may be undone. Renames and file creations are durable, as with `RealDisk`.
 
 use crate::rng::Rng;
 use crate::tally;
-use skiff_store::simulation::{Disk, Next, next_record};
+use skiff_store::simulation::{Disk, ReadResult, next_record};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::{Mutex, MutexGuard};
@@ -26,7 +26,7 @@ struct Inner {
     /// Removals that may be undone by a crash.
     removed: Vec<(String, File)>,
     rng: Rng,
-    /// The process dies at the operation after so many.
+    /// The process dies after this many more operations.
     dies_after: Option<u64>,
     dead: bool,
     syncs_fail: bool,
@@ -59,7 +59,7 @@ impl Inner {
         }
     }
 
-    /// Half of the last operations before a death are carried out.
+    /// The operation during which the process dies is lost half of the time.
     fn is_lost(&mut self, dies: bool) -> bool {
         dies && self.rng.chance(500)
     }
@@ -75,8 +75,8 @@ impl Inner {
     fn write(&mut self, name: &str, offset: Option<u64>, data: &[u8]) -> io::Result<()> {
         let dies = self.begin()?;
         if self.full {
-            tally::count("disk: a write refused, full");
-            // As much as there was room for.
+            tally::count("disk: a write rejected, full");
+            // A partial write, as on a full disk.
             let room = self.rng.below(data.len() as u64) as usize;
             if let (Some(at), Some(file)) = (offset, self.files.get_mut(name)) {
                 write(&mut file.current, at as usize, &data[..room]);
@@ -134,7 +134,7 @@ impl SimDisk {
         self.lock().full
     }
 
-    /// What a crash leaves.
+    /// Simulates a crash, losing some unsynced data.
     pub fn crash(&self) {
         let mut inner = self.lock();
         let inner = &mut *inner;
@@ -162,8 +162,8 @@ impl SimDisk {
         }
     }
 
-    /// Flips a bit that a reader must notice: in a snapshot, or in the log before its last record (a damaged last record is what a
-    /// torn write looks like). Gives the file and the byte.
+    /// Flips a bit that a reader must detect: in a snapshot, or in the log before its last record (a damaged last
+    /// record looks like a torn write). Returns the file and offset.
     pub fn flip(&self, rng: &mut Rng) -> Option<(String, usize)> {
         let mut inner = self.lock();
         let logs: Vec<_> = inner.files.keys().filter(|n| n.starts_with("log-")).cloned().collect();
@@ -172,8 +172,8 @@ impl SimDisk {
         let name = names.get(rng.below(names.len() as u64) as usize)?.clone();
         let file = inner.files.get_mut(&name)?;
         let (mut end, mut last) = (0, 0);
-        // Whole ones only: behind a torn one nothing shows that the one before it is not the last.
-        while let Next::Record(_, after) = next_record(&file.durable, end) {
+        // Valid records only: before a torn record, the previous one cannot be distinguished from the last.
+        while let ReadResult::Record(_, after) = next_record(&file.durable, end) {
             (last, end) = (end, after);
         }
         let end = if logs.last() == Some(&name) { last } else { end };
@@ -187,10 +187,10 @@ impl SimDisk {
     }
 }
 
-/// Gives a few bytes at a time, as a reader may.
-struct Short(io::Cursor<Vec<u8>>, usize);
+/// A reader that returns short reads.
+struct ShortReader(io::Cursor<Vec<u8>>, usize);
 
-impl Read for Short {
+impl Read for ShortReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let most = into.len().min(self.1);
         self.0.read(&mut into[..most])
@@ -207,7 +207,7 @@ impl Disk for SimDisk {
     fn open_read(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
         let data = self.read(name)?;
         let most = self.lock().rng.between(1, 200) as usize;
-        Ok(Box::new(Short(io::Cursor::new(data), most)))
+        Ok(Box::new(ShortReader(io::Cursor::new(data), most)))
     }
     fn size(&self, name: &str) -> io::Result<u64> {
         Ok(self.lock().file(name)?.current.len() as u64)
@@ -215,7 +215,7 @@ impl Disk for SimDisk {
     fn append(&self, name: &str, data: &[u8]) -> io::Result<()> {
         self.lock().write(name, None, data)
     }
-    fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
+    fn create_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
         let mut inner = self.lock();
         let dies = inner.begin()?;
         if inner.full {

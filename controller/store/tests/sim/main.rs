@@ -1,6 +1,8 @@
-//! Whole groups under one seed: the store's own code, with a network, disks, clocks and processes that fail. See `docs/simulation.md`.
+//! Deterministic simulation of Raft groups: the real store code with a faulty network, disks, clocks and processes. See
+//! `docs/internals/simulation.md`.
 //!
-//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` says how long new seeds are tried (default: 2,000 of them), `SKIFF_SIM_BUG` plants a bug.
+//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` sets how long new seeds are tried (default: 2,000 seeds), and
+//! `SKIFF_SIM_BUG` injects a bug.
 
 mod checks;
 mod clients;
@@ -21,24 +23,24 @@ use std::sync::{LazyLock, Mutex};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
-/// A seed takes a fiftieth of a second; one that takes so long goes round in circles.
-const SEED_MAX: Duration = Duration::from_secs(120);
+/// A seed takes about 20 ms, so one that takes this long is in an endless loop.
+const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// So many are tried where nobody says how many, or for how long.
+/// Default number of seeds.
 const SEEDS: u64 = 2000;
 
-/// What each thread tries, and since when.
+/// Each thread's current seed, bug and start time.
 static TRIED: LazyLock<Mutex<HashMap<ThreadId, Try>>> = LazyLock::new(Mutex::default);
 
 type Try = (u64, Option<&'static str>, Instant);
 
-/// Ends the process when a seed does not end.
-fn watch_for_circles() {
+/// Exits the process if a seed hangs.
+fn watch_for_hangs() {
     loop {
         std::thread::sleep(Duration::from_secs(1));
         let tried = TRIED.lock().unwrap_or_else(|e| e.into_inner());
-        if let Some((seed, bug, _)) = tried.values().find(|(.., since)| since.elapsed() > SEED_MAX) {
-            eprintln!("seed {seed} with the planted bug {bug:?} does not end within {} s", SEED_MAX.as_secs());
+        if let Some((seed, bug, _)) = tried.values().find(|(.., since)| since.elapsed() > SEED_TIMEOUT) {
+            eprintln!("seed {seed} with the planted bug {bug:?} does not end within {} s", SEED_TIMEOUT.as_secs());
             std::process::exit(1);
         }
     }
@@ -63,13 +65,13 @@ fn run_seed(seed: u64) -> Result<u64, Violation> {
     })
 }
 
-/// Tries seeds from `first` on until one fails, all threads together: (seeds tried, events, the failure).
+/// Tries seeds from `first` on, on all threads, until one fails: (seeds tried, events, the failure).
 fn hunt(first: u64, seeds: u64, time: Duration, bug: Option<&'static str>) -> (u64, u64, Option<(u64, Violation)>) {
     let (next, events, tried, stop) =
         (AtomicU64::new(first), AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
     let began = Instant::now();
     let search = || {
-        // `Watcher::next` makes a timer, which must know a runtime; none ever fires.
+        // `Watcher::next` creates a timer, which needs a runtime but never fires.
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime for timers");
         let _guard = runtime.enter();
@@ -106,13 +108,13 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn main() {
-    // Planted bugs break assertions by the hundred; what matters is printed below.
+    // Injected bugs cause hundreds of panics; the relevant ones are printed below.
     std::panic::set_hook(Box::new(|info| {
         if std::env::var_os("SKIFF_SIM_SEED").is_some() {
             eprintln!("{info}\n{}", std::backtrace::Backtrace::capture());
         }
     }));
-    std::thread::spawn(watch_for_circles);
+    std::thread::spawn(watch_for_hangs);
     let wanted = std::env::var("SKIFF_SIM_BUG").ok();
     let bug = planted::BUGS.iter().find(|b| Some(**b) == wanted.as_deref()).copied();
     let command = "cargo test -p skiff-store --features simulation --test sim";
@@ -134,7 +136,7 @@ fn main() {
     let seconds = number("SKIFF_SIM_SECONDS");
     let began = Instant::now();
     let first = number("SKIFF_SIM_FIRST").unwrap_or(1);
-    // Without a word, the same ones on every machine.
+    // By default, every machine runs the same seeds.
     let most = if seconds.is_some() { u64::MAX - first } else { SEEDS };
     let seeds = number("SKIFF_SIM_SEEDS").unwrap_or(most);
     let (tried, events, failure) = hunt(first, seeds, Duration::from_secs(seconds.unwrap_or(90)), bug);

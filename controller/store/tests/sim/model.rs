@@ -1,4 +1,5 @@
-//! What the committed log means, computed a second time and as simply as can be: the yardstick for every member and every client.
+//! Reference model for the Raft simulation: a minimal key-value store that replays the committed log, against which
+//! every member and client is checked.
 
 use skiff_store::simulation::*;
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +21,7 @@ pub struct Pair {
 pub type Change = (Key, bool, Vec<u8>);
 pub type Keys = BTreeMap<Key, Pair>;
 
-/// What a command came to: the store's revision after it and which branch ran; None if it was refused.
+/// A command's result: the revision after it and which branch ran; `None` if it was rejected.
 pub type Result = Option<(Revision, bool)>;
 
 #[derive(Default)]
@@ -31,7 +32,7 @@ pub struct Model {
     pub results: HashMap<(u64, u64), Result>,
     /// The changes of each revision, and the keys after it.
     pub history: BTreeMap<Revision, (Vec<Change>, Arc<Keys>)>,
-    /// The leases that an entry ended.
+    /// The leases that an entry revoked.
     pub ended: Vec<LeaseId>,
 }
 
@@ -49,7 +50,7 @@ impl Model {
         }
         let refused = command.fence != 0 && command.fence != term;
         let mut changes = Vec::new();
-        let done = if refused { None } else { self.carry_out(&command.kind, &mut changes) };
+        let done = if refused { None } else { self.execute(&command.kind, &mut changes) };
         if !changes.is_empty() {
             self.revision += 1;
             self.history.insert(self.revision, (changes, Arc::new(self.keys.clone())));
@@ -57,9 +58,9 @@ impl Model {
         self.results.insert(id, done.map(|succeeded| (self.revision, succeeded)));
     }
 
-    fn carry_out(&mut self, kind: &Kind, changes: &mut Vec<Change>) -> Option<bool> {
+    fn execute(&mut self, kind: &CommandKind, changes: &mut Vec<Change>) -> Option<bool> {
         match kind {
-            Kind::Txn(txn) => {
+            CommandKind::Txn(txn) => {
                 let succeeded = txn.compare.iter().all(|c| self.holds(c));
                 let branch = if succeeded { &txn.success } else { &txn.failure };
                 let mut seen = Vec::new();
@@ -79,20 +80,20 @@ impl Model {
                 }
                 return Some(succeeded);
             }
-            Kind::LeaseGrant(lease) => {
+            CommandKind::LeaseGrant(lease) => {
                 if self.leases.contains_key(&lease.id) {
                     return None;
                 }
                 self.leases.insert(lease.id, lease.ttl_s);
             }
-            Kind::LeaseRevoke(id) => {
+            CommandKind::LeaseRevoke(id) => {
                 self.leases.remove(id)?;
                 self.ended.push(*id);
                 let keys: Vec<_> = self.keys.iter().filter(|(_, p)| p.lease == *id).map(|(k, _)| k.clone()).collect();
                 keys.iter().for_each(|key| self.delete(key, changes));
             }
-            // Whether a compaction is refused depends on the ones before it; nobody asks for its result here.
-            Kind::Compact(_) | Kind::Member(_) | Kind::Alarm { .. } | Kind::Nothing => {}
+            // Whether a compaction is rejected depends on earlier ones; its result is not checked here.
+            CommandKind::Compact(_) | CommandKind::Member(_) | CommandKind::Alarm { .. } | CommandKind::Noop => {}
         }
         Some(true)
     }
@@ -144,7 +145,7 @@ pub fn pairs(kvs: &[KeyValue]) -> Keys {
     kvs.iter().map(|kv| (kv.key.to_vec(), pair(kv))).collect()
 }
 
-/// As [`Model::digest`], of what a member has.
+/// As [`Model::digest`], for a member's state.
 pub fn digest_of(machine: &Machine) -> u64 {
     let all = RangeRequest { range: KeyRange::prefix(""), ..Default::default() };
     let keys = machine.kv.range(&all).map(|r| pairs(&r.kvs)).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What goes wrong, and changes of membership while it does.
+//! Fault injector (nemesis) of the Raft simulation, which also changes the membership during faults.
 
 use crate::checks::Violation;
 use crate::tally;
@@ -6,7 +6,7 @@ use crate::world::{Event, World};
 use raft::eraftpb::ConfChangeType;
 use skiff_store::simulation::*;
 
-/// A change that was asked for is through by then, or never will be: longer than a pause.
+/// A requested change has completed by then or never will; longer than any pause.
 const CHANGES_US: u64 = 4_000_000;
 
 impl World {
@@ -65,20 +65,20 @@ impl World {
             83..88 => {
                 if let Some(run) = &self.nodes[victim].run {
                     let to = self.nodes[self.rng.below(count as u64) as usize].id;
-                    // Some are told a moment after they led: they pass it on.
+                    // Some get the request just after losing leadership, and forward it.
                     let leads = run.shared.leadership.borrow().is_leader() || self.rng.chance(200);
-                    if leads && to != run.shared.id && run.shared.look().conf_state.voters.contains(&to) {
+                    if leads && to != run.shared.id && run.shared.read_machine().conf_state.voters.contains(&to) {
                         tally::count("group: leadership handed over");
                         run.shared.input(Input::TransferTo(to));
                         self.raft_later(victim);
                         if self.rng.chance(400) {
-                            // It hears of its successor last of all.
+                            // It is the last to learn of its successor.
                             self.cuts.extend((0..count).map(|other| (other, victim)));
                         }
                     }
                 }
             }
-            88..90 => self.blink_beside_a_cut(leading, victim),
+            88..90 => self.restart_during_partition(leading, victim),
             _ => {
                 if let Some(leader) = leading {
                     self.change_members(leader);
@@ -88,8 +88,7 @@ impl World {
         Ok(())
     }
 
-    /// At most one member of a run is damaged: what a majority has lost, nobody can give back.
-    /// Nobody hears it any more; a little later it hears nobody either.
+    /// Drops a member's outgoing messages, and shortly afterwards its incoming ones.
     pub fn mute(&mut self, victim: usize) {
         self.cuts.extend((0..self.nodes.len()).map(|other| (victim, other)));
         let us = self.rng.between(20_000, 200_000);
@@ -101,16 +100,16 @@ impl World {
         self.cuts.extend((0..self.nodes.len()).flat_map(|other| [(victim, other), (other, victim)]));
     }
 
-    /// While nobody writes, one member hears its leader no more, and stands for election some time later. Shortly before, the others, which
-    /// have just promised the leader their silence, die, are back in a moment, and do not hear it either.
-    fn blink_beside_a_cut(&mut self, leading: Option<usize>, deaf: usize) {
+    /// While no client writes, one member is cut off from its leader and later campaigns. Just before that, the others,
+    /// which have just granted the leader's read lease, restart and are cut off from it too.
+    fn restart_during_partition(&mut self, leading: Option<usize>, deaf: usize) {
         let Some(leader) = leading.filter(|leader| *leader != deaf) else { return };
         self.quiet_until = self.now() + 1_200_000;
         self.cuts.extend([(leader, deaf), (deaf, leader)]);
         let last = self.rng.between(350_000, 900_000);
         for other in (0..self.nodes.len()).filter(|other| ![leader, deaf].contains(other)) {
             self.after(last, Event::Cut(leader, other));
-            self.after(last, Event::Blink(other));
+            self.after(last, Event::QuickRestart(other));
         }
     }
 
@@ -118,8 +117,10 @@ impl World {
         let leader =
             self.nodes.iter().filter_map(|n| n.run.as_ref()).find(|r| r.shared.leadership.borrow().is_leader());
         let Some(leader) = leader else { return };
-        let (members, voters) = (leader.raft.replica().progress(), leader.shared.look().conf_state.voters.len());
-        // Nor while the members may change (a leader that is paused will hear of it later): of those that are left, nobody may be lost.
+        let (members, voters) =
+            (leader.raft.replica().progress(), leader.shared.read_machine().conf_state.voters.len());
+        // Nor while the membership may change (a paused leader applies the change later), because none of the remaining
+        // members may be lost.
         let changes = self.changed_at.is_some_and(|at| self.now() < at + CHANGES_US);
         let newest = members.iter().map(|m| m.matched).max().unwrap_or(0);
         let even = members.iter().all(|m| m.votes && m.matched + 20 > newest);
@@ -143,7 +144,7 @@ impl World {
     fn change_members(&mut self, leader: usize) {
         let Some(run) = &self.nodes[leader].run else { return };
         let shared = run.shared.clone();
-        let conf = shared.look().conf_state.clone();
+        let conf = shared.read_machine().conf_state.clone();
         if conf.voters.is_empty() || self.nodes.iter().any(|n| n.flipped.is_some()) {
             return;
         }
@@ -153,39 +154,39 @@ impl World {
         let vacancy = self.nodes.iter().position(|n| !n.exists);
         let learners: Vec<_> = sorted(&conf.learners).into_iter().filter(|id| ready(*id)).collect();
         let steps = match vacancy {
-            Some(new) if self.rng.chance(if learners.is_empty() { 700 } else { 200 }) => self.take_in(leader, new),
-            _ => self.other_voters(&sorted(&conf.voters), &learners, shared.id),
+            Some(new) if self.rng.chance(if learners.is_empty() { 700 } else { 200 }) => self.add_learner(leader, new),
+            _ => self.change_voters(&sorted(&conf.voters), &learners, shared.id),
         };
         if steps.is_empty() {
             return;
         }
         tally::count(if steps.len() > 1 { "group: many members changed at once" } else { "group: a member changed" });
         if steps.len() > 1 && self.rng.chance(300) {
-            // It hears perhaps that the change is agreed on, and nobody hears it from it.
+            // It may learn that the change is committed, but cannot pass that on.
             let us = self.rng.between(200, 4_000);
             self.after(us, Event::Mute(leader));
         }
         self.changed_at = Some(self.now());
-        let change = change_of(&steps);
+        let change = conf_change(&steps);
         shared.input(Input::Change(change));
         self.raft_later(leader);
     }
 }
 
 impl World {
-    /// A new member begins as a learner.
-    fn take_in(&mut self, leader: usize, new: usize) -> Vec<(MemberId, ConfChangeType)> {
+    /// Adds a new member as a learner.
+    fn add_learner(&mut self, leader: usize, new: usize) -> Vec<(MemberId, ConfChangeType)> {
         let id = self.nodes[new].id;
         let member =
             Member { id, name: new.to_string(), peer_addr: new.to_string(), learner: true, ..Default::default() };
-        self.submit(leader, 0, Kind::Member(member), None, None, true);
+        self.submit(leader, 0, CommandKind::Member(member), None, None, true);
         self.nodes[new].exists = true;
         self.after(50_000, Event::Restart(new));
         vec![(id, ConfChangeType::AddLearnerNode)]
     }
 
-    /// One learner votes from now on, or one voter is removed, or all of that and more at once.
-    fn other_voters(
+    /// Promotes a learner, removes a voter, or makes several such changes at once.
+    fn change_voters(
         &mut self,
         voters: &[MemberId],
         learners: &[MemberId],
@@ -206,7 +207,8 @@ impl World {
         let one = self.rng.chance(150);
         let stay: Vec<_> =
             voters.iter().filter(|id| if one { **id == leader } else { self.rng.chance(600) }).copied().collect();
-        // Members that were removed are gone for good here: some must be left. A leader that leaves is rare: it hands over first.
+        // Removed members never return here, so some must remain. Removing the leader is rare, because it transfers
+        // leadership first.
         let leaves = |id: &&MemberId| !stay.contains(id) && (**id != leader || stay.len() > 2);
         let steps: Vec<_> = learners.iter().map(promote).chain(voters.iter().filter(leaves).map(remove)).collect();
         let left = voters.len() + learners.len() - steps.iter().filter(|s| s.1 == ConfChangeType::RemoveNode).count();

@@ -1,4 +1,5 @@
-//! One member: its disk, its clock, and, while it runs, the store's own parts, put together as `Store::start` does.
+//! A simulated member: its disk, its clock and, while it runs, the store's real components, assembled as in
+//! `Store::start`.
 
 use crate::checks::{RECOVERY, Violation, violated};
 use crate::disk::SimDisk;
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, watch};
 pub const TICK_US: u64 = 25_000;
 const TIMING: Timing = Timing { heartbeat_ticks: 4, election_ticks: 20 };
 
-/// Virtual time, the same for every member but for where each began to count.
+/// Virtual time, the same for every member except for an offset.
 pub struct SimClock(pub Arc<AtomicU64>, pub u64);
 
 impl Clock for SimClock {
@@ -25,21 +26,21 @@ impl Clock for SimClock {
 }
 
 /// Messages that wait for the network.
-pub struct Out {
+pub struct SimOutbox {
     disk: Arc<SimDisk>,
     messages: Mutex<Vec<Message>>,
 }
 
-impl Outbox for Out {
+impl Outbox for SimOutbox {
     fn send(&self, message: Message) {
-        // The dead say nothing.
+        // A crashed member sends nothing.
         if !self.disk.is_dead() {
             lock(&self.messages).push(message);
         }
     }
 }
 
-impl Out {
+impl SimOutbox {
     pub fn take(&self) -> Vec<Message> {
         std::mem::take(&mut *lock(&self.messages))
     }
@@ -50,17 +51,17 @@ pub struct Running {
     pub raft: RaftThread,
     pub queues: Queues,
     pub inbox: Receiver<Wake>,
-    pub out: Arc<Out>,
-    pub to_write: Option<ToDisk>,
-    pub to_apply: VecDeque<ToApply>,
+    pub out: Arc<SimOutbox>,
+    pub to_write: Option<DiskTask>,
+    pub to_apply: VecDeque<ApplyTask>,
     pub raft_due: bool,
     pub disk_due: bool,
     pub apply_due: bool,
     pub sequence: u64,
-    /// What `transport::carry` remembers.
+    /// The state of `transport::deliver_proposals`.
     pub led_by: Option<(Term, Option<MemberId>)>,
     pub seen: Leadership,
-    /// A barrier for the counting of leases is under way.
+    /// The term of a pending barrier before lease tracking starts.
     pub counting: Option<Term>,
 }
 
@@ -73,7 +74,7 @@ pub struct Node {
     pub paused_until: u64,
     /// A bit of its disk was flipped.
     pub flipped: Option<(String, usize)>,
-    /// Part of the group's machines: its data exists.
+    /// Whether the member has been created and has data.
     pub exists: bool,
     /// Damaged beyond use, or removed from the group.
     pub gone: bool,
@@ -92,7 +93,7 @@ impl Node {
             Ok(run) => self.run = Some(run),
             Err(_) if self.disk.is_dead() => self.disk.crash(),
             Err(why) if self.flipped.as_ref().is_some_and(|(file, _)| why.contains(file) && why.contains("byte")) => {
-                tally::count("disk: a flipped bit, refused by file and byte");
+                tally::count("disk: a flipped bit, reported with file and offset");
                 self.gone = true;
             }
             Err(why) => return violated(RECOVERY, format!("member {:x} does not start: {why}", self.id)),
@@ -113,8 +114,8 @@ impl Node {
             }
             None => (Machine::new(), Default::default()),
         };
-        found.check_joins(machine.index).map_err(|e| text(&e))?;
-        snapshots::tidy(&*disk, &Default::default()).map_err(|e| text(&e))?;
+        found.check_no_gap(machine.index).map_err(|e| text(&e))?;
+        snapshots::remove_outdated(&*disk, &Default::default()).map_err(|e| text(&e))?;
         let (index, revision, compacted) = (machine.index, machine.kv.revision(), machine.kv.compacted());
         let log_of_raft = RaftLog::new(metadata, found.hard_state, found.entries);
         let replica = Replica::new(self.id, log_of_raft, TIMING, sizes).map_err(|e| text(&e))?;
@@ -149,7 +150,7 @@ impl Node {
             counters: Counters::default(),
             last_heard_ms: Default::default(),
         });
-        let out = Arc::new(Out { disk: self.disk.clone(), messages: Mutex::default() });
+        let out = Arc::new(SimOutbox { disk: self.disk.clone(), messages: Mutex::default() });
         let (raft, queues) = assemble(shared.clone(), replica, log, out.clone());
         Ok(Running {
             shared,
@@ -175,14 +176,14 @@ impl Node {
 }
 
 impl Node {
-    /// For a report.
+    /// Describes the member for a failure report.
     pub fn describe(&self) -> String {
         let state = match &self.run {
             Some(run) => format!(
                 "{:?} applied {}, members {:x?}",
                 *run.shared.leadership.borrow(),
                 run.shared.applied_index.load(Ordering::Relaxed),
-                run.shared.look().conf_state
+                run.shared.read_machine().conf_state
             ),
             None => "down".into(),
         };

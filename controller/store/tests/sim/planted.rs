@@ -1,9 +1,9 @@
-//! The bugs that are planted one at a time, each to be found by some seed.
+//! Checks that the Raft simulation detects each deliberately injected bug, enabled one at a time.
 
 use crate::checks::Violation;
 use std::time::{Duration, Instant};
 
-/// Where each is: `bug!("name")` in the store's code.
+/// Each name appears as `bug!("name")` in the store's code.
 pub const BUGS: &[&str] = &[
     "acknowledge_before_write",
     "alone_in_one_half",
@@ -53,7 +53,7 @@ pub const BUGS: &[&str] = &[
     "watch_skips_a_revision",
 ];
 
-/// Bugs that few seeds find, each with one that did: it is tried first.
+/// Bugs that few seeds detect, each with a known seed that is tried first.
 const RARE: &[(&str, u64)] = &[
     ("alone_in_one_half", 4453),
     ("append_batched_by_raft", 37),
@@ -76,12 +76,12 @@ const RARE: &[(&str, u64)] = &[
     ("speaks_before_its_term_is_written", 1235),
 ];
 
-/// The bound for one bug: in seeds, so that a busy machine finds what an idle one does.
+/// Search limit per bug, in seeds rather than time, so that results do not depend on machine load.
 const SEEDS_MAX: u64 = 20_000;
 
 type Found = (u64, u64, Option<(u64, Violation)>);
 
-/// Finds each, and prints how.
+/// Searches for each bug and prints the results.
 pub fn find_all(hunt: &dyn Fn(u64, u64, Duration, Option<&'static str>) -> Found) -> bool {
     let (began, mut missed) = (Instant::now(), 0);
     println!("| planted bug | seed | found by |\n|---|---|---|");

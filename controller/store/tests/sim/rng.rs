@@ -1,4 +1,5 @@
-//! The one source of chance in a run: what it gives depends on the seed only, on every machine and with every version of a library.
+//! The simulation's only random number generator. Its output depends only on the seed, on every machine and library
+//! version.
 
 /// SplitMix64.
 pub struct Rng(u64);
@@ -16,7 +17,7 @@ impl Rng {
         x ^ (x >> 31)
     }
 
-    /// A number below `n`; 0 if `n` is.
+    /// A number below `n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: u64) -> u64 {
         if n == 0 { 0 } else { self.next() % n }
     }

@@ -1,11 +1,11 @@
-//! How often each thing went wrong, over all seeds: a fault that never happens proves nothing.
+//! Counts the faults that the Raft simulation injects across all seeds, to show that each one actually occurs.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 static COUNTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
-/// It happened once more.
+/// Counts one occurrence.
 pub fn count(what: &'static str) {
     *COUNTS.lock().unwrap_or_else(|e| e.into_inner()).entry(what).or_default() += 1;
 }

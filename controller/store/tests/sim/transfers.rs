@@ -1,4 +1,4 @@
-//! Snapshots on their way from one member to another: the steps of `transport` and `peer`, a piece at a time, and what befalls them.
+//! Simulated snapshot transfers: the steps of `transport` and the peer service, one chunk at a time, with faults.
 
 use crate::checks::{TRANSFERS, Violation, violated};
 use crate::world::{Event, Transfer, World};
@@ -7,8 +7,8 @@ use skiff_store::simulation::*;
 use std::sync::atomic::Ordering;
 
 impl World {
-    /// Whether both ends still are who they were, and the network brings this.
-    fn goes_on(&mut self, transfer: &Transfer) -> bool {
+    /// Whether neither end has restarted and the network delivers this step.
+    fn can_continue(&mut self, transfer: &Transfer) -> bool {
         let lives =
             self.is_same(transfer.from, transfer.incarnations.0) && self.is_same(transfer.to, transfer.incarnations.1);
         let broken = self.chaos && self.rng.chance(60);
@@ -35,15 +35,15 @@ impl World {
     }
 
     pub fn begin_transfer(&mut self, mut transfer: Transfer) {
-        if !self.goes_on(&transfer) {
-            return self.break_off(transfer);
+        if !self.can_continue(&transfer) {
+            return self.abort_transfer(transfer);
         }
         let Some(run) = &self.nodes[transfer.to].run else { return };
         let applied = run.shared.applied_index.load(Ordering::Relaxed);
         let begun = lock(&run.shared.incoming).begin(&*run.shared.disk, &transfer.offer, 1, applied);
         self.trace(|| format!("{:?} is offered to {}: {begun:?}", transfer.offer.identity, transfer.to));
         match begun {
-            Ok(Begun::From { ticket, have }) => {
+            Ok(TransferStart::Resume { ticket, have }) => {
                 (transfer.ticket, transfer.have) = (ticket, have);
                 if have == 0 {
                     self.garbled[transfer.to] = false;
@@ -51,14 +51,14 @@ impl World {
                 let us = self.delay();
                 self.after(us, Event::SnapshotRead(transfer));
             }
-            Ok(Begun::Needless) => self.arrived(transfer),
-            Err(_) => self.break_off(transfer),
+            Ok(TransferStart::NotNeeded) => self.arrived(transfer),
+            Err(_) => self.abort_transfer(transfer),
         }
     }
 
-    pub fn read_piece(&mut self, transfer: Transfer) -> Result<(), Violation> {
-        if !self.goes_on(&transfer) {
-            self.break_off(transfer);
+    pub fn read_next_chunk(&mut self, transfer: Transfer) -> Result<(), Violation> {
+        if !self.can_continue(&transfer) {
+            self.abort_transfer(transfer);
             return Ok(());
         }
         let us = self.delay();
@@ -81,21 +81,21 @@ impl World {
                 self.after(us, Event::SnapshotChunk(transfer, data));
                 Ok(())
             }
-            // Only its own member removes it, and must not while it is sent.
+            // Only its own member removes the file, and must not while it is being sent.
             other if !disk.is_dead() => {
                 let detail = format!("{:?} cannot be read from byte {have} on: {other:?}", offer.identity);
                 violated(TRANSFERS, detail)
             }
             _ => {
-                self.break_off(transfer);
+                self.abort_transfer(transfer);
                 Ok(())
             }
         }
     }
 
-    pub fn take_piece(&mut self, mut transfer: Transfer, data: Vec<u8>) {
-        if !self.goes_on(&transfer) {
-            return self.break_off(transfer);
+    pub fn receive_chunk(&mut self, mut transfer: Transfer, data: Vec<u8>) {
+        if !self.can_continue(&transfer) {
+            return self.abort_transfer(transfer);
         }
         let Some(run) = &self.nodes[transfer.to].run else { return };
         let taken = lock(&run.shared.incoming).take(&*run.shared.disk, transfer.ticket, &data);
@@ -105,30 +105,30 @@ impl World {
                 let us = self.delay();
                 self.after(us, Event::SnapshotRead(transfer));
             }
-            Err(_) => self.break_off(transfer),
+            Err(_) => self.abort_transfer(transfer),
         }
     }
 
-    pub fn end_transfer(&mut self, transfer: Transfer, checked: Result<(), Refused>) -> Result<(), Violation> {
+    pub fn end_transfer(&mut self, transfer: Transfer, checked: Result<(), ReceiveError>) -> Result<(), Violation> {
         if !self.is_same(transfer.to, transfer.incarnations.1) {
-            self.break_off(transfer);
+            self.abort_transfer(transfer);
             return Ok(());
         }
         let Some(run) = &self.nodes[transfer.to].run else { return Ok(()) };
         let finished = lock(&run.shared.incoming).finish(&*run.shared.disk, transfer.ticket, checked);
         match finished {
             Ok(()) => self.arrived(transfer),
-            // Every byte came as it was sent: then going on where another attempt ended was wrong.
-            Err(problem @ (Refused::Wrong { .. } | Refused::Cluster)) if !self.garbled[transfer.to] => {
+            // Every byte arrived intact, so the transfer resumed incorrectly.
+            Err(problem @ (ReceiveError::Mismatch { .. } | ReceiveError::Cluster)) if !self.garbled[transfer.to] => {
                 return violated(TRANSFERS, format!("member {}: {problem}", transfer.to));
             }
-            Err(_) => self.break_off(transfer),
+            Err(_) => self.abort_transfer(transfer),
         }
         Ok(())
     }
 
     fn arrived(&mut self, transfer: Transfer) {
-        // At once: it is the process that received it that hears of it, not its next life.
+        // Delivered immediately, so that it reaches the receiving process and not its next incarnation.
         if let Some(run) = &self.nodes[transfer.to].run {
             run.shared.input(Input::Message(Box::new(transfer.offer.message.clone())));
         }
@@ -136,10 +136,10 @@ impl World {
         self.over(transfer, true);
     }
 
-    fn break_off(&mut self, transfer: Transfer) {
+    fn abort_transfer(&mut self, transfer: Transfer) {
         if self.is_same(transfer.to, transfer.incarnations.1)
             && let Some(run) = &self.nodes[transfer.to].run
-            // The receiver may hear of it after the next attempt.
+            // The receiver may notice only after the next attempt has started.
             && self.rng.chance(700)
         {
             lock(&run.shared.incoming).leave(transfer.ticket);
@@ -156,8 +156,8 @@ impl World {
         let Some(run) = self.nodes[from].run.as_ref().filter(|_| self.nodes[from].incarnation == incarnation) else {
             return;
         };
-        // Its disk may be dead; then the member is soon.
-        let _ = run.shared.sending.let_go(&*run.shared.disk, index);
+        // If its disk is dead, the member crashes soon anyway.
+        let _ = run.shared.sending.release(&*run.shared.disk, index);
         let (us, id) = (self.delay(), self.nodes[to].id);
         self.after(us, Event::Deliver(from, Input::SnapshotSent(id, ok)));
     }

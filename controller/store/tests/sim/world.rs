@@ -1,9 +1,10 @@
-//! The world: a queue of events in virtual time, the members, and the network between them. One thread, one seed.
+//! Event loop of the Raft simulation: an event queue in virtual time, the store members and their network, on one
+//! thread with one seed.
 //!
-//! What `driver`'s threads do in a process happens here as events, each after a delay that the seed draws: a turn of the raft thread, a
-//! round of the disk, a piece of applying, background work. Between two events anything else may happen, a crash too.
+//! The work of `driver`'s threads runs here as events with seeded delays: a raft iteration, a disk round, an apply step
+//! or background work. Anything, including a crash, may happen between two events.
 
-use crate::checks::{Checks, LIVENESS, ONE_AUTHORITY, RECOVERY, Violation, violated};
+use crate::checks::{Checks, EXCLUSIVE_READ_LEASE, LIVENESS, RECOVERY, Violation, violated};
 use crate::clients::Clients;
 use crate::node::{Node, TICK_US};
 use crate::rng::Rng;
@@ -17,9 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A run's chaos lasts so long, in virtual microseconds; then everything is healed.
+/// Range of the chaos phase's duration in virtual microseconds, after which all faults are healed.
 const CHAOS_US: (u64, u64) = (2_000_000, 9_000_000);
-/// By then after the healing, a write must have been agreed on and everybody must have caught up.
+/// Time after healing within which a write must commit and every member must catch up.
 const HEALED_US: u64 = 30_000_000;
 
 pub enum Event {
@@ -29,20 +30,20 @@ pub enum Event {
     Apply(usize, u64),
     Job(usize, u64, Box<dyn FnOnce() + Send>),
     Deliver(usize, Input),
-    /// What `transport::send_snapshot` and `peer::receive` do: the sender makes its offer, ...
+    /// The steps of `transport::send_snapshot` and `service::receive`: the sender makes its offer, ...
     SnapshotOffer {
         from: usize,
         to: usize,
         message: Message,
     },
-    /// ... the receiver says where to go on, ...
+    /// ... the receiver returns the resume offset, ...
     SnapshotBegin(Transfer),
-    /// ... the sender reads the next piece, ...
+    /// ... the sender reads the next chunk, ...
     SnapshotRead(Transfer),
     /// ... which arrives, ...
     SnapshotChunk(Transfer, Vec<u8>),
-    /// ... until all of it is there and is looked at.
-    SnapshotEnd(Transfer, Result<(), Refused>),
+    /// ... until the file is complete and is verified.
+    SnapshotEnd(Transfer, Result<(), ReceiveError>),
     Forward {
         from: usize,
         incarnation: u64,
@@ -50,7 +51,7 @@ pub enum Event {
         commands: Vec<Bytes>,
         sequences: Vec<u64>,
     },
-    ForwardAnswer {
+    ForwardReply {
         to: usize,
         incarnation: u64,
         accepted: bool,
@@ -59,10 +60,10 @@ pub enum Event {
     Closed(usize, usize),
     Campaign(usize, usize),
     Restart(usize),
-    /// Dies and is back in a moment.
-    Blink(usize),
+    /// A crash with an immediate restart.
+    QuickRestart(usize),
     Mute(usize),
-    /// From one to the other, nothing comes through any more.
+    /// A one-way partition.
     Cut(usize, usize),
     CutOff(usize),
     Housekeeping(usize, u64),
@@ -70,13 +71,13 @@ pub enum Event {
     Nemesis,
 }
 
-/// A snapshot on its way.
+/// A snapshot transfer in progress.
 pub struct Transfer {
     pub from: usize,
     pub to: usize,
     /// Of the sender and the receiver.
     pub incarnations: (u64, u64),
-    pub offer: Offer,
+    pub offer: SnapshotOffer,
     pub ticket: u64,
     pub have: u64,
 }
@@ -114,20 +115,20 @@ pub struct World {
     pub loss_per_mille: u64,
     pub slow_disks: bool,
     pub chaos: bool,
-    /// By receiver: the network damaged a piece of a snapshot that no checksum on the way noticed.
+    /// By receiver: the network corrupted a snapshot chunk without a transport checksum detecting it.
     pub garbled: Vec<bool>,
     began: Instant,
     pub events: u64,
     traced: bool,
-    /// Until then clients do nothing, and nothing else goes wrong.
+    /// Until then, clients are idle and no other fault is injected.
     pub quiet_until: u64,
-    /// When a change of members was asked for last.
+    /// When a membership change was last requested.
     pub changed_at: Option<u64>,
-    /// Faults that this seed has many of, if it has any: a rare case often wants the same kind of fault twice.
+    /// Faults that this seed injects more often, if any, since rare cases often need the same fault twice.
     pub favourites: Vec<u64>,
 }
 
-/// Runs one seed; gives how many events it took.
+/// Runs one seed and returns its number of events.
 pub fn run(seed: u64) -> Result<u64, Violation> {
     begin(seed);
     let mut world = World::new(seed);
@@ -138,7 +139,7 @@ pub fn run(seed: u64) -> Result<u64, Violation> {
     world.until(chaos, |_| false)?;
     world.heal()?;
     let (heal, target) = (world.now(), world.clients.acknowledged);
-    let healed = world.until(heal + HEALED_US, |w| w.clients.acknowledged > target + 2 && w.is_even())?;
+    let healed = world.until(heal + HEALED_US, |w| w.clients.acknowledged > target + 2 && w.has_converged())?;
     if !healed {
         let state: Vec<_> = world.nodes.iter().map(Node::describe).collect();
         return violated(LIVENESS, format!("{} s after healing: {state:?}", HEALED_US / 1_000_000));
@@ -163,7 +164,7 @@ impl World {
             sweep_revisions: 3,
         };
         let names: Vec<_> = (1..=5).map(|i| skiff_store::Peer { name: i.to_string(), addr: i.to_string() }).collect();
-        let group = Group::new(&names, "sim");
+        let group = InitialCluster::new(&names, "sim");
         let node = |rng: &mut Rng, addr: &str| {
             let id = group.find(addr).unwrap_or_default();
             Node::new(id, rng.next(), rng.below(1 << 40))
@@ -192,19 +193,19 @@ impl World {
         }
     }
 
-    /// Three members begin a group.
+    /// Bootstraps a group of three members.
     fn found(&mut self) -> Result<(), Violation> {
         let mut names: Vec<_> =
             (1..=3).map(|i| skiff_store::Peer { name: i.to_string(), addr: i.to_string() }).collect();
         if self.rng.chance(50) {
             names.truncate(1);
         }
-        let group = Group::new(&names, "sim");
+        let group = InitialCluster::new(&names, "sim");
         for i in 0..names.len() {
             let mut machine = Machine::new();
-            group.begin(&mut machine);
+            group.seed_machine(&mut machine);
             let disk = self.nodes[i].disk.clone();
-            if let Err(e) = snapshots::write_whole(&*disk, machine, 1) {
+            if let Err(e) = snapshots::write_owned(&*disk, machine, 1) {
                 return violated(RECOVERY, format!("founding: {e}"));
             }
             self.nodes[i].exists = true;
@@ -220,7 +221,7 @@ impl World {
         self.clock.load(Ordering::Relaxed)
     }
 
-    /// Says what happens, for a replay with `SKIFF_SIM_TRACE`.
+    /// Logs an event, for a replay with `SKIFF_SIM_TRACE`.
     pub fn trace(&self, what: impl FnOnce() -> String) {
         if self.traced {
             eprintln!("{:>9} us  {}", self.now(), what());
@@ -266,7 +267,7 @@ impl World {
         let Some(run) = &mut self.nodes[i].run else { return Ok(()) };
         self.checks.starts(run.shared.id, run.raft.replica().log().hard_state())?;
         let (machine, flushed) = (run.shared.clone(), run.raft.flush());
-        self.checks.state(machine.id, &machine.look())?;
+        self.checks.state(machine.id, &machine.read_machine())?;
         self.failed_if(i, flushed);
         self.settle(i)?;
         let first = self.rng.below(TICK_US);
@@ -282,13 +283,13 @@ impl World {
     }
 
     pub fn crash(&mut self, i: usize) {
-        // Some are back before anybody has noticed.
+        // Some restart before the others notice.
         let longest = if self.rng.chance(300) { 60_000 } else { 1_500_000 };
         let us = self.rng.between(1_000, longest);
         self.crash_for(i, us);
     }
 
-    /// A member dies, and is started again so much later.
+    /// Crashes a member and restarts it after `down_us`.
     fn crash_for(&mut self, i: usize, down_us: u64) {
         let Some(run) = self.nodes[i].run.take() else { return };
         self.trace(|| format!("member {i} crashes: {:?}", run.shared.failure.borrow()));
@@ -316,20 +317,20 @@ impl World {
         Ok(())
     }
 
-    /// Whether every member that can be is where the log is.
-    fn is_even(&self) -> bool {
+    /// Whether every member that can catch up has done so.
+    fn has_converged(&self) -> bool {
         let last = self.checks.last();
         let leader =
             self.nodes.iter().filter_map(|n| n.run.as_ref()).find(|r| r.shared.leadership.borrow().is_leader());
         let Some(leader) = leader else { return false };
-        let conf = leader.shared.look().conf_state.clone();
+        let conf = leader.shared.read_machine().conf_state.clone();
         self.nodes
             .iter()
             .filter(|n| !n.gone && conf.voters.contains(&n.id))
             .all(|n| n.run.as_ref().is_some_and(|r| r.shared.applied_index.load(Ordering::Relaxed) + 20 > last))
     }
 
-    /// Who runs in this incarnation, and is not paused: then the event comes later.
+    /// Whether this incarnation is running. If it is paused, the event is rescheduled.
     fn is_up(&mut self, i: usize, incarnation: u64, event: impl FnOnce() -> Event) -> bool {
         if self.nodes[i].run.is_none() || self.nodes[i].incarnation != incarnation {
             return false;
@@ -364,7 +365,7 @@ impl World {
                         run.raft_due = false;
                         let mut round = Round::default();
                         while let Ok(wake) = run.inbox.try_recv() {
-                            if run.raft.take_wake(wake, &mut round) {
+                            if run.raft.handle_wake(wake, &mut round) {
                                 break;
                             }
                         }
@@ -383,7 +384,7 @@ impl World {
                         let waiting = run.disk_due;
                         self.failed_if(i, done);
                         if waiting {
-                            self.after(LOOK_EVERY.as_micros() as u64, Event::Disk(i, n));
+                            self.after(DISK_FULL_POLL_INTERVAL.as_micros() as u64, Event::Disk(i, n));
                         }
                     }
                     self.raft_later(i);
@@ -398,7 +399,7 @@ impl World {
                 }
             }
             Event::Job(i, n, work) => {
-                // The closure would be lost in a paused process's queue: it runs when it is due, which no one can tell apart.
+                // The closure cannot be requeued for a paused process, so it runs when due, which is indistinguishable.
                 if self.nodes[i].run.is_some() && self.nodes[i].incarnation == n {
                     work();
                     self.raft_later(i);
@@ -448,7 +449,7 @@ impl World {
                 }
             }
             Event::Restart(i) => self.start(i)?,
-            Event::Blink(i) if self.chaos => {
+            Event::QuickRestart(i) if self.chaos => {
                 let us = self.rng.between(1_000, 30_000);
                 self.crash_for(i, us);
             }
@@ -457,7 +458,7 @@ impl World {
             Event::Cut(from, to) if self.chaos => {
                 self.cuts.insert((from, to));
             }
-            Event::Blink(_) | Event::CutOff(_) | Event::Mute(_) | Event::Cut(..) => {}
+            Event::QuickRestart(_) | Event::CutOff(_) | Event::Mute(_) | Event::Cut(..) => {}
             Event::Housekeeping(i, n) => {
                 if self.is_up(i, n, || Event::Housekeeping(i, n)) {
                     self.housekeeping(i)?;
@@ -478,7 +479,7 @@ impl World {
         let Some(run) = &mut self.nodes[i].run else { return Ok(()) };
         run.apply_due = false;
         let Some(work) = run.to_apply.pop_front() else { return Ok(()) };
-        let done = lock(&run.queues.applier).carry_out(work);
+        let done = lock(&run.queues.applier).process(work);
         self.failed_if(i, done);
         Ok(())
     }
@@ -492,7 +493,7 @@ impl World {
         }
     }
 
-    /// After a step of a member: what it has begun is taken over.
+    /// Collects the work that a member started in its last step.
     pub fn settle(&mut self, i: usize) -> Result<(), Violation> {
         let jobs = take_postponed();
         let (applied, now_ms) = (take_applied(), self.now_ms());
@@ -504,7 +505,7 @@ impl World {
         }
         if !applied.is_empty() {
             self.checks.committed(run.shared.id, &applied, now_ms)?;
-            self.checks.state(run.shared.id, &run.shared.look())?;
+            self.checks.state(run.shared.id, &run.shared.read_machine())?;
         }
         if self.traced {
             let (base, terms) = run.raft.replica().log().terms();
@@ -514,19 +515,19 @@ impl World {
                 terms.len(),
                 run.raft.replica().log().snapshot_index(),
                 run.raft.replica().committed(),
-                run.shared.look().index
+                run.shared.read_machine().index
             );
         }
         let messages = run.out.take();
         for message in &messages {
-            self.checks.said(run.shared.id, message, now_ms)?;
+            self.checks.check_message(run.shared.id, message, now_ms)?;
             if message.get_msg_type() == MessageType::MsgRequestVote {
-                self.checks.stands(run.shared.id, run.raft.replica().log(), run.shared.look().index)?;
+                self.checks.check_campaign(run.shared.id, run.raft.replica().log(), run.shared.read_machine().index)?;
             }
         }
         let leads = run.seen.is_leader() && run.raft.replica().is_leader();
         if leads {
-            self.checks.is_voter(run.shared.id, &run.shared.look().conf_state)?;
+            self.checks.is_voter(run.shared.id, &run.shared.read_machine().conf_state)?;
         }
         let votes: Vec<_> = messages.iter().filter_map(Checks::grants).collect();
         if run.to_write.is_none() {
@@ -554,10 +555,10 @@ impl World {
             }
         }
         if let Some(id) = led {
-            self.leads_alone(id)?;
+            self.check_no_other_lease(id)?;
         }
         for (candidate, term) in votes {
-            self.keeps_silence(self.nodes[i].id, candidate, term)?;
+            self.check_vote_respects_lease(self.nodes[i].id, candidate, term)?;
         }
         let incarnation = self.nodes[i].incarnation;
         if write {
@@ -585,33 +586,36 @@ impl World {
         self.poll(i)
     }
 
-    /// A member has begun to lead: nobody else may answer reads by a lease of its own.
-    fn leads_alone(&self, id: MemberId) -> Result<(), Violation> {
+    /// Checks that no other member holds a read lease when one becomes leader.
+    fn check_no_other_lease(&self, id: MemberId) -> Result<(), Violation> {
         for other in self.nodes.iter().filter(|n| n.id != id).filter_map(|n| n.run.as_ref()) {
-            if other.raft.replica().authority() == Authority::Sole {
+            if other.raft.replica().authority() == ReadAuthority::Sole {
                 let detail = format!("member {id:x} leads while {:x} takes itself for the only voter", other.shared.id);
-                return violated(ONE_AUTHORITY, detail);
+                return violated(EXCLUSIVE_READ_LEASE, detail);
             }
             let left = other.shared.lease_until.load(Ordering::Relaxed).saturating_sub(other.shared.clock.now_ns());
             if left > 0 {
                 let detail =
                     format!("member {id:x} leads while {:x} has a lease for {} us", other.shared.id, left / 1000);
-                return violated(ONE_AUTHORITY, detail);
+                return violated(EXCLUSIVE_READ_LEASE, detail);
             }
         }
         Ok(())
     }
 
-    /// A member votes: it must not have promised a leader its silence that reads by the lease which rests on it.
-    fn keeps_silence(&self, voter: MemberId, candidate: MemberId, term: Term) -> Result<(), Violation> {
-        let Some((leader, promised_in, until_ms)) = self.checks.silent.get(&voter).copied() else { return Ok(()) };
-        // A vote of an earlier term that was on its way to the disk makes no leader any more.
+    /// Checks that a vote does not break a read lease that the voter granted to a leader.
+    fn check_vote_respects_lease(&self, voter: MemberId, candidate: MemberId, term: Term) -> Result<(), Violation> {
+        let Some((leader, promised_in, until_ms)) = self.checks.vote_blocked.get(&voter).copied() else {
+            return Ok(());
+        };
+        // A vote of an earlier term that was waiting for the disk can no longer elect a leader.
         if term < promised_in {
             return Ok(());
         }
         let run = self.index_of(leader).and_then(|i| self.nodes[i].run.as_ref());
         let Some(run) = run.filter(|_| leader != candidate && self.now_ms() < until_ms) else { return Ok(()) };
-        // The promise may have waited for the disk while that leader died and, in a later term, was elected again: it does not count there.
+        // The grant may have waited for the disk while that leader crashed and was reelected in a later term, where it
+        // does not count.
         if run.shared.leadership.borrow().term > promised_in {
             return Ok(());
         }
@@ -620,7 +624,7 @@ impl World {
             let detail = format!(
                 "{voter:x} votes for {candidate:x} in {term}; in {promised_in} it promised {leader:x} silence until {until_ms} ms"
             );
-            return violated(ONE_AUTHORITY, detail);
+            return violated(EXCLUSIVE_READ_LEASE, detail);
         }
         Ok(())
     }
@@ -637,7 +641,7 @@ impl World {
         }
     }
 
-    /// Whether the network loses what goes from one to the other now.
+    /// Whether the network drops a message between these members now.
     pub fn loses(&mut self, from: usize, to: usize) -> bool {
         self.cuts.contains(&(from, to)) || self.rng.chance(self.loss_per_mille)
     }
@@ -664,14 +668,14 @@ impl World {
         self.after(us, Event::Deliver(to, Input::Message(Box::new(message))));
     }
 
-    /// What is no Raft message: snapshots, and commands for the leader.
+    /// Handles traffic other than Raft messages: snapshots and forwarded commands.
     fn transfer(&mut self, event: Event) -> Result<(), Violation> {
         let us = self.delay();
         match event {
             Event::SnapshotOffer { from, to, message } => self.offer(from, to, message),
             Event::SnapshotBegin(transfer) => self.begin_transfer(transfer),
-            Event::SnapshotRead(transfer) => return self.read_piece(transfer),
-            Event::SnapshotChunk(transfer, data) => self.take_piece(transfer, data),
+            Event::SnapshotRead(transfer) => return self.read_next_chunk(transfer),
+            Event::SnapshotChunk(transfer, data) => self.receive_chunk(transfer, data),
             Event::SnapshotEnd(transfer, checked) => return self.end_transfer(transfer, checked),
             Event::Forward { from, incarnation, to, commands, sequences } => {
                 let Some(run) = &self.nodes[to].run else { return Ok(()) };
@@ -682,10 +686,10 @@ impl World {
                     self.raft_later(to);
                 }
                 if !self.loses(to, from) {
-                    self.after(us, Event::ForwardAnswer { to: from, incarnation, accepted, sequences });
+                    self.after(us, Event::ForwardReply { to: from, incarnation, accepted, sequences });
                 }
             }
-            Event::ForwardAnswer { to, incarnation, accepted: false, sequences } => {
+            Event::ForwardReply { to, incarnation, accepted: false, sequences } => {
                 if let Some(run) = self.nodes[to].run.as_ref().filter(|_| self.nodes[to].incarnation == incarnation) {
                     let mut pending = lock(&run.shared.pending);
                     sequences.iter().for_each(|s| pending.send_again(*s));

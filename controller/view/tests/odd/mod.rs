@@ -1,13 +1,14 @@
-//! Objects made from the published schemas, with the odd values that the API server takes: what everybody inside must be able to read.
+//! Test generator of API objects with unusual but schema-valid values, which the API server accepts and every component
+//! must handle.
 
 use serde_json::{Map, Value, json};
 use skiff_api::meta::parse_time;
 use skiff_api::schema::{Schema, Shape, TypeDef};
 
-/// Numbers that look random, and are the same for the same seed.
+/// A seeded pseudo-random generator.
 pub struct Odd(u64);
 
-/// Kinds that somebody decides about: group, version, kind, plural.
+/// The kinds that the control plane reads: group, version, kind, plural.
 pub const KINDS: [(&str, &str, &str, &str); 16] = [
     ("", "v1", "Namespace", "namespaces"),
     ("", "v1", "Node", "nodes"),
@@ -27,7 +28,7 @@ pub const KINDS: [(&str, &str, &str, &str); 16] = [
     ("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies"),
 ];
 
-/// Words that lead somewhere, and some that lead nowhere.
+/// Meaningful and meaningless strings.
 const WORDS: [&str; 24] = [
     "",
     "a",
@@ -55,7 +56,7 @@ const WORDS: [&str; 24] = [
     "bootstrap.kubernetes.io/token",
 ];
 
-/// Within and beyond what calendars hold.
+/// Timestamps at and beyond the limits of calendars.
 const TIMES: [&str; 6] = [
     "2026-01-01T00:00:00Z",
     "0001-01-01T00:00:00Z",
@@ -79,7 +80,7 @@ impl Odd {
         list[self.below(list.len())]
     }
 
-    /// An object of a kind that the schema takes, in a place of its own.
+    /// A schema-valid object of a kind, with the given namespace and name.
     pub fn object(
         &mut self,
         (group, version, kind, _): (&str, &str, &str, &str),
@@ -104,7 +105,7 @@ impl Odd {
     fn fields(&mut self, of: &TypeDef, depth: usize) -> Value {
         let mut object = Map::new();
         for field in &of.fields {
-            // The deeper, the fewer.
+            // Deeper levels get fewer fields.
             if self.below(depth + 3) < 2 {
                 object.insert(field.name.to_string(), self.value(&field.shape, depth + 1));
             }

@@ -1,4 +1,4 @@
-//! LimitRange: what containers get when they ask for nothing, and between which bounds an object must stay.
+//! LimitRange admission: default requests and limits, and minimum and maximum bounds.
 //!
 //! Source: Kubernetes documentation, "Limit Ranges".
 
@@ -7,7 +7,7 @@ use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Says on a pod which of its amounts came from limits.
+/// Records on a pod which values a LimitRange set.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 type Amounts = BTreeMap<String, Quantity>;
@@ -21,7 +21,7 @@ fn items<'a>(range: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value>
     meta::list_at(range, &["spec", "limits"]).iter().filter(move |limit| meta::str_at(limit, &["type"]) == kind)
 }
 
-/// Fills what the containers of a new pod leave open, as `range` says, and notes it in an annotation.
+/// Applies a LimitRange's defaults to a new pod's containers, and records that in an annotation.
 pub fn fill(pod: &mut Value, range: &Value) {
     let (mut limits, mut requests) = (Map::new(), Map::new());
     for item in items(range, "Container") {
@@ -46,7 +46,7 @@ pub fn fill(pod: &mut Value, range: &Value) {
     }
 }
 
-/// The names of what was filled in, in order.
+/// Returns the sorted names of the resources that were defaulted.
 fn fill_amounts(container: &mut Value, key: &str, defaults: &Map<String, Value>) -> Vec<String> {
     let mut set: Vec<String> = defaults
         .keys()
@@ -70,7 +70,7 @@ fn fill_amounts(container: &mut Value, key: &str, defaults: &Map<String, Value>)
     set
 }
 
-/// What of a pod or a claim is out of the bounds of `range`.
+/// The violations of `range` by a pod or PVC.
 pub fn violations(object: &Value, range: &Value) -> Vec<String> {
     let mut found = Vec::new();
     if meta::kind(object) == "PersistentVolumeClaim" {
@@ -104,8 +104,8 @@ pub fn violations(object: &Value, range: &Value) -> Vec<String> {
     found
 }
 
-/// What a pod asks for as a whole: all containers together, or the largest init container where that is more. Init
-/// containers that stay (restartPolicy Always) count with the containers. Resources of the pod itself decide alone.
+/// A pod's effective requests or limits: the sum of its containers and sidecars, or the largest init container if
+/// greater. Pod-level resources override both.
 pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let of = |holder: &Value| amounts(holder.get("resources").unwrap_or(&Value::Null), key);
@@ -113,19 +113,19 @@ pub fn pod_total(pod: &Value, key: &str) -> BTreeMap<String, Quantity> {
     for container in meta::list_at(spec, &["containers"]) {
         add(&mut total, of(container));
     }
-    let (mut staying, mut largest) = (Amounts::new(), Amounts::new());
+    let (mut sidecars, mut largest) = (Amounts::new(), Amounts::new());
     for container in meta::list_at(spec, &["initContainers"]) {
         if meta::str_at(container, &["restartPolicy"]) == "Always" {
             add(&mut total, of(container));
-            add(&mut staying, of(container));
-            keep_largest(&mut largest, staying.clone());
+            add(&mut sidecars, of(container));
+            merge_max(&mut largest, sidecars.clone());
         } else {
-            let mut with_staying = of(container);
-            add(&mut with_staying, staying.clone());
-            keep_largest(&mut largest, with_staying);
+            let mut with_sidecars = of(container);
+            add(&mut with_sidecars, sidecars.clone());
+            merge_max(&mut largest, with_sidecars);
         }
     }
-    keep_largest(&mut total, largest);
+    merge_max(&mut total, largest);
     total.extend(of(spec));
     total
 }
@@ -140,7 +140,7 @@ fn add(total: &mut Amounts, more: Amounts) {
     }
 }
 
-fn keep_largest(total: &mut Amounts, other: Amounts) {
+fn merge_max(total: &mut Amounts, other: Amounts) {
     for (name, amount) in other {
         if total.get(&name).is_none_or(|old| *old < amount) {
             total.insert(name, amount);
@@ -148,7 +148,7 @@ fn keep_largest(total: &mut Amounts, other: Amounts) {
     }
 }
 
-/// What one object asks for, to be held against one item of a LimitRange.
+/// One object's requests and limits, to check against a LimitRange item.
 struct Bounds<'a> {
     kind: &'a str,
     requests: &'a Amounts,
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_open_is_filled() {
+    fn applies_defaults_to_unset_resources() {
         let range = json!({"spec": {"limits": [{"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "1", "memory": "1Gi"}}]}});
         let mut filled = pod(json!({"requests": {"cpu": "2"}}));
         fill(&mut filled, &range);

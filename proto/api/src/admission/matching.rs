@@ -1,6 +1,7 @@
-//! Which writes a webhook or a policy is for: rules of resources, and selectors of namespaces and objects.
+//! Matches requests against the resource rules and the namespace and object selectors of webhooks and policies.
 //!
-//! Source: Kubernetes API reference, `RuleWithOperations`, `NamedRuleWithOperations`, `MatchResources`; documentation, "Dynamic Admission Control".
+//! Source: Kubernetes API reference, `RuleWithOperations`, `NamedRuleWithOperations`, `MatchResources`; documentation,
+//! "Dynamic Admission Control".
 
 use crate::kinds::{Kind, Registry};
 use crate::meta;
@@ -8,70 +9,77 @@ use crate::selector::LabelSelector;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A request as rules see it.
+/// The request attributes that rules match on.
 #[derive(Clone, Debug)]
-pub struct Asked<'a> {
+pub struct AdmissionAttributes<'a> {
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
     pub operation: &'a str,
     pub kind: &'a Arc<Kind>,
     /// Empty for the object itself.
     pub subresource: &'a str,
-    /// Empty for the cluster's scope; for a Namespace its own name.
+    /// Empty for cluster scope. For a Namespace, its own name.
     pub namespace: &'a str,
-    /// Empty where the name is still to be drawn.
+    /// Empty if the name is yet to be generated.
     pub name: &'a str,
 }
 
-impl Asked<'_> {
-    /// Whether this is a write to who judges writes: no webhook and no policy is ever asked about those, so that a wrong one can be mended.
+impl AdmissionAttributes<'_> {
+    /// Whether this writes admission configuration. Such writes bypass webhooks and policies, so that a broken one can
+    /// be fixed.
     pub fn is_exempt(&self) -> bool {
         self.kind.group == "admissionregistration.k8s.io"
     }
 
-    fn is_of_a_namespace(&self) -> bool {
+    fn is_namespaced(&self) -> bool {
         self.kind.namespaced && !self.namespace.is_empty()
     }
 }
 
-/// The kind by which one of the rules covers the request, in whose form the object is to be shown; None where no rule does.
+/// The kind under which a rule matches the request, and in which the object must be presented. `None` if no rule
+/// matches.
 ///
-/// With the match policy `Equivalent`, which is the default, a rule for one version covers the same object written by another.
-pub fn covered(rules: &[Value], match_policy: &str, asked: &Asked<'_>, kinds: &Registry) -> Option<Arc<Kind>> {
-    let is_covered = |kind: &Kind| rules.iter().any(|rule| covers(rule, asked, kind));
-    if is_covered(asked.kind) {
-        return Some(asked.kind.clone());
+/// With the default match policy `Equivalent`, a rule for one version also matches the object's other versions.
+pub fn matching_kind(
+    rules: &[Value],
+    match_policy: &str,
+    attributes: &AdmissionAttributes<'_>,
+    kinds: &Registry,
+) -> Option<Arc<Kind>> {
+    let is_covered = |kind: &Kind| rules.iter().any(|rule| covers(rule, attributes, kind));
+    if is_covered(attributes.kind) {
+        return Some(attributes.kind.clone());
     }
     if match_policy == "Exact" || rules.is_empty() {
         return None;
     }
-    let same = |kind: &&Arc<Kind>| kind.store_resource() == asked.kind.store_resource() && is_covered(kind);
+    let same = |kind: &&Arc<Kind>| kind.store_resource() == attributes.kind.store_resource() && is_covered(kind);
     kinds.served().iter().find(same).cloned()
 }
 
-/// Whether one rule covers the request as if it were written by `kind`.
-fn covers(rule: &Value, asked: &Asked<'_>, kind: &Kind) -> bool {
+/// Whether a rule matches the request, treated as a request for `kind`.
+fn covers(rule: &Value, attributes: &AdmissionAttributes<'_>, kind: &Kind) -> bool {
     let has = |list: &str, word: &str| meta::list_at(rule, &[list]).iter().any(|one| one == "*" || one == word);
     let names = meta::list_at(rule, &["resourceNames"]);
     let is_in_scope = match meta::str_at(rule, &["scope"]) {
-        "Namespaced" => asked.is_of_a_namespace(),
-        "Cluster" => !asked.is_of_a_namespace(),
+        "Namespaced" => attributes.is_namespaced(),
+        "Cluster" => !attributes.is_namespaced(),
         _ => true,
     };
     let resources = meta::list_at(rule, &["resources"]).iter().filter_map(Value::as_str);
     let is_resource = |pattern: &str| {
         let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-        (resource == "*" || resource == kind.plural) && (subresource == "*" || subresource == asked.subresource)
+        (resource == "*" || resource == kind.plural) && (subresource == "*" || subresource == attributes.subresource)
     };
     is_in_scope
-        && has("operations", asked.operation)
+        && has("operations", attributes.operation)
         && has("apiGroups", &kind.group)
         && has("apiVersions", &kind.version)
         && resources.into_iter().any(is_resource)
-        && (names.is_empty() || names.iter().any(|name| name == asked.name))
+        && (names.is_empty() || names.iter().any(|name| name == attributes.name))
 }
 
-/// Whether a selector, as it stands in an object, selects an object by its labels; one that is absent or empty selects everything, one that cannot
-/// be read nothing.
+/// Whether a JSON label selector matches an object. An absent or empty selector matches everything, and an invalid one
+/// nothing.
 pub fn selects(selector: &Value, object: &Value) -> bool {
     if is_everything(selector) {
         return true;
@@ -79,7 +87,7 @@ pub fn selects(selector: &Value, object: &Value) -> bool {
     LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches(meta::labels(object)))
 }
 
-/// Whether the selector leaves nothing out, so that the labels need not be looked up.
+/// Whether the selector matches everything, so that labels need not be fetched.
 pub fn is_everything(selector: &Value) -> bool {
     ["matchLabels", "matchExpressions"].iter().all(|key| match &selector[*key] {
         Value::Object(map) => map.is_empty(),
@@ -94,20 +102,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn which_rule_covers_which_write() {
+    fn matches_rules_to_requests() {
         let kinds = Registry::new([
             Kind::new("apps", "v1", "Deployment"),
             Kind::new("apps", "v1beta2", "Deployment"),
             Kind::new("", "v1", "Namespace").cluster(),
         ]);
-        let check = |rule: Value, policy: &str, asked: (&str, &str, &str), expect: Option<&str>| {
-            let (operation, resource, namespace) = asked;
+        let check = |rule: Value, policy: &str, attributes: (&str, &str, &str), expect: Option<&str>| {
+            let (operation, resource, namespace) = attributes;
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
             let (group, version) = if resource == "namespaces" { ("", "v1") } else { ("apps", "v1") };
             let kind = kinds.by_resource(group, version, resource).expect("a kind of this test");
-            let asked = Asked { operation, kind: &kind, subresource, namespace, name: "web" };
-            let found = covered(std::slice::from_ref(&rule), policy, &asked, &kinds);
-            assert_eq!(found.map(|kind| kind.api_version()).as_deref(), expect, "{rule} {asked:?}");
+            let attributes = AdmissionAttributes { operation, kind: &kind, subresource, namespace, name: "web" };
+            let found = matching_kind(std::slice::from_ref(&rule), policy, &attributes, &kinds);
+            assert_eq!(found.map(|kind| kind.api_version()).as_deref(), expect, "{rule} {attributes:?}");
         };
         let rule = |operations: &str, version: &str, resources: &str, more: Value| {
             let mut rule = json!({"operations": [operations], "apiGroups": ["*"], "apiVersions": [version], "resources": [resources]});
@@ -123,7 +131,7 @@ mod tests {
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "Exact", create, None);
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "Equivalent", create, Some("apps/v1beta2"));
         check(rule("CREATE", "v1beta2", "deployments", json!({})), "", create, Some("apps/v1beta2"));
-        // Paths below the object are named by themselves.
+        // Subresources must be listed explicitly.
         let scale = ("UPDATE", "deployments/scale", "shop");
         check(rule("UPDATE", "*", "*", json!({})), "", scale, None);
         check(rule("UPDATE", "*", "*/*", json!({})), "", scale, Some("apps/v1"));
@@ -131,7 +139,7 @@ mod tests {
         check(rule("UPDATE", "*", "deployments/*", json!({})), "", scale, Some("apps/v1"));
         check(rule("UPDATE", "*", "deployments/status", json!({})), "", scale, None);
         check(rule("CREATE", "*", "deployments/*", json!({})), "", create, Some("apps/v1"));
-        // Scopes: a namespace is of the cluster's.
+        // Scopes. A Namespace is cluster-scoped.
         let namespace = ("CREATE", "namespaces", "shop");
         check(rule("*", "*", "*", json!({"scope": "Cluster"})), "", create, None);
         check(rule("*", "*", "*", json!({"scope": "Namespaced"})), "", create, Some("apps/v1"));
@@ -144,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_selector_selects() {
+    fn matches_selectors() {
         let object = json!({"metadata": {"labels": {"tier": "web"}}});
         let check = |selector: Value, expect: bool| assert_eq!(selects(&selector, &object), expect, "{selector}");
         check(Value::Null, true);

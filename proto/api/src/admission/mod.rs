@@ -1,7 +1,6 @@
-//! What a namespace's owners allow in it: limits of single objects, quotas of all together, security levels of pods.
-//! And which writes webhooks and policies are for, how a webhook is asked, and what policies say.
+//! Admission logic: LimitRanges, ResourceQuotas, Pod Security, webhooks and admission policies.
 //!
-//! Everything here judges values. Who reads the limits and writes down what is used, and who calls, is the server's business.
+//! Everything here is a pure function. The API server loads the configuration, records usage and calls webhooks.
 
 pub mod conditions;
 pub mod limits;

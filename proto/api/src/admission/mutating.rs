@@ -1,19 +1,19 @@
-//! A MutatingAdmissionPolicy: what it makes of an object that is written.
+//! MutatingAdmissionPolicy evaluation.
 //!
 //! Source: Kubernetes documentation, "Mutating Admission Policy".
 
-use super::conditions::{Sight, failed};
-use super::policies::Head;
-use crate::cel::{Free, Program, of_json, to_json};
+use super::conditions::{AdmissionScope, failed};
+use super::policies::PolicyCommon;
+use crate::cel::{Program, Untyped, from_json, to_json};
 use crate::kinds::Kind;
 use crate::{apply, meta, patch};
 use serde_json::Value;
 
-/// A policy whose expressions are read.
+/// A compiled mutating policy.
 #[derive(Debug)]
-pub struct Mutating {
-    pub head: Head,
-    /// Whether it is asked again when others changed the object after it (`reinvocationPolicy`).
+pub struct MutatingPolicy {
+    pub head: PolicyCommon,
+    /// Whether it runs again after later mutations (`reinvocationPolicy`).
     pub is_reinvoked: bool,
     mutations: Vec<Mutation>,
 }
@@ -25,9 +25,9 @@ struct Mutation {
     is_patch: bool,
 }
 
-impl Mutating {
-    pub fn read(policy: &Value) -> Mutating {
-        let head = Head::read(policy);
+impl MutatingPolicy {
+    pub fn read(policy: &Value) -> MutatingPolicy {
+        let head = PolicyCommon::read(policy);
         let one = |mutation: &Value| {
             let is_patch = meta::str_at(mutation, &["patchType"]) == "JSONPatch";
             let part = if is_patch { "jsonPatch" } else { "applyConfiguration" };
@@ -36,28 +36,29 @@ impl Mutating {
         };
         let mutations = meta::list_at(policy, &["spec", "mutations"]).iter().map(one).collect();
         let is_reinvoked = meta::str_at(policy, &["spec", "reinvocationPolicy"]) == "IfNeeded";
-        Mutating { head, is_reinvoked, mutations }
+        MutatingPolicy { head, is_reinvoked, mutations }
     }
 
-    /// Changes the object with one parameter, in its namespace; each is null where there is none. `complete` makes what a mutation left whole again: types, defaults.
+    /// Mutates the object, given one parameter and the namespace, each null if absent. `complete` restores types and
+    /// defaults after each mutation.
     ///
     /// # Errors
-    /// A mutation could not be made, in upstream's words; those before it stay.
+    /// A mutation failed, in upstream's wording. Earlier mutations remain applied.
     pub fn mutate<'p>(
         &'p self,
-        sight: &mut Sight<'p>,
+        scope: &mut AdmissionScope<'p>,
         (param, namespace): (&Value, &Value),
         kind: &Kind,
         object: &mut Value,
         complete: &dyn Fn(&mut Value) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.head.enter(sight, param, namespace);
-        if !self.head.applies(sight)? {
+        self.head.enter(scope, param, namespace);
+        if !self.head.applies(scope)? {
             return Ok(());
         }
         let mut first = None;
         for mutation in &self.mutations {
-            let changed = mutation.changed(sight, kind, object).and_then(|mut changed| {
+            let changed = mutation.changed(scope, kind, object).and_then(|mut changed| {
                 complete(&mut changed)?;
                 Ok(changed)
             });
@@ -65,10 +66,10 @@ impl Mutating {
                 Ok(changed) if changed == *object => {}
                 Ok(changed) => {
                     *object = changed;
-                    sight.0.set("object", of_json(object, &Free));
-                    sight.0.forget();
+                    scope.0.set("object", from_json(object, &Untyped));
+                    scope.0.invalidate_variables();
                 }
-                Err(why) => first = first.or(Some(why)),
+                Err(reason) => first = first.or(Some(reason)),
             }
         }
         first.map_or(Ok(()), Err)
@@ -76,36 +77,36 @@ impl Mutating {
 }
 
 impl Mutation {
-    fn changed(&self, sight: &Sight<'_>, kind: &Kind, object: &Value) -> Result<Value, String> {
-        let program = self.program.as_ref().map_err(|why| format!("compilation failed: {why}"))?;
-        let made = program.ask(&sight.0, |value| {
+    fn changed(&self, scope: &AdmissionScope<'_>, kind: &Kind, object: &Value) -> Result<Value, String> {
+        let program = self.program.as_ref().map_err(|reason| format!("compilation failed: {reason}"))?;
+        let result = program.evaluate(&scope.0, |value| {
             let names = value.get_type().name().to_string();
             Ok((names, mismatches(value), to_json(value)?))
         });
-        let (name, mismatches, made) = made.map_err(|why| failed(&self.text, why))?;
-        if let Some(why) = crate::status::aggregate(mismatches.into_iter()) {
-            return Err(format!("type mismatch: {why}"));
+        let (name, mismatches, result) = result.map_err(|reason| failed(&self.text, reason))?;
+        if let Some(reason) = crate::status::aggregate(mismatches.into_iter()) {
+            return Err(format!("type mismatch: {reason}"));
         }
         if self.is_patch {
-            return patched(object, made);
+            return patched(object, result);
         }
         if name != "Object" {
             return Err(format!("must evaluate to Object but got {name}"));
         }
         let Some(schema) = kind.schema() else { return Err(format!("{} has no schema to apply by", kind.kind)) };
-        apply::merge(schema, object, &made).map_err(|why| format!("error applying patch: {why}"))
+        apply::merge(schema, object, &result).map_err(|reason| format!("error applying patch: {reason}"))
     }
 }
 
-/// Parts of an object that do not stand where their names say: `Object.spec{selector: Object.spec.wrong{}}`.
+/// Finds nested objects whose type name does not match their path: `Object.spec{selector: Object.spec.wrong{}}`.
 fn mismatches(value: &dyn crate::cel::Val) -> Vec<String> {
     let mut found = Vec::new();
-    crate::cel::named_parts(value, &mut |path, name| {
+    crate::cel::visit_typed_objects(value, &mut |path, name| {
         if path != name {
-            let why = format!(
+            let reason = format!(
                 "unexpected type name {name:?}, expected {path:?}, which matches field name path from root Object type"
             );
-            found.push(why);
+            found.push(reason);
         }
     });
     found
@@ -119,14 +120,14 @@ fn patched(object: &Value, steps: Value) -> Result<Value, String> {
         let bytes = serde_json::to_vec(steps).map_err(|error| error.to_string())?;
         patch::json_patch(object, &bytes).map_err(|status| format!("JSON Patch: {}", status.message))
     };
-    apply(&steps).or_else(|why| {
+    apply(&steps).or_else(|reason| {
         let (mut good, mut bad) = (0, steps.len());
         while bad - good > 1 {
             let middle = usize::midpoint(good, bad);
             *(if apply(&steps[..middle]).is_ok() { &mut good } else { &mut bad }) = middle;
         }
-        // A test that fails means that there is nothing to do.
-        if steps.get(good).is_some_and(|step| step["op"] == "test") { Ok(object.clone()) } else { Err(why) }
+        // A failed `test` operation makes the patch a no-op.
+        if steps.get(good).is_some_and(|step| step["op"] == "test") { Ok(object.clone()) } else { Err(reason) }
     })
 }
 
@@ -136,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn steps_are_carried_out_together_or_not_at_all() {
+    fn json_patch_is_atomic() {
         let object = json!({"data": {"a": "1"}});
         let check = |steps: Value, expect: Result<Value, &str>| match (patched(&object, steps.clone()), expect) {
             (Ok(found), Ok(expect)) => assert_eq!(found, expect, "{steps}"),
@@ -151,6 +152,6 @@ mod tests {
         check(json!([add, {"op": "remove", "path": "/none"}, test("1")]), Err("JSON Patch: "));
         check(json!({}), Err("should evaluate to array"));
         let double = |n: usize| json!({"op": "copy", "from": "/data", "path": format!("/data/c{n}")});
-        check((0..60).map(double).collect(), Err("the copies of a JSON patch"));
+        check((0..60).map(double).collect(), Err("the copy operations of a JSON patch"));
     }
 }

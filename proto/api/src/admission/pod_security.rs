@@ -1,7 +1,7 @@
-//! Pod Security: which level a namespace asks for, and what of a pod is beyond it.
+//! Pod Security admission: a namespace's level, and a pod's violations of it.
 //!
-//! Source: Kubernetes documentation, "Pod Security Standards". The checks come in the order in which violations are told:
-//! those of `baseline` by name, then those that `restricted` adds or sharpens.
+//! Source: Kubernetes documentation, "Pod Security Standards". Checks run in reporting order: the `baseline` checks by
+//! name, then those that `restricted` adds or tightens.
 
 use crate::meta;
 use serde_json::Value;
@@ -13,16 +13,16 @@ pub enum Level {
     Restricted,
 }
 
-/// A level as of a release of Kubernetes.
+/// A level pinned to a Kubernetes release.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct SecurityPolicy {
     pub level: Level,
     /// `latest` or `v1.NN`
     version: String,
 }
 
 /// `restricted:latest`
-impl std::fmt::Display for Policy {
+impl std::fmt::Display for SecurityPolicy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let level = match self.level {
             Level::Privileged => "privileged",
@@ -33,38 +33,38 @@ impl std::fmt::Display for Policy {
     }
 }
 
-/// One check that a pod does not pass.
+/// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub reason: String,
     pub detail: String,
 }
 
-impl Policy {
-    /// What a namespace asks for; `mode` is `enforce`, `warn` or `audit`.
-    pub fn of(namespace: &Value, mode: &str) -> Policy {
+impl SecurityPolicy {
+    /// A namespace's policy for `mode`, which is `enforce`, `warn` or `audit`.
+    pub fn of(namespace: &Value, mode: &str) -> SecurityPolicy {
         let label = |suffix: &str| meta::label(namespace, &format!("pod-security.kubernetes.io/{mode}{suffix}"));
         let level = match label("") {
             Some("baseline") => Level::Baseline,
             Some("restricted") => Level::Restricted,
             _ => Level::Privileged,
         };
-        Policy { level, version: label("-version").unwrap_or("latest").to_string() }
+        SecurityPolicy { level, version: label("-version").unwrap_or("latest").to_string() }
     }
 
-    /// Whether this asks for more than `other`, so that what is there already may not fit.
-    pub fn is_stricter_than(&self, other: &Policy) -> bool {
+    /// Whether this may be stricter than `other`, so that existing pods need rechecking.
+    pub fn is_stricter_than(&self, other: &SecurityPolicy) -> bool {
         self.level != Level::Privileged
             && self != other
             && !(self.version == other.version && self.level <= other.level)
     }
 
-    /// The minor release that the level is taken from; none for the latest.
+    /// The pinned minor release, or `u32::MAX` for `latest`.
     fn minor(&self) -> u32 {
         self.version.strip_prefix("v1.").and_then(|m| m.parse().ok()).unwrap_or(u32::MAX)
     }
 
-    /// What a pod's (or a template's) metadata and spec violate.
+    /// The violations in a pod's or template's metadata and spec.
     pub fn violations(&self, pod: &Value) -> Vec<Violation> {
         if self.level == Level::Privileged {
             return Vec::new();
@@ -98,7 +98,7 @@ impl Policy {
     }
 
     /// The violations as one text: `violates PodSecurity "restricted:latest": reason (detail), ...`.
-    pub fn told(&self, violations: &[Violation]) -> String {
+    pub fn describe(&self, violations: &[Violation]) -> String {
         let parts = violations.iter().map(|v| match v.detail.as_str() {
             "" => v.reason.clone(),
             detail => format!("{} ({detail})", v.reason),
@@ -114,7 +114,7 @@ struct Pod<'a> {
 }
 
 impl Pod<'_> {
-    /// Every container, in the order in which they are told.
+    /// All containers, in reporting order.
     fn containers(&self) -> impl Iterator<Item = &Value> {
         ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|l| meta::list_at(self.spec, &[l]))
     }
@@ -145,7 +145,7 @@ fn containers(names: &[String]) -> String {
     format!("{} {}", plural("container", "containers", names.len()), quoted(names))
 }
 
-/// `pod and container "a"`: who sets something.
+/// Formats the offenders: `pod and container "a"`.
 fn setters(pod: bool, names: &[String]) -> String {
     let mut all = Vec::new();
     if pod {
@@ -278,7 +278,7 @@ fn host_ports(pod: &Pod) -> Option<Violation> {
     violation("hostPort", detail)
 }
 
-/// A probe or hook that names a host makes the node speak to it (since v1.34).
+/// A probe or hook with a `host` makes the node connect to it. Checked since v1.34.
 fn probe_hosts(pod: &Pod) -> Option<Violation> {
     if pod.minor < 34 {
         return None;
@@ -354,19 +354,19 @@ fn se_linux(pod: &Pod) -> Option<Violation> {
     if !of_pod && names.is_empty() {
         return None;
     }
-    let mut said = Vec::new();
+    let mut parts = Vec::new();
     if !types.is_empty() {
-        said.push(format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
+        parts.push(format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
     }
     if user {
-        said.push("user may not be set".into());
+        parts.push("user may not be set".into());
     }
     if role {
-        said.push("role may not be set".into());
+        parts.push("role may not be set".into());
     }
     let word = if of_pod as usize + names.len() == 1 { "sets" } else { "set" };
     let detail =
-        format!("{} {word} forbidden securityContext.seLinuxOptions: {}", setters(of_pod, &names), said.join("; "));
+        format!("{} {word} forbidden securityContext.seLinuxOptions: {}", setters(of_pod, &names), parts.join("; "));
     violation("seLinuxOptions", detail)
 }
 
@@ -374,19 +374,19 @@ fn seccomp(holder: &Value) -> &str {
     meta::str_at(holder, &["securityContext", "seccompProfile", "type"])
 }
 
-fn is_odd_seccomp(kind: &str) -> bool {
+fn is_forbidden_seccomp(kind: &str) -> bool {
     !matches!(kind, "" | "RuntimeDefault" | "Localhost")
 }
 
-/// Who sets a profile that is not allowed.
-fn odd_seccomp(pod: &Pod) -> Option<String> {
-    let of_pod = is_odd_seccomp(seccomp(pod.spec));
-    let names = pod.names_where(|c| is_odd_seccomp(seccomp(c)));
+/// The violation detail for disallowed seccomp profiles.
+fn forbidden_seccomp(pod: &Pod) -> Option<String> {
+    let of_pod = is_forbidden_seccomp(seccomp(pod.spec));
+    let names = pod.names_where(|c| is_forbidden_seccomp(seccomp(c)));
     if !of_pod && names.is_empty() {
         return None;
     }
     let mut kinds = Vec::new();
-    for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|k| is_odd_seccomp(k)) {
+    for kind in pod.containers().chain([pod.spec]).map(seccomp).filter(|k| is_forbidden_seccomp(k)) {
         note(&mut kinds, kind);
     }
     let setters = setters(of_pod, &names);
@@ -394,14 +394,14 @@ fn odd_seccomp(pod: &Pod) -> Option<String> {
 }
 
 fn baseline_seccomp(pod: &Pod) -> Option<Violation> {
-    violation("seccompProfile", odd_seccomp(pod)?)
+    violation("seccompProfile", forbidden_seccomp(pod)?)
 }
 
 fn restricted_seccomp(pod: &Pod) -> Option<Violation> {
     if pod.is_windows() {
         return None;
     }
-    if let Some(detail) = odd_seccomp(pod) {
+    if let Some(detail) = forbidden_seccomp(pod) {
         return violation("seccompProfile", detail);
     }
     if !seccomp(pod.spec).is_empty() {
@@ -452,8 +452,9 @@ fn host_process(pod: &Pod) -> Option<Violation> {
 }
 
 fn privilege_escalation(pod: &Pod) -> Option<Violation> {
-    let kept = |c: &Value| meta::at(c, &["securityContext", "allowPrivilegeEscalation"]) == Some(&Value::Bool(false));
-    let names = pod.names_where(|c| !kept(c));
+    let is_disabled =
+        |c: &Value| meta::at(c, &["securityContext", "allowPrivilegeEscalation"]) == Some(&Value::Bool(false));
+    let names = pod.names_where(|c| !is_disabled(c));
     if names.is_empty() || pod.is_windows() {
         return None;
     }
@@ -469,9 +470,9 @@ fn restricted_capabilities(pod: &Pod) -> Option<Violation> {
         meta::list_at(c, &["securityContext", "capabilities", "drop"]).iter().any(|capability| capability == "ALL")
     };
     let mut details = Vec::new();
-    let keeping = pod.names_where(|c| !drops_all(c));
-    if !keeping.is_empty() {
-        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&keeping)));
+    let not_dropping = pod.names_where(|c| !drops_all(c));
+    if !not_dropping.is_empty() {
+        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&not_dropping)));
     }
     let (adding, caps) = capabilities_beyond(pod, &["NET_BIND_SERVICE"]);
     if !adding.is_empty() {
@@ -512,14 +513,14 @@ fn restricted_volumes(pod: &Pod) -> Option<Violation> {
 
 fn run_as_non_root(pod: &Pod) -> Option<Violation> {
     let of = |holder: &Value| meta::at(holder, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
-    let whole = of(pod.spec);
+    let pod_level = of(pod.spec);
     let root = pod.names_where(|c| of(c) == Some(false));
-    if whole == Some(false) || !root.is_empty() {
-        let setters = setters(whole == Some(false), &root);
+    if pod_level == Some(false) || !root.is_empty() {
+        let setters = setters(pod_level == Some(false), &root);
         return violation("runAsNonRoot != true", format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
     let open = pod.names_where(|c| of(c).is_none());
-    if whole == Some(true) || open.is_empty() {
+    if pod_level == Some(true) || open.is_empty() {
         return None;
     }
     let detail = format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&open));
@@ -542,7 +543,7 @@ mod tests {
 
     fn check(level: &str, spec: Value, expect: &[&str]) {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
-        let policy = Policy::of(&namespace, "enforce");
+        let policy = SecurityPolicy::of(&namespace, "enforce");
         let found = policy.violations(&json!({"spec": spec}));
         assert_eq!(found.iter().map(|v| v.reason.as_str()).collect::<Vec<_>>(), expect, "{spec}");
     }
@@ -578,12 +579,12 @@ mod tests {
     }
 
     #[test]
-    fn told() {
-        let policy = Policy { level: Level::Restricted, version: "latest".into() };
+    fn describe() {
+        let policy = SecurityPolicy { level: Level::Restricted, version: "latest".into() };
         let pod = json!({"spec": {"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
             "containers": [{"name": "a"}, {"name": "b"}]}});
         assert_eq!(
-            policy.told(&policy.violations(&pod)),
+            policy.describe(&policy.violations(&pod)),
             "PodSecurity \"restricted:latest\": allowPrivilegeEscalation != false (containers \"a\", \"b\" must set \
              securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (containers \"a\", \"b\" must set \
              securityContext.capabilities.drop=[\"ALL\"])"

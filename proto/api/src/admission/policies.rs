@@ -1,84 +1,90 @@
-//! What both kinds of admission policies share: which writes they are for, their parameters, their variables, and the bindings that put them into force.
+//! Parts shared by validating and mutating admission policies: matching, parameters, variables and bindings.
 //!
 //! Source: Kubernetes API reference, `ValidatingAdmissionPolicy`, `MutatingAdmissionPolicy` and their bindings.
 
-use super::conditions::{Conditions, Outcome, Seen, Sight};
-use super::matching::{Asked, covered, is_everything, selects};
-use crate::cel::{Free, Names, Program, Type, add_variable, of_json, of_write, typed};
+use super::conditions::{AdmissionInput, AdmissionScope, Conditions, MatchOutcome};
+use super::matching::{AdmissionAttributes, is_everything, matching_kind, selects};
+use crate::cel::{Declarations, Program, Type, Untyped, add_variable, compile_typed, from_json, policy_declarations};
 use crate::kinds::{Kind, Registry};
 use crate::meta;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Which writes a policy or a binding is for (`MatchResources`).
+/// The `MatchResources` of a policy or binding.
 #[derive(Debug, Clone, Default)]
-pub struct Matches(Value);
+pub struct MatchResources(Value);
 
-impl Matches {
-    /// The kind in whose form the write is shown, if it is one of them. `namespace` is the one whose labels count: that of the
-    /// object, or the object itself where it is one; null for all else.
-    pub fn find(&self, asked: &Asked<'_>, kinds: &Registry, seen: &Seen<'_>, namespace: &Value) -> Option<Arc<Kind>> {
-        let Matches(resources) = self;
+impl MatchResources {
+    /// The kind in which to present the write, if it matches. `namespace` supplies the labels: the object's namespace,
+    /// the object itself for a Namespace, and otherwise null.
+    pub fn find(
+        &self,
+        attributes: &AdmissionAttributes<'_>,
+        kinds: &Registry,
+        input: &AdmissionInput<'_>,
+        namespace: &Value,
+    ) -> Option<Arc<Kind>> {
+        let MatchResources(resources) = self;
         if !namespace.is_null() && !selects(&resources["namespaceSelector"], namespace) {
             return None;
         }
         let selector = &resources["objectSelector"];
         let is_selected = |object: &Value| !object.is_null() && selects(selector, object);
-        if !is_everything(selector) && !is_selected(seen.object) && !is_selected(seen.old) {
+        if !is_everything(selector) && !is_selected(input.object) && !is_selected(input.old) {
             return None;
         }
         let policy = meta::str_at(resources, &["matchPolicy"]);
-        if covered(meta::list_at(resources, &["excludeResourceRules"]), policy, asked, kinds).is_some() {
+        if matching_kind(meta::list_at(resources, &["excludeResourceRules"]), policy, attributes, kinds).is_some() {
             return None;
         }
         match meta::list_at(resources, &["resourceRules"]) {
-            [] => Some(asked.kind.clone()),
-            rules => covered(rules, policy, asked, kinds),
+            [] => Some(attributes.kind.clone()),
+            rules => matching_kind(rules, policy, attributes, kinds),
         }
     }
 }
 
-/// The kind that parameters are of.
+/// The kind of a policy's parameter objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParamKind {
     pub api_version: String,
     pub kind: String,
 }
 
-/// What is the same in every policy.
+/// The fields common to all policies.
 #[derive(Debug)]
-pub struct Head {
+pub struct PolicyCommon {
     pub name: String,
-    pub matches: Matches,
+    pub matches: MatchResources,
     pub params: Option<ParamKind>,
-    /// Whether what cannot be judged is refused (`failurePolicy`).
-    pub fails: bool,
+    /// Whether evaluation errors reject the request (`failurePolicy`).
+    pub fails_closed: bool,
     pub(super) conditions: Conditions,
     variables: Vec<(String, Result<Program, String>)>,
-    names: Names<'static>,
+    names: Declarations<'static>,
 }
 
-impl Head {
-    pub(super) fn read(policy: &Value) -> Head {
+impl PolicyCommon {
+    pub(super) fn read(policy: &Value) -> PolicyCommon {
         let spec = &policy["spec"];
         let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_string();
         let params = spec["paramKind"].is_object().then(|| ParamKind {
             api_version: text(&spec["paramKind"], "apiVersion"),
             kind: text(&spec["paramKind"], "kind"),
         });
-        let mut names = of_write();
+        let mut names = policy_declarations();
         names.extend(params.as_ref().map(|_| ("params".to_string(), Type::Dyn)));
         let conditions = Conditions::over(meta::list_at(spec, &["matchConditions"]), &names);
         let mut variables = Vec::new();
         for one in meta::list_at(spec, &["variables"]) {
             let (name, expression) = (text(one, "name"), text(one, "expression"));
-            variables.push((name.clone(), typed(&expression, &names).map(|(program, _)| program)));
+            variables.push((name.clone(), compile_typed(&expression, &names).map(|(program, _)| program)));
             add_variable(&mut names, &name, &expression);
         }
-        Head {
+        PolicyCommon {
             name: meta::name(policy).to_string(),
-            matches: Matches(spec["matchConstraints"].clone()),
-            fails: text(spec, "failurePolicy") != "Ignore",
+            matches: MatchResources(spec["matchConstraints"].clone()),
+            fails_closed: text(spec, "failurePolicy") != "Ignore",
             conditions,
             variables,
             params,
@@ -87,48 +93,48 @@ impl Head {
     }
 
     pub(super) fn compile(&self, text: &str) -> Result<Program, String> {
-        typed(text, &self.names).map(|(program, _)| program)
+        compile_typed(text, &self.names).map(|(program, _)| program)
     }
 
-    /// Lets the expressions of this policy see a write: with its parameter and namespace, null where there are none.
-    pub(super) fn enter<'p>(&'p self, sight: &mut Sight<'p>, param: &Value, namespace: &Value) {
-        let scope = &mut sight.0;
-        scope.set("params", of_json(param, &Free));
-        scope.set("namespaceObject", of_json(namespace, &Free));
-        scope.leave();
+    /// Binds this policy's variables, parameter and namespace in the scope. Absent ones are null.
+    pub(super) fn enter<'p>(&'p self, admission_scope: &mut AdmissionScope<'p>, param: &Value, namespace: &Value) {
+        let scope = &mut admission_scope.0;
+        scope.set("params", from_json(param, &Untyped));
+        scope.set("namespaceObject", from_json(namespace, &Untyped));
+        scope.clear_variables();
         self.variables.iter().for_each(|(name, program)| scope.define(name, program));
     }
 
-    /// Whether the conditions hold; an error where that cannot be said and counts.
-    pub(super) fn applies(&self, sight: &mut Sight<'_>) -> Result<bool, String> {
-        match self.conditions.judge(sight) {
-            Outcome::Matches => Ok(true),
-            Outcome::Unclear(why) if self.fails => Err(why),
-            Outcome::Differs(_) | Outcome::Unclear(_) => Ok(false),
+    /// Whether the match conditions hold. Errors are returned only under `failurePolicy: Fail`.
+    pub(super) fn applies(&self, admission_scope: &mut AdmissionScope<'_>) -> Result<bool, String> {
+        match self.conditions.evaluate(admission_scope) {
+            MatchOutcome::Matches => Ok(true),
+            MatchOutcome::Error(reason) if self.fails_closed => Err(reason),
+            MatchOutcome::NoMatch(_) | MatchOutcome::Error(_) => Ok(false),
         }
     }
 }
 
-/// What puts a policy into force.
+/// A policy binding.
 #[derive(Debug, Clone)]
 pub struct Binding {
     pub name: String,
     pub policy: String,
-    pub matches: Matches,
+    pub matches: MatchResources,
     pub params: Option<ParamRef>,
-    /// What follows from a failed validation: `Deny`, `Warn`, `Audit`.
+    /// The actions for a failed validation: `Deny`, `Warn`, `Audit`.
     pub actions: Vec<String>,
 }
 
 /// The parameters that a binding names.
 #[derive(Debug, Clone)]
 pub struct ParamRef {
-    /// Empty where they are selected by labels.
+    /// Empty if parameters are selected by labels.
     pub name: String,
-    /// Empty for the namespace of the object that is judged.
+    /// Empty means the namespace of the admitted object.
     pub namespace: String,
     selector: Value,
-    /// Whether a write is refused where there is none (`parameterNotFoundAction`).
+    /// Whether a missing parameter rejects the write (`parameterNotFoundAction`).
     pub is_needed: bool,
 }
 
@@ -147,7 +153,7 @@ impl Binding {
         Binding {
             name: meta::name(binding).to_string(),
             policy: text(spec, "policyName"),
-            matches: Matches(spec["matchResources"].clone()),
+            matches: MatchResources(spec["matchResources"].clone()),
             params: param.is_object().then(|| ParamRef {
                 name: text(param, "name"),
                 namespace: text(param, "namespace"),
@@ -162,7 +168,7 @@ impl Binding {
     }
 }
 
-/// A namespace as expressions see it: without who owns which of its fields.
+/// A namespace as exposed to expressions, without `managedFields`, `ownerReferences` and `selfLink`.
 pub fn namespace_object(namespace: &Value) -> Value {
     let mut out = namespace.clone();
     for key in ["managedFields", "ownerReferences", "selfLink"] {

@@ -1,4 +1,4 @@
-//! ResourceQuota: what an object uses of its namespace's share, and whether there is room.
+//! ResourceQuota admission: computes an object's usage and checks it against the quota.
 //!
 //! Source: Kubernetes documentation, "Resource Quotas".
 
@@ -17,14 +17,14 @@ skiff_types::message_error! {
     QuotaExceeded
 }
 
-/// What every container must say once a quota limits it.
+/// Resources that every container must specify once a quota limits them.
 const COMPUTE: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 fn one() -> Quantity {
     Quantity::from_units(1, Format::Decimal)
 }
 
-/// What an object uses: itself, and what its kind says.
+/// An object's usage: its count, plus kind-specific resources.
 pub fn usage(kind: &Kind, object: &Value) -> Usage {
     let mut used = Usage::from([(format!("count/{}", kind.qualified_resource()), one())]);
     kind.rules.usage(object, &mut used);
@@ -36,13 +36,14 @@ pub(crate) fn count(used: &mut Usage, name: &str) {
     used.insert(name.into(), one());
 }
 
-/// A pod as its node holds room for it: while a resize is not done, the larger of what it has and what it asks for counts, and what its node can never give
-/// does not (Kubernetes documentation, "Resize CPU and Memory Resources assigned to Containers").
-fn as_held(pod: &Value) -> Cow<'_, Value> {
+/// The pod with the resources that count against quota. During a resize that is the larger of the allocated and
+/// requested values, or the allocated one if the resize is infeasible (Kubernetes documentation, "Resize CPU and Memory
+/// Resources assigned to Containers").
+fn with_effective_resources(pod: &Value) -> Cow<'_, Value> {
     let infeasible = meta::list_at(pod, &["status", "conditions"]).iter().any(|condition| {
         meta::str_at(condition, &["type"]) == "PodResizePending" && meta::str_at(condition, &["reason"]) == "Infeasible"
     });
-    let mut held = Cow::Borrowed(pod);
+    let mut effective = Cow::Borrowed(pod);
     for (list, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
         for (i, container) in meta::list_at(pod, &["spec", list]).iter().enumerate() {
             let name = meta::str_at(container, &["name"]);
@@ -50,20 +51,21 @@ fn as_held(pod: &Value) -> Cow<'_, Value> {
             let Some(status) = all.find(|status| meta::str_at(status, &["name"]) == name) else { continue };
             for (key, place) in [("requests", &["allocatedResources"][..]), ("limits", &["resources", "limits"])] {
                 for (resource, has) in meta::map_at(status, place).into_iter().flatten() {
-                    let asked = meta::at(container, &["resources", key, resource]).filter(|asked| *asked != has);
-                    let amounts = asked.and_then(Quantity::from_value).zip(Quantity::from_value(has));
-                    if amounts.is_some_and(|(asked, has)| infeasible || has > asked) {
-                        held.to_mut()["spec"][list][i]["resources"][key][resource] = has.clone();
+                    let requested =
+                        meta::at(container, &["resources", key, resource]).filter(|requested| *requested != has);
+                    let amounts = requested.and_then(Quantity::from_value).zip(Quantity::from_value(has));
+                    if amounts.is_some_and(|(requested, has)| infeasible || has > requested) {
+                        effective.to_mut()["spec"][list][i]["resources"][key][resource] = has.clone();
                     }
                 }
             }
         }
     }
-    held
+    effective
 }
 
 pub(crate) fn pod_usage(pod: &Value, used: &mut Usage) {
-    let pod = &*as_held(pod);
+    let pod = &*with_effective_resources(pod);
     for (name, amount) in pod_total(pod, "requests") {
         if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
             used.insert(name.clone(), amount);
@@ -104,7 +106,7 @@ pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
     }
 }
 
-/// Whether a quota's scopes take this object in. Of the built-in kinds only pods and claims have scopes.
+/// Whether an object matches a quota's scopes. Among built-in kinds, only pods and PVCs have scopes.
 pub fn in_scope(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let scopes = meta::list_at(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
     let plain = scopes.map(|scope| (scope, "Exists", &[][..]));
@@ -127,7 +129,7 @@ pub(crate) fn pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[V
     }
 }
 
-/// A claim is in the scope of each class that it has, or is on its way to.
+/// A PVC is in the scope of its current and target classes.
 pub(crate) fn claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
     let classes = [
         &["spec", "volumeAttributesClassName"][..],
@@ -138,7 +140,7 @@ pub(crate) fn claim_in_scope(claim: &Value, scope: &str, operator: &str, values:
     scope == "VolumeAttributesClass" && is_of_class(&classes, operator, values)
 }
 
-/// Whether one of these classes (empty: none) is meant.
+/// Whether any of these classes matches. An empty name means no class.
 fn is_of_class(classes: &[&str], operator: &str, values: &[Value]) -> bool {
     let listed = |class: &&str| values.iter().any(|value| value == class);
     let mut some = classes.iter().filter(|class| !class.is_empty());
@@ -150,7 +152,7 @@ fn is_of_class(classes: &[&str], operator: &str, values: &[Value]) -> bool {
     }
 }
 
-/// Whether a pod's affinity looks at pods of other namespaces.
+/// Whether a pod's affinity selects pods in other namespaces.
 fn crosses_namespaces(affinity: Option<&Value>) -> bool {
     match affinity {
         Some(Value::Object(map)) => map.iter().any(|(key, value)| {
@@ -168,14 +170,14 @@ fn amounts(quota: &Value, path: &[&str]) -> Usage {
     map.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value)?))).collect()
 }
 
-fn shown(amounts: &Usage, names: &[&String]) -> String {
+fn format_amounts(amounts: &Usage, names: &[&String]) -> String {
     let parts =
         names.iter().map(|name| format!("{name}={}", amounts.get(*name).map(Quantity::to_string).unwrap_or_default()));
     parts.collect::<Vec<_>>().join(",")
 }
 
-/// Judges a write that turns `old` (None for a create) into `new` by one quota. Gives what is used after it where that
-/// changes; an error says why there is no room. A quota whose use nobody has counted yet limits nothing.
+/// Checks a write from `old` (`None` for a create) to `new` against one quota. Returns the updated quota if usage
+/// changes, or an error if it is exceeded. A quota whose status is not computed yet imposes no limit.
 pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> Result<Option<Value>, QuotaExceeded> {
     let hard = amounts(quota, &["status", "hard"]);
     let mut delta = usage(kind, new);
@@ -186,7 +188,7 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     }
     let name = meta::name(quota);
     if kind.rules.runs_containers() && old.is_none() {
-        let missing = unsaid(&hard, new);
+        let missing = unspecified(&hard, new);
         if !missing.is_empty() {
             return Err(format!("failed quota: {name}: must specify {}", missing.join("; ")).into());
         }
@@ -215,9 +217,9 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     if !exceeded.is_empty() {
         return Err(format!(
             "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            shown(&delta, &exceeded),
-            shown(&used, &exceeded),
-            shown(&hard, &exceeded)
+            format_amounts(&delta, &exceeded),
+            format_amounts(&used, &exceeded),
+            format_amounts(&hard, &exceeded)
         )
         .into());
     }
@@ -233,8 +235,8 @@ pub fn as_value(amounts: &Usage) -> Value {
     Value::Object(amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect())
 }
 
-/// Which containers leave open what the quota limits: `requests.cpu for: a,b`.
-fn unsaid(hard: &Usage, pod: &Value) -> Vec<String> {
+/// Lists the containers that omit a resource that the quota limits: `requests.cpu for: a,b`.
+fn unspecified(hard: &Usage, pod: &Value) -> Vec<String> {
     let mut missing: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for list in ["containers", "initContainers"] {
         for container in meta::list_at(pod, &["spec", list]) {
@@ -322,14 +324,14 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_that_is_not_done_counts_as_the_larger() {
-        let check = |asked: &str, has: &str, reason: &str, expect: &str| {
-            let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": asked}}}]}, "status": {
+    fn pending_resize_counts_the_larger_value() {
+        let check = |requested: &str, has: &str, reason: &str, expect: &str| {
+            let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]}, "status": {
                 "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
                 "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}});
             let mut used = Usage::new();
             pod_usage(&pod, &mut used);
-            assert_eq!(used["requests.cpu"].to_string(), expect, "{asked} {has} {reason}");
+            assert_eq!(used["requests.cpu"].to_string(), expect, "{requested} {has} {reason}");
         };
         check("2", "1", "", "2");
         check("1", "2", "", "2");
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_counted() {
+    fn charges_usage_against_quota() {
         let one = quota(json!({"secrets": "1"}), json!({"secrets": "0"}));
         check(&one, "secrets", json!({}), Ok(Some(json!({"secrets": "1"}))));
         check(&one, "configmaps", json!({}), Ok(None));

@@ -1,43 +1,43 @@
-//! A write as webhooks and expressions are told of it: the request of an `AdmissionReview`.
+//! Builds the `AdmissionRequest` that webhooks and CEL expressions see.
 //!
 //! Source: Kubernetes API reference, `AdmissionRequest`.
 
-use super::matching::Asked;
+use super::matching::AdmissionAttributes;
 use crate::kinds::Kind;
 use serde_json::{Value, json};
 
-/// What is said of a write beside what rules match it by.
+/// The request details beyond the attributes that rules match on.
 #[derive(Clone, Debug)]
 pub struct AdmissionRequest<'a> {
-    /// The request, by the kind and the path that it came by.
-    pub asked: &'a Asked<'a>,
-    /// The kind in whose form the objects are shown, as [`super::matching::covered`] finds it.
-    pub shown: &'a Kind,
-    /// The kind that the path speaks, where it is not the object's: that of a `Scale`, say.
-    pub spoken: Option<&'a Kind>,
-    /// As in an authentication review.
+    /// The attributes of the original request.
+    pub attributes: &'a AdmissionAttributes<'a>,
+    /// The kind in which objects are presented, from [`super::matching::matching_kind`].
+    pub matched_kind: &'a Kind,
+    /// The subresource's kind, if it differs from the object's, such as `Scale`.
+    pub subresource_kind: Option<&'a Kind>,
+    /// The UserInfo.
     pub user: Value,
     pub is_dry_run: bool,
     /// `CreateOptions` and the like, with `apiVersion` and `kind`; null where there are none.
     pub options: Value,
 }
 
-/// The request without `uid`, `object` and `oldObject`: those are a review's own, and expressions have the objects by names of their own. What is empty is left out,
-/// as upstream, so that an expression can ask whether it is there.
-pub fn request(told: &AdmissionRequest<'_>) -> Value {
-    let AdmissionRequest { asked, shown, spoken, user, is_dry_run, options } = told;
+/// The request without `uid`, `object` and `oldObject`, which reviews add and expressions get as separate variables. As
+/// upstream, empty fields are omitted so that expressions can test for presence.
+pub fn request(info: &AdmissionRequest<'_>) -> Value {
+    let AdmissionRequest { attributes, matched_kind, subresource_kind, user, is_dry_run, options } = info;
     let kind = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
     let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
     let mut out = json!({
-        "kind": kind(spoken.unwrap_or(shown)),
-        "resource": resource(shown),
-        "subResource": asked.subresource,
-        "requestKind": kind(spoken.unwrap_or(asked.kind)),
-        "requestResource": resource(asked.kind),
-        "requestSubResource": asked.subresource,
-        "name": asked.name,
-        "namespace": asked.namespace,
-        "operation": asked.operation,
+        "kind": kind(subresource_kind.unwrap_or(matched_kind)),
+        "resource": resource(matched_kind),
+        "subResource": attributes.subresource,
+        "requestKind": kind(subresource_kind.unwrap_or(attributes.kind)),
+        "requestResource": resource(attributes.kind),
+        "requestSubResource": attributes.subresource,
+        "name": attributes.name,
+        "namespace": attributes.namespace,
+        "operation": attributes.operation,
         "userInfo": user,
         "dryRun": is_dry_run,
         "options": options,
@@ -54,15 +54,16 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_request_says_what_is_written_and_by_whom() {
+    fn request_includes_operation_and_user() {
         let kind = Arc::new(Kind::new("apps", "v1", "Deployment"));
-        let asked = Asked { operation: "UPDATE", kind: &kind, subresource: "", namespace: "shop", name: "web" };
-        let shown = Kind::new("apps", "v1beta2", "Deployment");
+        let attributes =
+            AdmissionAttributes { operation: "UPDATE", kind: &kind, subresource: "", namespace: "shop", name: "web" };
+        let matched_kind = Kind::new("apps", "v1beta2", "Deployment");
         let user = json!({"username": "alice"});
-        let told = AdmissionRequest {
-            asked: &asked,
-            shown: &shown,
-            spoken: None,
+        let info = AdmissionRequest {
+            attributes: &attributes,
+            matched_kind: &matched_kind,
+            subresource_kind: None,
             user,
             is_dry_run: false,
             options: Value::Null,
@@ -74,6 +75,6 @@ mod tests {
             "requestResource": {"group": "apps", "version": "v1", "resource": "deployments"},
             "name": "web", "namespace": "shop", "operation": "UPDATE", "userInfo": {"username": "alice"}, "dryRun": false,
         });
-        assert_eq!(request(&told), expect);
+        assert_eq!(request(&info), expect);
     }
 }

@@ -1,6 +1,7 @@
-//! An `AdmissionReview`: how a webhook is asked about a write, and what its answer means.
+//! `AdmissionReview` encoding and response parsing.
 //!
-//! Source: Kubernetes API reference, `AdmissionReview`; documentation, "Dynamic Admission Control", "Webhook request and response".
+//! Source: Kubernetes API reference, `AdmissionReview`; documentation, "Dynamic Admission Control", "Webhook request
+//! and response".
 
 use crate::kinds::{Kind, api_version};
 use crate::status::Status;
@@ -15,13 +16,13 @@ skiff_types::message_error! {
 
 const GROUP: &str = "admission.k8s.io";
 
-/// A write as a webhook is told of it. Null stands for objects that there are not.
+/// The content of a webhook request. Absent objects are null.
 #[derive(Clone, Copy, Debug)]
-pub struct Question<'a> {
+pub struct ReviewRequest<'a> {
     pub uid: &'a str,
-    /// The kind in whose form the objects are.
+    /// The kind in which the objects are presented.
     pub shown_as: &'a Kind,
-    /// The kind that the client wrote by.
+    /// The kind of the original request.
     pub kind: &'a Kind,
     pub subresource: &'a str,
     pub name: &'a str,
@@ -36,21 +37,21 @@ pub struct Question<'a> {
     pub options: &'a Value,
 }
 
-impl Question<'_> {
-    /// The review that is sent, in a version of its group.
+impl ReviewRequest<'_> {
+    /// Builds the AdmissionReview for this API version.
     pub fn review(&self, version: &str) -> Value {
         json!({"kind": "AdmissionReview", "apiVersion": api_version(GROUP, version), "request": self.request()})
     }
 
-    /// The request, which expressions see, too. What is empty is left out, so that they can ask whether it is there.
+    /// The request, which expressions also see. Empty fields are omitted so that they can test for presence.
     pub fn request(&self) -> Value {
         let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
         let mut request = json!({
             "uid": self.uid,
-            "kind": spoken(self.shown_as, self.subresource),
+            "kind": request_kind(self.shown_as, self.subresource),
             "resource": resource(self.shown_as),
             "subResource": self.subresource,
-            "requestKind": spoken(self.kind, self.subresource),
+            "requestKind": request_kind(self.kind, self.subresource),
             "requestResource": resource(self.kind),
             "requestSubResource": self.subresource,
             "name": self.name,
@@ -69,8 +70,8 @@ impl Question<'_> {
     }
 }
 
-/// The kind that a path speaks: that of its subresource, which may be another than the object's.
-fn spoken(kind: &Kind, subresource: &str) -> Value {
+/// The kind of a request path: the subresource's kind, if it has one.
+fn request_kind(kind: &Kind, subresource: &str) -> Value {
     let named = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     match kind.subresource(subresource) {
         Some(sub) if !sub.version.is_empty() => named(&sub.group, &sub.version, &sub.kind),
@@ -79,21 +80,21 @@ fn spoken(kind: &Kind, subresource: &str) -> Value {
     }
 }
 
-/// What a webhook says.
+/// A parsed webhook response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
-    /// The refusal, as the client is to see it.
+pub struct ReviewResponse {
+    /// The denial, as returned to the client.
     pub verdict: Result<(), Status>,
     /// A JSON patch; None to leave the object as it is.
     pub patch: Option<Vec<u8>>,
     pub warnings: Vec<String>,
-    /// For the audit, as `WEBHOOK/KEY` and value.
+    /// Audit annotations, as `WEBHOOK/KEY` and value.
     pub annotations: Vec<(String, String)>,
 }
 
-/// Who answers to what.
+/// Identifies the call that a response belongs to.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct ReviewCall<'a> {
     pub webhook: &'a str,
     pub uid: &'a str,
     pub version: &'a str,
@@ -101,21 +102,21 @@ pub struct Asked<'a> {
     pub mutates: bool,
 }
 
-impl Asked<'_> {
-    /// Reads the answer.
+impl ReviewCall<'_> {
+    /// Parses and validates a response.
     ///
     /// # Errors
-    /// It is none: why, in upstream's words.
-    pub fn read(&self, body: &[u8]) -> Result<Answer, InvalidReview> {
-        let review: Value = serde_json::from_slice(body).map_err(|why| format!("failed to call webhook: {why}"))?;
-        Ok(self.answer(&review).map_err(|why| format!("received invalid webhook response: {why}"))?)
+    /// The response is invalid. Messages use upstream's wording.
+    pub fn read(&self, body: &[u8]) -> Result<ReviewResponse, InvalidReview> {
+        let review: Value = serde_json::from_slice(body).map_err(|cause| format!("failed to call webhook: {cause}"))?;
+        Ok(self.parse_review(&review).map_err(|cause| format!("received invalid webhook response: {cause}"))?)
     }
 
-    fn answer(&self, review: &Value) -> Result<Answer, String> {
+    fn parse_review(&self, review: &Value) -> Result<ReviewResponse, String> {
         let response = review.get("response").filter(|response| response.is_object());
         let response = response.ok_or("webhook response was absent")?;
         let text = |key: &str| meta::str_at(response, &[key]);
-        // The older version never bound its speakers to this.
+        // v1beta1 does not require these checks.
         if self.version == "v1" {
             if text("uid") != self.uid {
                 return Err(format!("expected response.uid={:?}, got {:?}", self.uid, text("uid")));
@@ -125,7 +126,7 @@ impl Asked<'_> {
         let list = |key: &str| meta::list_at(response, &[key]).iter().filter_map(Value::as_str).map(String::from);
         let annotations = meta::map_at(response, &["auditAnnotations"]).into_iter().flatten();
         let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
-        Ok(Answer {
+        Ok(ReviewResponse {
             verdict: match meta::bool_at(response, &["allowed"]) {
                 true => Ok(()),
                 false => Err(denied(self.webhook, response.get("status").unwrap_or(&Value::Null))),
@@ -156,37 +157,37 @@ impl Asked<'_> {
     }
 }
 
-/// The refusal of a webhook: its own status, made into a failure that names who refused.
-fn denied(webhook: &str, said: &Value) -> Status {
-    let text = |key: &str| meta::str_at(said, &[key]);
+/// Converts a webhook's status to a failure that names the webhook.
+fn denied(webhook: &str, webhook_status: &Value) -> Status {
+    let text = |key: &str| meta::str_at(webhook_status, &[key]);
     let denied = format!("admission webhook {webhook:?} denied the request");
     let message = match (text("message"), text("reason")) {
         ("", "") => format!("{denied} without explanation"),
-        ("", why) | (why, _) => format!("{denied}: {why}"),
+        ("", cause) | (cause, _) => format!("{denied}: {cause}"),
     };
-    let code = meta::i64_at(said, &["code"]).and_then(|code| u16::try_from(code).ok());
-    // A refusal is never told as a success.
+    let code = meta::i64_at(webhook_status, &["code"]).and_then(|code| u16::try_from(code).ok());
+    // A denial must have an error code.
     let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
     let mut status = Status::failure(code, text("reason"), message);
-    status.details = said.get("details").and_then(|details| serde_json::from_value(details.clone()).ok());
-    status.metadata = said.get("metadata").and_then(Value::as_object).cloned().unwrap_or_else(Map::new);
+    status.details = webhook_status.get("details").and_then(|details| serde_json::from_value(details.clone()).ok());
+    status.metadata = webhook_status.get("metadata").and_then(Value::as_object).cloned().unwrap_or_else(Map::new);
     status
 }
 
-/// The refusal of a write whose webhook gave no answer.
-pub fn unanswered(webhook: &str, why: &str) -> Status {
-    Status::internal_error(format!("failed calling webhook {webhook:?}: {why}"))
+/// The error for a failed webhook call.
+pub fn call_failed(webhook: &str, cause: &str) -> Status {
+    Status::internal_error(format!("failed calling webhook {webhook:?}: {cause}"))
 }
 
-/// The refusal of a write that is only tried, where the webhook would do more.
+/// The error for a dry run of a webhook with side effects.
 pub fn no_dry_run(webhook: &str) -> Status {
     Status::bad_request(format!("admission webhook {webhook:?} does not support dry run"))
 }
 
-/// The refusal of a patch where there is nothing to change, such as for a deletion.
-pub fn nothing_to_change(webhook: &str) -> Status {
-    let why = "attempted to modify the object, which is not supported for this operation";
-    Status::internal_error(format!("admission webhook {webhook:?} {why}"))
+/// The error for a patch on an operation without an object, such as a deletion.
+pub fn unexpected_patch(webhook: &str) -> Status {
+    let cause = "attempted to modify the object, which is not supported for this operation";
+    Status::internal_error(format!("admission webhook {webhook:?} {cause}"))
 }
 
 #[cfg(test)]
@@ -195,10 +196,10 @@ mod tests {
     use crate::kinds;
 
     #[test]
-    fn a_question_names_what_was_asked_and_what_is_shown() {
+    fn review_has_requested_and_converted_kinds() {
         let kind = kinds::by_resource("apps", "v1", "deployments").expect("a kind");
         let none = Value::Null;
-        let mut question = Question {
+        let mut question = ReviewRequest {
             uid: "u",
             shown_as: &kind,
             kind: &kind,
@@ -228,13 +229,13 @@ mod tests {
         );
     }
 
-    fn read(version: &str, mutates: bool, response: Value) -> Result<Answer, String> {
+    fn read(version: &str, mutates: bool, response: Value) -> Result<ReviewResponse, String> {
         let review = json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "response": response});
-        Ok(Asked { webhook: "w.x.y", uid: "u", version, mutates }.read(review.to_string().as_bytes())?)
+        Ok(ReviewCall { webhook: "w.x.y", uid: "u", version, mutates }.read(review.to_string().as_bytes())?)
     }
 
     #[test]
-    fn what_an_answer_means() {
+    fn parses_allow_and_deny() {
         let check = |response: Value, expect: Result<(), (u16, &str)>| {
             let found = read("v1", false, response.clone()).expect("an answer").verdict;
             let found = found.as_ref().map_err(|status| (status.code(), status.message.as_str()));
@@ -252,19 +253,23 @@ mod tests {
             Err((403, "admission webhook \"w.x.y\" denied the request: no")),
         );
         let more = json!({"uid": "u", "allowed": true, "warnings": ["old"], "auditAnnotations": {"k": "v"}});
-        let answer = read("v1", false, more).expect("an answer");
+        let parse_review = read("v1", false, more).expect("an answer");
         assert_eq!(
-            (answer.warnings, answer.annotations),
+            (parse_review.warnings, parse_review.annotations),
             (vec!["old".to_owned()], vec![("w.x.y/k".into(), "v".into())])
         );
     }
 
     #[test]
-    fn an_answer_that_is_none() {
+    fn rejects_invalid_responses() {
         let check = |version: &str, mutates: bool, response: Value, expect: Result<Option<&[u8]>, &str>| {
-            let found = read(version, mutates, response.clone()).map(|answer| answer.patch);
+            let found = read(version, mutates, response.clone()).map(|parse_review| parse_review.patch);
             let expect = expect.map(|patch| patch.map(<[u8]>::to_vec));
-            assert_eq!(found, expect.map_err(|why| format!("received invalid webhook response: {why}")), "{response}");
+            assert_eq!(
+                found,
+                expect.map_err(|cause| format!("received invalid webhook response: {cause}")),
+                "{response}"
+            );
         };
         let yes = |more: Value| {
             let mut response = json!({"uid": "u", "allowed": true});
@@ -296,7 +301,7 @@ mod tests {
             Err("validating webhook may not return response.patch"),
         );
         check("v1", true, yes(json!({"patch": "?", "patchType": "JSONPatch"})), Err("response.patch is not base64"));
-        let garbage = Asked { webhook: "w", uid: "u", version: "v1", mutates: true }.read(b"<html>").unwrap_err();
+        let garbage = ReviewCall { webhook: "w", uid: "u", version: "v1", mutates: true }.read(b"<html>").unwrap_err();
         assert!(garbage.0.starts_with("failed to call webhook: "), "{garbage}");
     }
 }

@@ -1,27 +1,28 @@
-//! What can be told of a policy's expressions before a write comes: fields that the objects it is for do not have, things that cannot be compared.
+//! Static type checking of an admission policy's CEL expressions against the schemas of the kinds that it matches.
 //!
-//! It is a hint in the policy's status (`typeChecking`). The policy acts nonetheless: it may be for more kinds than are looked at.
+//! The results are warnings in `status.typeChecking`. The policy still applies, because it may match more kinds than
+//! are checked.
 //!
 //! Source: Kubernetes documentation, "Type checking" of validating policies.
 
-use crate::cel::{Names, Schema, Type, add_variable, of_write, typed};
+use crate::cel::{Declarations, Schema, Type, add_variable, compile_typed, policy_declarations};
 use crate::kinds::{Kind, Registry, split_api_version};
 use crate::meta;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// At most so many kinds are looked at, as upstream.
+/// Maximum kinds checked, as upstream.
 const KINDS_MAX: usize = 10;
 
-/// The kinds that the rules of a policy name, where they name them.
+/// The kinds that a policy's rules name explicitly.
 fn kinds_of(policy: &Value, kinds: &Registry) -> Vec<Arc<Kind>> {
     let mut found: Vec<Arc<Kind>> = Vec::new();
     for rule in meta::list_at(policy, &["spec", "matchConstraints", "resourceRules"]) {
-        let words = |key: &str| meta::list_at(rule, &[key]).iter().filter_map(Value::as_str).collect::<Vec<_>>();
-        for group in words("apiGroups") {
-            for version in words("apiVersions") {
+        let values = |key: &str| meta::list_at(rule, &[key]).iter().filter_map(Value::as_str).collect::<Vec<_>>();
+        for group in values("apiGroups") {
+            for version in values("apiVersions") {
                 let named =
-                    words("resources").into_iter().filter_map(|plural| kinds.by_resource(group, version, plural));
+                    values("resources").into_iter().filter_map(|plural| kinds.by_resource(group, version, plural));
                 found.extend(named);
             }
         }
@@ -34,15 +35,15 @@ fn kinds_of(policy: &Value, kinds: &Registry) -> Vec<Arc<Kind>> {
 
 /// `status.typeChecking.expressionWarnings` of a validating policy.
 pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
-    let shown = kinds_of(policy, kinds);
+    let checked = kinds_of(policy, kinds);
     let param_kind = &policy["spec"]["paramKind"];
     let (group, version) = split_api_version(meta::api_version(param_kind));
     let params = kinds.by_kind(group, version, meta::kind(param_kind));
-    let scopes: Vec<(String, Names<'_>)> = shown
+    let scopes: Vec<(String, Declarations<'_>)> = checked
         .iter()
         .filter_map(|kind| {
             let object = Type::Schema(Schema(kind.schema()?));
-            let mut names = of_write();
+            let mut names = policy_declarations();
             names.retain(|(name, _)| name != "object" && name != "oldObject");
             names.extend([("object".to_string(), object.clone()), ("oldObject".to_string(), object)]);
             if param_kind.is_object() {
@@ -59,10 +60,12 @@ pub fn warnings(policy: &Value, kinds: &Registry) -> Vec<Value> {
     for (i, validation) in meta::list_at(policy, &["spec", "validations"]).iter().enumerate() {
         for key in ["expression", "messageExpression"] {
             let text = meta::str_at(validation, &[key]);
-            let wrong = |(kind, names): &(String, Names<'_>)| Some(format!("{kind}: {}\n", typed(text, names).err()?));
-            let told: Vec<String> = scopes.iter().filter(|_| !text.is_empty()).filter_map(wrong).collect();
-            if !told.is_empty() {
-                found.push(json!({"fieldRef": format!("spec.validations[{i}].{key}"), "warning": told.join("\n")}));
+            let wrong = |(kind, names): &(String, Declarations<'_>)| {
+                Some(format!("{kind}: {}\n", compile_typed(text, names).err()?))
+            };
+            let errors: Vec<String> = scopes.iter().filter(|_| !text.is_empty()).filter_map(wrong).collect();
+            if !errors.is_empty() {
+                found.push(json!({"fieldRef": format!("spec.validations[{i}].{key}"), "warning": errors.join("\n")}));
             }
         }
     }
@@ -74,17 +77,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_that_are_not_there_are_told() {
+    fn warns_about_unknown_fields() {
         let check = |expression: &str, expect: Option<&str>| {
             let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments", "deployments/scale"]});
             let policy = json!({"spec": {"matchConstraints": {"resourceRules": [rule]}, "variables": [{"name": "n", "expression": "object.spec.replicas"}],
                 "validations": [{"expression": expression}]}});
             let found = warnings(&policy, crate::kinds::builtin());
-            let told = found.first().map(|one| one["warning"].as_str().unwrap_or_default().to_string());
+            let errors = found.first().map(|one| one["warning"].as_str().unwrap_or_default().to_string());
             match expect {
-                None => assert_eq!(told, None, "{expression}"),
-                Some(words) => {
-                    assert!(told.as_ref().is_some_and(|told| told.contains(words)), "{expression}: {told:?}")
+                None => assert_eq!(errors, None, "{expression}"),
+                Some(values) => {
+                    assert!(errors.as_ref().is_some_and(|errors| errors.contains(values)), "{expression}: {errors:?}")
                 }
             }
         };

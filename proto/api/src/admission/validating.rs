@@ -1,22 +1,22 @@
-//! A ValidatingAdmissionPolicy: what it says of a write.
+//! ValidatingAdmissionPolicy evaluation.
 //!
-//! Source: Kubernetes documentation, "Validating Admission Policy"; the words are those of the reference server's answers.
+//! Source: Kubernetes documentation, "Validating Admission Policy". Messages match the reference server's.
 
-use super::conditions::{Sight, evaluated};
-use super::policies::Head;
-use crate::cel::{Program, Said};
+use super::conditions::{AdmissionScope, evaluated};
+use super::policies::PolicyCommon;
+use crate::cel::{EvalResult, Program};
 use crate::meta;
 use serde_json::Value;
 
-/// The longest message that an expression may make (bytes), as upstream.
+/// Maximum length in bytes of a `messageExpression` result, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 /// The longest value of an audit annotation (bytes), as upstream.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
-/// A policy whose expressions are read.
+/// A compiled validating policy.
 #[derive(Debug)]
-pub struct Validating {
-    pub head: Head,
+pub struct ValidatingPolicy {
+    pub head: PolicyCommon,
     validations: Vec<Validation>,
     annotations: Vec<Annotation>,
 }
@@ -37,35 +37,35 @@ struct Annotation {
     program: Result<Program, String>,
 }
 
-/// What a policy says of a write.
+/// The result of evaluating a policy.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Judgement {
-    pub failures: Vec<Failure>,
-    /// Errors that refuse the write whatever the binding's actions are.
+pub struct PolicyResult {
+    pub failures: Vec<ValidationFailure>,
+    /// Errors that reject the write regardless of the binding's actions.
     pub errors: Vec<String>,
-    /// Keys and values for who reads the audit.
+    /// Audit annotations.
     pub annotations: Vec<(String, String)>,
 }
 
 /// A validation that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct ValidationFailure {
     pub message: String,
-    /// The reason of the answer: `Invalid`, `Forbidden`, `Unauthorized`, `RequestEntityTooLarge`.
+    /// The status reason: `Invalid`, `Forbidden`, `Unauthorized` or `RequestEntityTooLarge`.
     pub reason: String,
-    /// The number of the validation.
+    /// The index of the validation.
     pub index: usize,
 }
 
-impl Failure {
-    fn new(message: String, index: usize) -> Failure {
-        Failure { message, reason: "Invalid".into(), index }
+impl ValidationFailure {
+    fn new(message: String, index: usize) -> ValidationFailure {
+        ValidationFailure { message, reason: "Invalid".into(), index }
     }
 }
 
-impl Validating {
-    pub fn read(policy: &Value) -> Validating {
-        let head = Head::read(policy);
+impl ValidatingPolicy {
+    pub fn read(policy: &Value) -> ValidatingPolicy {
+        let head = PolicyCommon::read(policy);
         let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_string();
         let validation = |one: &Value| {
             let (expression, message) = (text(one, "expression"), text(one, "messageExpression"));
@@ -85,73 +85,74 @@ impl Validating {
             meta::list_at(policy, &["spec", "validations"]).iter().map(validation).collect(),
             meta::list_at(policy, &["spec", "auditAnnotations"]).iter().map(annotation).collect(),
         );
-        Validating { head, validations, annotations }
+        ValidatingPolicy { head, validations, annotations }
     }
 
-    /// Judges a write with one parameter, in its namespace; each is null where there is none.
-    pub fn judge<'p>(&'p self, sight: &mut Sight<'p>, param: &Value, namespace: &Value) -> Judgement {
-        let fails = |why: String| match self.head.fails {
-            true => Judgement { failures: vec![Failure::new(why, 0)], ..Judgement::default() },
-            false => Judgement::default(),
+    /// Evaluates a write, given one parameter and the namespace, each null if absent.
+    pub fn evaluate<'p>(&'p self, scope: &mut AdmissionScope<'p>, param: &Value, namespace: &Value) -> PolicyResult {
+        let fails = |cause: String| match self.head.fails_closed {
+            true => PolicyResult { failures: vec![ValidationFailure::new(cause, 0)], ..PolicyResult::default() },
+            false => PolicyResult::default(),
         };
-        self.head.enter(sight, param, namespace);
-        match self.head.applies(sight) {
+        self.head.enter(scope, param, namespace);
+        match self.head.applies(scope) {
             Ok(true) => {}
-            Ok(false) => return Judgement::default(),
-            Err(why) => return fails(why),
+            Ok(false) => return PolicyResult::default(),
+            Err(cause) => return fails(cause),
         }
-        let mut judgement = Judgement::default();
+        let mut result = PolicyResult::default();
         for (index, validation) in self.validations.iter().enumerate() {
-            let said = evaluated(&validation.program, &validation.text, &sight.0);
-            if sight.0.budget().is_spent() {
-                return fails(crate::cel::SPENT.into());
+            let outcome = evaluated(&validation.program, &validation.text, &scope.0);
+            if scope.0.budget().is_exhausted() {
+                return fails(crate::cel::BUDGET_EXHAUSTED.into());
             }
-            match said {
-                Ok(Said::Bool(true)) => {}
-                Ok(_) => judgement.failures.push(validation.failure(index, sight)),
-                Err(why) if self.head.fails => judgement.failures.push(Failure::new(why, index)),
+            match outcome {
+                Ok(EvalResult::Bool(true)) => {}
+                Ok(_) => result.failures.push(validation.failure(index, scope)),
+                Err(cause) if self.head.fails_closed => result.failures.push(ValidationFailure::new(cause, index)),
                 Err(_) => {}
             }
         }
         for annotation in &self.annotations {
-            match annotation.value(sight) {
-                Ok(Some(value)) => judgement.annotations.push((annotation.key.clone(), value)),
-                Err(why) if self.head.fails => judgement.errors.push(why),
+            match annotation.value(scope) {
+                Ok(Some(value)) => result.annotations.push((annotation.key.clone(), value)),
+                Err(cause) if self.head.fails_closed => result.errors.push(cause),
                 Ok(None) | Err(_) => {}
             }
         }
-        judgement
+        result
     }
 }
 
 impl Validation {
-    fn failure(&self, index: usize, sight: &Sight<'_>) -> Failure {
-        let made = self.message_program.as_ref().and_then(|program| match program.run(&sight.0) {
-            Ok(Said::Text(text)) => Some(text.trim().to_string()),
+    fn failure(&self, index: usize, scope: &AdmissionScope<'_>) -> ValidationFailure {
+        let custom_message = self.message_program.as_ref().and_then(|program| match program.run(&scope.0) {
+            Ok(EvalResult::Text(text)) => Some(text.trim().to_string()),
             _ => None,
         });
-        let made = made.filter(|text| !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n'));
-        let message = made.unwrap_or_else(|| match self.message.as_str() {
+        let custom_message =
+            custom_message.filter(|text| !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n'));
+        let message = custom_message.unwrap_or_else(|| match self.message.as_str() {
             "" => format!("failed expression: {}", self.text.trim()),
             message => message.to_string(),
         });
         let reason = if self.reason.is_empty() { "Invalid".into() } else { self.reason.clone() };
-        Failure { message, reason, index }
+        ValidationFailure { message, reason, index }
     }
 }
 
 impl Annotation {
-    /// None where there is nothing to say.
-    fn value(&self, sight: &Sight<'_>) -> Result<Option<String>, String> {
-        match evaluated(&self.program, &self.text, &sight.0)? {
-            Said::Text(text) => {
+    /// `None` if the value is null or empty.
+    fn value(&self, scope: &AdmissionScope<'_>) -> Result<Option<String>, String> {
+        match evaluated(&self.program, &self.text, &scope.0)? {
+            EvalResult::Text(text) => {
                 let text = text.trim();
                 let end = text.floor_char_boundary(ANNOTATION_BYTES_MAX.min(text.len()));
                 Ok(Some(text[..end].to_string()).filter(|text| !text.is_empty()))
             }
-            Said::Null => Ok(None),
-            Said::Bool(_) => Err(self.unsupported("bool")),
-            Said::Other(kind) => Err(self.unsupported(&kind)),
+            EvalResult::Null => Ok(None),
+            EvalResult::Bool(_) => Err(self.unsupported("bool")),
+            EvalResult::Other(kind) => Err(self.unsupported(&kind)),
         }
     }
 
@@ -165,37 +166,37 @@ impl Annotation {
 
 #[cfg(test)]
 mod tests {
-    use super::super::conditions::{Authorizer, Check, Ruling, Seen, Subject};
+    use super::super::conditions::{AccessCheck, AdmissionInput, AuthorizationDecision, Authorizer, Subject};
     use super::*;
     use serde_json::json;
     use std::sync::Arc;
 
     #[derive(Debug)]
-    struct Nobody;
+    struct DenyAll;
 
-    impl Authorizer for Nobody {
-        fn rule(&self, _: &Subject, _: &Check) -> Ruling {
-            Ruling::default()
+    impl Authorizer for DenyAll {
+        fn authorize(&self, _: &Subject, _: &AccessCheck) -> AuthorizationDecision {
+            AuthorizationDecision::default()
         }
     }
 
-    fn judge(spec: Value) -> Judgement {
-        let policy = Validating::read(&json!({"metadata": {"name": "p"}, "spec": spec}));
+    fn evaluate(spec: Value) -> PolicyResult {
+        let policy = ValidatingPolicy::read(&json!({"metadata": {"name": "p"}, "spec": spec}));
         let (object, request) = (json!({"spec": {"replicas": 3}}), json!({"operation": "CREATE"}));
-        let authorizer: Arc<dyn Authorizer> = Arc::new(Nobody);
-        let seen = Seen { object: &object, old: &Value::Null, request: &request, authorizer: &authorizer };
-        policy.judge(&mut Sight::of(&seen), &Value::Null, &Value::Null)
+        let authorizer: Arc<dyn Authorizer> = Arc::new(DenyAll);
+        let seen = AdmissionInput { object: &object, old: &Value::Null, request: &request, authorizer: &authorizer };
+        policy.evaluate(&mut AdmissionScope::of(&seen), &Value::Null, &Value::Null)
     }
 
     #[test]
-    fn a_failure_has_the_best_message_that_there_is() {
+    fn failure_uses_best_available_message() {
         let check = |parts: Value, expect: &str| {
             let mut validation = json!({"expression": "object.spec.replicas > 3"});
             for (key, value) in parts.as_object().into_iter().flatten() {
                 validation[key] = value.clone();
             }
-            let found = judge(json!({"validations": [{"expression": "true"}, validation]})).failures;
-            let expect = Failure { message: expect.into(), reason: "Invalid".into(), index: 1 };
+            let found = evaluate(json!({"validations": [{"expression": "true"}, validation]})).failures;
+            let expect = ValidationFailure { message: expect.into(), reason: "Invalid".into(), index: 1 };
             assert_eq!(found, [expect], "{parts}");
         };
         check(json!({}), "failed expression: object.spec.replicas > 3");
@@ -207,22 +208,23 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_answered_counts_where_it_should() {
+    fn evaluation_errors_follow_failure_policy() {
         let spec = |policy: &str| json!({"failurePolicy": policy, "validations": [{"expression": "object.none"}, {"expression": "false"}]});
-        let told = |policy: &str| judge(spec(policy)).failures.into_iter().map(|one| one.message).collect::<Vec<_>>();
+        let messages =
+            |policy: &str| evaluate(spec(policy)).failures.into_iter().map(|one| one.message).collect::<Vec<_>>();
         let unclear = "expression 'object.none' resulted in error: no such key: none";
-        assert_eq!(told("Fail"), [unclear, "failed expression: false"]);
-        assert_eq!(told("Ignore"), ["failed expression: false"]);
+        assert_eq!(messages("Fail"), [unclear, "failed expression: false"]);
+        assert_eq!(messages("Ignore"), ["failed expression: false"]);
     }
 
     #[test]
-    fn notes_for_the_audit_are_texts_or_nothing() {
+    fn audit_annotations_are_strings_or_null() {
         let notes = json!([{"key": "n", "valueExpression": "'has ' + string(object.spec.replicas)"},
             {"key": "none", "valueExpression": "object.spec.replicas > 3 ? 'many' : null"},
             {"key": "wrong", "valueExpression": "object.spec.replicas"}]);
-        let found = judge(json!({"auditAnnotations": notes}));
+        let found = evaluate(json!({"auditAnnotations": notes}));
         assert_eq!(found.annotations, [("n".to_string(), "has 3".to_string())]);
-        let told = "valueExpression 'object.spec.replicas' resulted in unsupported return type: int. Return type must be either string or null.";
-        assert_eq!(found.errors, [told]);
+        let messages = "valueExpression 'object.spec.replicas' resulted in unsupported return type: int. Return type must be either string or null.";
+        assert_eq!(found.errors, [messages]);
     }
 }

@@ -1,12 +1,13 @@
-//! A webhook of a configuration as it is read from there, and which of them are called a second time.
+//! Parsed admission webhook configurations, and reinvocation tracking.
 //!
-//! Source: Kubernetes API reference, `MutatingWebhook` and `ValidatingWebhook`; documentation, "Dynamic Admission Control", "Reinvocation policy".
+//! Source: Kubernetes API reference, `MutatingWebhook` and `ValidatingWebhook`; documentation, "Dynamic Admission
+//! Control", "Reinvocation policy".
 
 use super::conditions::Conditions;
-use super::matching::{self, Asked};
+use super::matching::{self, AdmissionAttributes};
 use crate::kinds::{Kind, Registry};
 use crate::meta;
-use crate::webhook::Endpoint;
+use crate::webhook::WebhookEndpoint;
 use serde_json::Value;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,23 +17,22 @@ use std::sync::Arc;
 pub struct Webhook {
     pub configuration: String,
     pub name: String,
-    /// Where it is; otherwise why it can never be asked.
-    pub endpoint: Result<Endpoint, String>,
+    /// The endpoint, or its configuration error.
+    pub endpoint: Result<WebhookEndpoint, String>,
     pub namespace_selector: Value,
     pub object_selector: Value,
     pub conditions: Conditions,
-    /// `failurePolicy: Ignore`: a write goes on without its answer.
+    /// `failurePolicy: Ignore`: the write proceeds if the call fails.
     pub fails_open: bool,
-    /// Whether it may be asked about a write that is only tried.
+    /// Whether it may be called for dry runs.
     pub takes_dry_runs: bool,
-    /// How long its answer is waited for.
     pub timeout_seconds: u64,
-    /// The first version of `AdmissionReview` in its list that is spoken here; None: it speaks none.
+    /// The first supported `AdmissionReview` version in its list, if any.
     pub review_version: Option<&'static str>,
     rules: Vec<Value>,
     match_policy: String,
     /// `reinvocationPolicy: IfNeeded`.
-    is_called_again: bool,
+    is_reinvocable: bool,
 }
 
 impl Webhook {
@@ -46,59 +46,59 @@ impl Webhook {
         let text = |key: &str| meta::str_at(webhook, &[key]);
         let list = |key: &str| meta::list_at(webhook, &[key]).to_vec();
         let seconds = meta::i64_at(webhook, &["timeoutSeconds"]).and_then(|seconds| u64::try_from(seconds).ok());
-        let spoken = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        let supported = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
         Webhook {
             configuration: configuration.into(),
             name: text("name").into(),
-            endpoint: Endpoint::read(webhook.get("clientConfig").unwrap_or(&Value::Null)).map_err(String::from),
+            endpoint: WebhookEndpoint::read(webhook.get("clientConfig").unwrap_or(&Value::Null)).map_err(String::from),
             namespace_selector: webhook.get("namespaceSelector").cloned().unwrap_or_default(),
             object_selector: webhook.get("objectSelector").cloned().unwrap_or_default(),
             conditions: Conditions::read(&list("matchConditions")),
             fails_open: text("failurePolicy") == "Ignore",
             takes_dry_runs: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             timeout_seconds: seconds.unwrap_or(10).clamp(1, 30),
-            review_version: list("admissionReviewVersions").iter().find_map(spoken),
+            review_version: list("admissionReviewVersions").iter().find_map(supported),
             rules: list("rules"),
             match_policy: text("matchPolicy").into(),
-            is_called_again: text("reinvocationPolicy") == "IfNeeded",
+            is_reinvocable: text("reinvocationPolicy") == "IfNeeded",
         }
     }
 
-    /// The kind in whose form it wants to see the object; None where its rules say nothing of the write.
-    pub fn covers(&self, asked: &Asked<'_>, kinds: &Registry) -> Option<Arc<Kind>> {
-        matching::covered(&self.rules, &self.match_policy, asked, kinds)
+    /// The kind in which to present the object, or `None` if no rule matches.
+    pub fn covers(&self, attributes: &AdmissionAttributes<'_>, kinds: &Registry) -> Option<Arc<Kind>> {
+        matching::matching_kind(&self.rules, &self.match_policy, attributes, kinds)
     }
 }
 
-/// The calls of mutating webhooks for one write. What one changes, others may want to see again: so there is a second round, and never a third.
+/// Tracks mutating webhook reinvocation for one write. There are at most two rounds.
 #[derive(Debug, Default)]
-pub struct Rounds {
-    /// Were called, want to see later changes, and have seen all until now. By configuration and name.
+pub struct Reinvocation {
+    /// Reinvocable webhooks that have seen all changes so far, by configuration and name.
     current: HashSet<(String, String)>,
-    /// Those that something was changed after.
+    /// Reinvocable webhooks after which the object changed.
     outdated: HashSet<(String, String)>,
     is_changed: bool,
     is_second: bool,
 }
 
-impl Rounds {
-    /// Notes that the webhook was called; `changed` says whether it changed the object.
+impl Reinvocation {
+    /// Records a call, and whether it changed the object.
     pub fn called(&mut self, webhook: &Webhook, changed: bool) {
         if changed {
             self.changed();
         }
-        if webhook.is_called_again {
+        if webhook.is_reinvocable {
             self.current.insert((webhook.configuration.clone(), webhook.name.clone()));
         }
     }
 
-    /// Notes that the object is another than what was shown until now.
+    /// Records a change to the object.
     pub fn changed(&mut self) {
         self.is_changed = true;
         self.outdated.extend(self.current.drain());
     }
 
-    /// Begins the second round; false where there is no reason for one.
+    /// Starts the second round. Returns false if none is needed.
     pub fn begin_second(&mut self) -> bool {
         let is_needed = self.is_changed && !self.is_second;
         self.is_second = true;
@@ -123,21 +123,21 @@ mod tests {
 
     #[test]
     fn a_webhook_is_read() {
-        let whole = json!({"metadata": {"name": "c"}, "webhooks": [
+        let configuration_json = json!({"metadata": {"name": "c"}, "webhooks": [
             {"name": "a", "clientConfig": {"url": "https://a.example"}, "failurePolicy": "Ignore", "timeoutSeconds": 3,
                 "sideEffects": "NoneOnDryRun", "admissionReviewVersions": ["v2", "v1beta1", "v1"]},
             {"name": "b"},
         ]});
-        let all = Webhook::all(&whole);
+        let all = Webhook::all(&configuration_json);
         let [a, b] = &all[..] else { panic!("two webhooks") };
         let parts = |w: &Webhook| (w.fails_open, w.takes_dry_runs, w.timeout_seconds, w.review_version);
         assert_eq!((parts(a), a.endpoint.is_ok()), ((true, true, 3, Some("v1beta1")), true));
         assert_eq!((parts(b), b.endpoint.is_ok()), ((false, false, 10, None), false));
     }
 
-    /// Each webhook: its name (in capitals where it wants to be called again), and whether it changes the object when it is called first.
+    /// Each webhook is given as its name (upper case if reinvocable) and whether its first call changes the object.
     #[test]
-    fn who_is_called_a_second_time() {
+    fn reinvokes_webhooks_after_later_changes() {
         let check = |webhooks: &[(&str, bool)], own_rules_change: bool, expect: &[&str]| {
             let all: Vec<(Webhook, bool)> = webhooks
                 .iter()
@@ -146,7 +146,7 @@ mod tests {
                     (Webhook::read("c", &json!({"name": name, "reinvocationPolicy": policy})), *changes)
                 })
                 .collect();
-            let mut rounds = Rounds::default();
+            let mut rounds = Reinvocation::default();
             for (webhook, changes) in &all {
                 assert!(rounds.is_due(webhook));
                 rounds.called(webhook, *changes);
@@ -165,7 +165,7 @@ mod tests {
         check(&[("A", false), ("B", true)], false, &["A"]);
         check(&[("a", false), ("B", true)], false, &[]);
         check(&[("A", true), ("B", true), ("C", false)], false, &["A"]);
-        // What is not of webhooks may complete what they changed: then everybody sees it.
+        // A change by built-in admission also triggers reinvocation.
         check(&[("A", true), ("B", false), ("c", false)], true, &["A", "B"]);
     }
 }

@@ -1,43 +1,43 @@
-//! Whether somebody answers for a group: what can be seen without asking, and what is written of it.
+//! The `Available` condition of an APIService, and the checks that need no network call.
 
-use super::service::Behind;
+use super::service::ServiceBackend;
 use crate::meta;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// What is found of an APIService.
+/// The availability of an APIService.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Availability {
     pub is_available: bool,
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Verdict {
-    /// It answered as it should.
-    pub fn passed() -> Verdict {
-        Verdict { is_available: true, reason: "Passed", message: "all checks passed".into() }
+impl Availability {
+    /// The discovery check succeeded.
+    pub fn passed() -> Availability {
+        Availability { is_available: true, reason: "Passed", message: "all checks passed".into() }
     }
 
-    /// It was asked which resources it has, and that failed.
-    pub fn unanswered(why: impl Into<String>) -> Verdict {
-        Verdict { is_available: false, reason: "FailedDiscoveryCheck", message: why.into() }
+    /// The discovery check failed.
+    pub fn discovery_failed(message: impl Into<String>) -> Availability {
+        Availability { is_available: false, reason: "FailedDiscoveryCheck", message: message.into() }
     }
 }
 
-/// Of a group that this server answers itself.
-pub fn local() -> Verdict {
-    Verdict { is_available: true, reason: "Local", message: "Local APIServices are always available".into() }
+/// The availability of a group that this server serves.
+pub fn local() -> Availability {
+    Availability { is_available: true, reason: "Local", message: "Local APIServices are always available".into() }
 }
 
-/// Why nobody can answer behind the Service, as far as it and its EndpointSlices tell; None when it is worth to ask.
-pub fn missing(behind: &Behind, service: Option<&Value>, slices: &[Value]) -> Option<Verdict> {
-    let Behind { namespace, name, port } = behind;
-    let no = |reason, message| Some(Verdict { is_available: false, reason, message });
+/// Checks the Service and its EndpointSlices. `None` means that the backend may be available and should be probed.
+pub fn check_endpoints(backend: &ServiceBackend, service: Option<&Value>, slices: &[Value]) -> Option<Availability> {
+    let ServiceBackend { namespace, name, port } = backend;
+    let no = |reason, message| Some(Availability { is_available: false, reason, message });
     let Some(service) = service else {
         return no("ServiceNotFound", format!("service/{name} in {namespace:?} is not present"));
     };
-    // What another type leads to may have no endpoints here.
+    // Other Service types may have no endpoints.
     if meta::str_at(service, &["spec", "type"]) != "ClusterIP" {
         return None;
     }
@@ -61,20 +61,21 @@ pub fn missing(behind: &Behind, service: Option<&Value>, slices: &[Value]) -> Op
     None
 }
 
-/// The status that an APIService should have, if that is not what it has.
-pub fn judged(object: &Value, verdict: &Verdict, now: Timestamp) -> Option<Value> {
-    let state = if verdict.is_available { "True" } else { "False" };
+/// The APIService's new status, or `None` if it is unchanged.
+pub fn updated_status(object: &Value, availability: &Availability, now: Timestamp) -> Option<Value> {
+    let state = if availability.is_available { "True" } else { "False" };
     let all = meta::list_at(object, &["status", "conditions"]);
     let before = all.iter().find(|condition| condition["type"] == "Available");
-    if before.is_some_and(|b| b["status"] == state && b["reason"] == verdict.reason && b["message"] == verdict.message)
-    {
+    if before.is_some_and(|b| {
+        b["status"] == state && b["reason"] == availability.reason && b["message"] == availability.message
+    }) {
         return None;
     }
     let since = before.filter(|before| before["status"] == state).map(|before| before["lastTransitionTime"].clone());
     let condition = json!({
         "type": "Available", "status": state,
         "lastTransitionTime": since.unwrap_or_else(|| json!(meta::format_time(now))),
-        "reason": verdict.reason, "message": verdict.message,
+        "reason": availability.reason, "message": availability.message,
     });
     let others = all.iter().filter(|condition| condition["type"] != "Available").cloned();
     Some(json!({"conditions": others.chain([condition]).collect::<Vec<_>>()}))
@@ -85,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_nobody_can_answer() {
-        let behind = Behind { namespace: "shop".into(), name: "api".into(), port: 443 };
+    fn reports_why_backend_is_unavailable() {
+        let backend = ServiceBackend { namespace: "shop".into(), name: "api".into(), port: 443 };
         let service =
             |kind: &str, port: u16| json!({"spec": {"type": kind, "ports": [{"name": "https", "port": port}]}});
         let slice = |ready: bool, port: &str| json!({"ports": [{"name": port, "port": 8443}], "endpoints": [{"conditions": {"ready": ready}}]});
         let check = |service: Option<Value>, slices: &[Value], expect: Option<(&str, &str)>| {
-            let found = missing(&behind, service.as_ref(), slices);
-            let found = found.as_ref().map(|verdict| (verdict.reason, verdict.message.as_str()));
+            let found = check_endpoints(&backend, service.as_ref(), slices);
+            let found = found.as_ref().map(|availability| (availability.reason, availability.message.as_str()));
             assert_eq!(found, expect);
         };
         check(None, &[], Some(("ServiceNotFound", "service/api in \"shop\" is not present")));
@@ -119,12 +120,14 @@ mod tests {
     fn a_condition_is_written_when_it_changes() {
         let at = |second: i64| Timestamp::from_second(second).expect("a time");
         let mut object = json!({});
-        object["status"] = judged(&object, &Verdict::unanswered("no"), at(1)).expect("the first word");
-        assert_eq!(judged(&object, &Verdict::unanswered("no"), at(2)), None);
-        object["status"] = judged(&object, &Verdict::unanswered("still no"), at(3)).expect("another reason");
+        object["status"] =
+            updated_status(&object, &Availability::discovery_failed("no"), at(1)).expect("the first word");
+        assert_eq!(updated_status(&object, &Availability::discovery_failed("no"), at(2)), None);
+        object["status"] =
+            updated_status(&object, &Availability::discovery_failed("still no"), at(3)).expect("another reason");
         let since = |object: &Value| object["status"]["conditions"][0]["lastTransitionTime"].clone();
         assert_eq!(since(&object), "1970-01-01T00:00:01Z", "it is as unavailable as before");
-        object["status"] = judged(&object, &Verdict::passed(), at(4)).expect("it answers");
+        object["status"] = updated_status(&object, &Availability::passed(), at(4)).expect("the service is available");
         assert_eq!(since(&object), "1970-01-01T00:00:04Z");
         assert_eq!(object["status"]["conditions"].as_array().map(Vec::len), Some(1));
     }

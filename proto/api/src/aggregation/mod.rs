@@ -1,21 +1,21 @@
-//! Who answers for each group and version: an APIService each.
+//! API aggregation: one APIService per group and version identifies its server.
 //!
 //! ```text
-//!   the kinds of this server ─► own: APIServices that nobody wrote             (own.rs)
-//!   an APIService            ─► ApiService: who is asked, and how             (service.rs)
-//!     its Service, endpoints ─► missing: why nobody can answer                (condition.rs)
-//!     what came of asking    ─► judged: its condition                         (condition.rs)
-//!   what another server lists ─► entries for clients that want all in one     (resources.rs)
+//!   this server's kinds        ─► automatically managed APIServices       (local.rs)
+//!   an APIService              ─► ApiService: backend and TLS settings    (service.rs)
+//!     its Service, endpoints   ─► check_endpoints: static availability    (condition.rs)
+//!     discovery probe result   ─► updated_status: its condition           (condition.rs)
+//!   a remote APIResourceList   ─► aggregated discovery entries            (resources.rs)
 //! ```
 //!
-//! Source: Kubernetes documentation, "Kubernetes API Aggregation Layer", the API reference, and upstream's answers.
+//! Source: Kubernetes documentation, "Kubernetes API Aggregation Layer", the API reference, and upstream's responses.
 
 mod condition;
-mod own;
+mod local;
 mod resources;
 mod service;
 
-pub use condition::{Verdict, judged, local, missing};
-pub use own::{FIRST, MANAGED, own, priority};
+pub use condition::{Availability, check_endpoints, local, updated_status};
+pub use local::{MANAGED, REGISTRATION_GROUP, local_api_services, priority};
 pub use resources::entries;
-pub use service::{ApiService, Behind};
+pub use service::{ApiService, ServiceBackend};

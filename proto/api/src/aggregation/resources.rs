@@ -1,8 +1,8 @@
-//! What another server lists of its resources (an APIResourceList), in the form in which clients ask for all groups at once.
+//! Converts a remote server's APIResourceList to aggregated discovery entries.
 
 use serde_json::{Map, Value, json};
 
-/// The resources of a group's version, each with what is below it.
+/// The resources of a group version, each with its subresources.
 pub fn entries(listed: &Value, group: &str, version: &str) -> Vec<Value> {
     let all = listed["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();

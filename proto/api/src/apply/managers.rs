@@ -1,4 +1,4 @@
-//! The entries of `metadata.managedFields`: who wrote, how, when, and which fields.
+//! `metadata.managedFields` entries: manager, operation, time and fields.
 
 use super::set::FieldSet;
 use crate::meta;
@@ -6,14 +6,14 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// How a manager wrote: the `operation` of a managed fields entry.
+/// The `operation` of a managed fields entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Apply,
     Update,
 }
 
-/// How many managers that update are kept apart; the oldest beyond are merged.
+/// Maximum separate update entries. The oldest beyond this are merged.
 const UPDATE_MANAGERS_MAX: usize = 10;
 const OLD_UPDATES: &str = "ancient-changes";
 
@@ -25,34 +25,34 @@ pub(super) struct Manager {
     pub api_version: String,
     pub subresource: String,
     pub time: Option<String>,
-    pub owned: Owned,
+    pub owned: OwnedFields,
 }
 
-/// The fields of an entry. Most writes leave most entries alone: those are written as they were read.
+/// An entry's fields. Most writes leave most entries unchanged, so the original JSON is reused.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Owned {
+pub(super) struct OwnedFields {
     set: FieldSet,
     as_read: Option<Value>,
 }
 
-impl From<FieldSet> for Owned {
-    fn from(set: FieldSet) -> Owned {
-        Owned { set, as_read: None }
+impl From<FieldSet> for OwnedFields {
+    fn from(set: FieldSet) -> OwnedFields {
+        OwnedFields { set, as_read: None }
     }
 }
 
-impl Owned {
+impl OwnedFields {
     pub fn set(&self) -> &FieldSet {
         &self.set
     }
 
-    pub fn take_out(&mut self, gone: &FieldSet) {
-        if self.set.take_out(gone) {
+    pub fn remove_paths(&mut self, gone: &FieldSet) {
+        if self.set.remove_all(gone) {
             self.as_read = None;
         }
     }
 
-    pub fn add(&mut self, more: Owned) {
+    pub fn add(&mut self, more: OwnedFields) {
         if more.set.intersection(&self.set) != more.set {
             *self = std::mem::take(&mut self.set).union(more.set).into();
         }
@@ -60,7 +60,7 @@ impl Owned {
 }
 
 impl Manager {
-    /// Whether both entries are the same manager's: appliers are one whatever version they write.
+    /// Whether two entries belong to the same manager. For appliers, the API version is ignored.
     pub fn is_same(&self, other: &Manager) -> bool {
         self.name == other.name
             && self.operation == other.operation
@@ -68,8 +68,8 @@ impl Manager {
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
-    /// As a conflict names it.
-    pub fn shown(&self) -> String {
+    /// The manager as named in conflict messages.
+    pub fn display_name(&self) -> String {
         let mut text = crate::validate::error::go_quote(&self.name);
         if !self.subresource.is_empty() {
             text.push_str(&format!(" with subresource \"{}\"", self.subresource));
@@ -80,8 +80,8 @@ impl Manager {
         text
     }
 
-    /// Appliers first, then by time.
-    fn place(&self) -> impl Ord {
+    /// The sort key: appliers first, then by time.
+    fn sort_key(&self) -> impl Ord {
         (self.operation == Operation::Update, &self.time, &self.name, &self.api_version, &self.subresource)
     }
 
@@ -105,7 +105,7 @@ impl Manager {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
             time,
-            owned: Owned { set, as_read },
+            owned: OwnedFields { set, as_read },
         })
     }
 
@@ -137,12 +137,12 @@ impl Manager {
 pub(super) struct Managers(pub Vec<Manager>);
 
 impl Managers {
-    /// Entries of `obj`; none when they cannot be read.
+    /// The entries of `obj`, or none if they are invalid.
     pub fn of(obj: &Value) -> Managers {
         Managers::read(meta::list_at(obj, &["metadata", "managedFields"]).to_vec())
     }
 
-    /// The same, and `obj` is left without them.
+    /// Removes and returns the entries of `obj`.
     pub fn take(obj: &mut Value) -> Managers {
         let metadata = obj.get_mut("metadata").and_then(Value::as_object_mut);
         match metadata.and_then(|metadata| metadata.shift_remove("managedFields")) {
@@ -155,15 +155,15 @@ impl Managers {
         Managers(entries.into_iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
     }
 
-    pub fn position(&self, who: &Manager) -> Option<usize> {
-        self.0.iter().position(|m| m.is_same(who))
+    pub fn position(&self, manager: &Manager) -> Option<usize> {
+        self.0.iter().position(|m| m.is_same(manager))
     }
 
     pub fn drop_empty(&mut self) {
         self.0.retain(|m| !m.owned.set.is_empty());
     }
 
-    /// Merges the oldest updates when there are too many: those of each version into one.
+    /// Merges the oldest update entries per API version if there are too many.
     pub fn cap(&mut self) {
         let is_update = |m: &Manager| m.operation == Operation::Update;
         let mut surplus = self.0.iter().filter(|m| is_update(m)).count().saturating_sub(UPDATE_MANAGERS_MAX);
@@ -192,13 +192,13 @@ impl Managers {
         }
     }
 
-    /// Writes the entries into `obj`, in the order the API shows them.
+    /// Writes the entries into `obj`, in API order.
     pub fn write(mut self, obj: &mut Value) {
         if self.0.is_empty() {
             meta::unset(obj, "managedFields");
             return;
         }
-        self.0.sort_by(|a, b| a.place().cmp(&b.place()));
+        self.0.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         meta::set(obj, "managedFields", Value::Array(self.0.into_iter().map(Manager::encode).collect()));
     }
 }

@@ -1,8 +1,8 @@
-//! Server-side apply: who owns which field, and what an applied configuration changes.
+//! Server-side apply and field ownership tracking.
 //!
-//! The rules are those of the Kubernetes documentation on server-side apply. An applied configuration is merged into
-//! the live object; a field that another manager owns with another value is a conflict; what the same manager applied
-//! before and leaves out now goes, unless somebody else owns it too. Ordinary writes own what they change.
+//! The rules follow the Kubernetes documentation on server-side apply. An applied configuration is merged into the live
+//! object. Changing a field that another manager owns is a conflict. Fields that the manager applied before and now
+//! omits are removed, unless another manager also owns them. Ordinary writes own the fields that they change.
 
 mod compare;
 mod managers;
@@ -17,8 +17,8 @@ use crate::schema::TypeDef;
 use crate::status::{Details, Status};
 use compare::{Comparison, compare};
 use jiff::Timestamp;
-use managers::{Manager, Managers, Owned};
-use path::Known;
+use managers::{Manager, Managers, OwnedFields};
+use path::SchemaRef;
 use serde_json::{Map, Value, json};
 use set::FieldSet;
 use std::borrow::Cow;
@@ -27,19 +27,18 @@ use std::sync::LazyLock;
 pub use managers::Operation;
 pub use unowned::merge;
 
-/// Who owns what was there before the first apply.
+/// The manager of fields that existed before the first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// An annotation larger than this is dropped rather than stored (bytes, of all annotations).
+/// The last-applied annotation is not updated if all annotations would exceed this many bytes.
 const ANNOTATIONS_MAX: usize = 256 * 1024;
 /// A conflict error counts all fields and lists this many.
 const CONFLICTS_SHOWN_MAX: usize = 500;
 
-/// The object after `manager` applied `applied` to `live`, `managedFields` included. It is neither defaulted nor
-/// validated yet.
+/// Applies `applied` to `live` as `manager`, and updates `managedFields`. The result is not yet defaulted or validated.
 ///
-/// Errors: 400 for a configuration that carries `managedFields` or another version, 500 (as upstream) for one that does
-/// not fit the schema, 409 with a cause for each conflict.
+/// Errors: 400 for a configuration with `managedFields` or a different version, 500 (as upstream) for one that does not
+/// match the schema, and 409 with one cause per conflict.
 #[allow(clippy::too_many_arguments, reason = "each is a part of the request")]
 pub fn apply(
     kind: &Kind,
@@ -62,27 +61,25 @@ pub fn apply(
     if meta::at(applied, &["metadata", "managedFields"]).is_some_and(|v| !v.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    let problems = typed::check(Known::Type(schema), applied);
+    let problems = typed::check(SchemaRef::Type(schema), applied);
     if !problems.is_empty() {
-        return Err(does_not_fit(kind, applied, &problems));
+        return Err(schema_mismatch(kind, applied, &problems));
     }
-    let who = Manager {
+    let applier = Manager {
         name: manager.into(),
         operation: Operation::Apply,
         api_version: kind.api_version(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        owned: Owned::default(),
+        owned: OwnedFields::default(),
     };
     let ignored = reset_fields(kind, subresource);
     let nothing = || Cow::Owned(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
     let base = live.map_or_else(nothing, Cow::Borrowed);
-    let request = Request { schema, ignored: &ignored, live: &base, applied, who: &who };
-    match request.carry_out(force) {
-        // kubectl may take over what its own client-side apply wrote.
-        Err(conflicts) if manager == "kubectl" && request.allowed_by_last_applied(&conflicts) => {
-            request.carry_out(true)
-        }
+    let request = Request { schema, ignored: &ignored, live: &base, applied, applier: &applier };
+    match request.run(force) {
+        // kubectl may take over fields written by its own client-side apply.
+        Err(conflicts) if manager == "kubectl" && request.allowed_by_last_applied(&conflicts) => request.run(true),
         other => other,
     }
     .map(|merged| update_last_applied(merged, &base, applied, manager))
@@ -94,39 +91,39 @@ struct Request<'a> {
     ignored: &'a FieldSet,
     live: &'a Value,
     applied: &'a Value,
-    who: &'a Manager,
+    applier: &'a Manager,
 }
 
-/// A manager and the fields of it that the configuration would change.
+/// A manager and its fields that the configuration would change.
 type Conflict = (Manager, FieldSet);
 
 impl Request<'_> {
-    fn carry_out(&self, force: bool) -> Result<Value, Vec<Conflict>> {
-        let known = Known::Type(self.schema);
+    fn run(&self, force: bool) -> Result<Value, Vec<Conflict>> {
+        let schema_ref = SchemaRef::Type(self.schema);
         let mut live = self.live.clone();
         let mut managers = Managers::take(&mut live);
         if managers.0.is_empty() {
-            let all = compare(known, &new_object(self.schema, "", ""), &live, self.ignored).written;
+            let all = compare(schema_ref, &new_object(self.schema, "", ""), &live, self.ignored).written;
             managers.0.push(Manager {
                 name: BEFORE_FIRST_APPLY.into(),
                 operation: Operation::Update,
                 subresource: String::new(),
-                owned: all.difference(&NOBODYS).into(),
-                ..self.who.clone()
+                owned: all.difference(&UNOWNED_FIELDS).into(),
+                ..self.applier.clone()
             });
         }
-        let mut merged = typed::merge(known, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
-        let set = typed::field_set(known, self.applied).without_below(self.ignored);
-        let last = managers.position(self.who).map(|at| managers.0.remove(at));
+        let mut merged = typed::merge(schema_ref, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
+        let set = typed::field_set(schema_ref, self.applied).without_below(self.ignored);
+        let last = managers.position(self.applier).map(|at| managers.0.remove(at));
         if let Some(last) = &last {
-            merged = prune(known, merged, &managers, last.owned.set(), &set);
+            merged = prune(schema_ref, merged, &managers, last.owned.set(), &set);
         }
-        give_way(&mut managers, self.who, &compare(known, &live, &merged, self.ignored), force)?;
-        managers.0.iter_mut().for_each(|entry| entry.owned.take_out(&NOBODYS));
-        let set = set.difference(&NOBODYS);
+        transfer_ownership(&mut managers, self.applier, &compare(schema_ref, &live, &merged, self.ignored), force)?;
+        managers.0.iter_mut().for_each(|entry| entry.owned.remove_paths(&UNOWNED_FIELDS));
+        let set = set.difference(&UNOWNED_FIELDS);
         managers.0.push(match last.filter(|last| *last.owned.set() == set && meta::equal(&merged, &live)) {
-            Some(unchanged) => Manager { api_version: self.who.api_version.clone(), ..unchanged },
-            None => Manager { owned: set.into(), ..self.who.clone() },
+            Some(unchanged) => Manager { api_version: self.applier.api_version.clone(), ..unchanged },
+            None => Manager { owned: set.into(), ..self.applier.clone() },
         });
         managers.drop_empty();
         managers.cap();
@@ -134,58 +131,64 @@ impl Request<'_> {
         Ok(merged)
     }
 
-    /// Whether all conflicts are fields that client-side apply set, and that are still as it set them.
+    /// Whether all conflicts are unchanged fields that client-side apply set.
     fn allowed_by_last_applied(&self, conflicts: &[Conflict]) -> bool {
         let Some(text) = meta::annotation(self.live, LAST_APPLIED) else { return false };
         let Ok(last) = serde_json::from_str::<Value>(text) else { return false };
-        let known = Known::Type(self.schema);
-        if !typed::check(known, &last).is_empty() {
+        let schema_ref = SchemaRef::Type(self.schema);
+        if !typed::check(schema_ref, &last).is_empty() {
             return false;
         }
-        let Comparison { written, removed } = compare(known, &last, self.live, &FieldSet::default());
-        let allowed = typed::field_set(known, &last).difference(&written).difference(&removed);
+        let Comparison { written, removed } = compare(schema_ref, &last, self.live, &FieldSet::default());
+        let allowed = typed::field_set(schema_ref, &last).difference(&written).difference(&removed);
         conflicts.iter().all(|(_, set)| set.intersection(&allowed) == *set)
     }
 }
 
-/// Takes what `who` changes away from the others; without `force`, taking is a conflict.
-fn give_way(managers: &mut Managers, who: &Manager, changed: &Comparison, force: bool) -> Result<(), Vec<Conflict>> {
+/// Transfers the changed fields from other managers to `applier`. Without `force`, that is a conflict.
+fn transfer_ownership(
+    managers: &mut Managers,
+    applier: &Manager,
+    changed: &Comparison,
+    force: bool,
+) -> Result<(), Vec<Conflict>> {
     let mut conflicts: Vec<Conflict> = Vec::new();
-    for entry in managers.0.iter().filter(|m| !m.is_same(who)) {
+    for entry in managers.0.iter().filter(|m| !m.is_same(applier)) {
         let both = entry.owned.set().intersection(&changed.written);
         if !both.is_empty() {
             conflicts.push((entry.clone(), both));
         }
     }
     if !force && !conflicts.is_empty() {
-        conflicts.sort_by(|a, b| a.0.name.cmp(&b.0.name).then_with(|| a.0.shown().cmp(&b.0.shown())));
+        conflicts.sort_by(|a, b| a.0.name.cmp(&b.0.name).then_with(|| a.0.display_name().cmp(&b.0.display_name())));
         return Err(conflicts);
     }
-    for entry in managers.0.iter_mut().filter(|m| !m.is_same(who)) {
-        entry.owned.take_out(&changed.written);
-        entry.owned.take_out(&changed.removed);
+    for entry in managers.0.iter_mut().filter(|m| !m.is_same(applier)) {
+        entry.owned.remove_paths(&changed.written);
+        entry.owned.remove_paths(&changed.removed);
     }
     Ok(())
 }
 
-/// Removes what the manager applied `last` time and does not apply `now`, unless one of the `others` owns it.
-fn prune(known: Known, merged: Value, others: &Managers, last: &FieldSet, now: &FieldSet) -> Value {
+/// Removes fields that the manager applied `last` time but not `now`, unless one of the `others` owns them.
+fn prune(schema_ref: SchemaRef, merged: Value, others: &Managers, last: &FieldSet, now: &FieldSet) -> Value {
     if last.intersection(now) == *last {
         return merged;
     }
-    let without = |gone: &FieldSet| typed::remove(known, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
-    let paths = |value: &Value| typed::field_set(known, value).with_named_fields(known);
-    let (last, all) = (last.clone().with_named_fields(known), paths(&merged));
+    let without =
+        |gone: &FieldSet| typed::remove(schema_ref, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
+    let paths = |value: &Value| typed::field_set(schema_ref, value).with_named_fields(schema_ref);
+    let (last, all) = (last.clone().with_named_fields(schema_ref), paths(&merged));
     let owned: FieldSet = others.0.iter().map(|m| m.owned.set()).chain([now]).cloned().collect();
-    let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(known));
+    let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(schema_ref));
     without(&all.difference(&paths(&without(&unowned))).intersection(&last))
 }
 
-/// Records in `new.metadata.managedFields` what an ordinary write changed.
+/// Records an ordinary write's changes in `new.metadata.managedFields`.
 ///
-/// `old` is None for a create. Call it on the defaulted object, before admission and before the server sets what it
-/// allocates: those are nobody's. Fields that the path cannot write (`status` on the object's own path, the rest on the
-/// status path) are not counted. A kind without a schema is not tracked.
+/// `old` is `None` for a create. Call it on the defaulted object, before admission and allocation, whose changes have
+/// no owner. Fields that the endpoint cannot write (`status` on the main resource, the rest on the status subresource)
+/// are ignored. Kinds without a schema are not tracked.
 pub fn track_update(
     kind: &Kind,
     old: Option<&Value>,
@@ -196,9 +199,9 @@ pub fn track_update(
     now: Timestamp,
 ) {
     let Some(schema) = kind.schema() else { return };
-    let known = Known::Type(schema);
+    let schema_ref = SchemaRef::Type(schema);
     let mut managers = managers_before(old, new, subresource);
-    // An object that nobody tracks is not tracked by an update either.
+    // An update does not start tracking an untracked object.
     if managers.0.is_empty() && old.is_some() {
         return;
     }
@@ -207,37 +210,38 @@ pub fn track_update(
         Some(old) => Cow::Borrowed(old),
         None => Cow::Owned(new_object(schema, meta::api_version(new), meta::kind(new))),
     };
-    let changed = compare(known, &before, new, &ignored);
-    let mut who = Manager {
+    let changed = compare(schema_ref, &before, new, &ignored);
+    let mut applier = Manager {
         name: manager.into(),
         operation,
         api_version: meta::api_version(new).into(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        owned: Owned::default(),
+        owned: OwnedFields::default(),
     };
-    let own = managers.position(&who);
+    let own = managers.position(&applier);
     for (at, entry) in managers.0.iter_mut().enumerate() {
-        entry.owned.take_out(&changed.removed);
+        entry.owned.remove_paths(&changed.removed);
         if Some(at) != own {
-            entry.owned.take_out(&changed.written);
+            entry.owned.remove_paths(&changed.written);
         }
     }
-    who.owned = changed.written.difference(&NOBODYS).into();
+    applier.owned = changed.written.difference(&UNOWNED_FIELDS).into();
     match own.map(|at| &mut managers.0[at]) {
-        _ if who.owned.set().is_empty() => {}
+        _ if applier.owned.set().is_empty() => {}
         Some(entry) => {
-            entry.owned.add(who.owned);
-            (entry.time, entry.api_version) = (who.time, who.api_version);
+            entry.owned.add(applier.owned);
+            (entry.time, entry.api_version) = (applier.time, applier.api_version);
         }
-        None => managers.0.push(who),
+        None => managers.0.push(applier),
     }
     managers.drop_empty();
     managers.cap();
     managers.write(new);
 }
 
-/// The entries that a write begins with: what it says itself, which it may on the object's own path; else the old ones. `new` is left without any.
+/// The initial entries for a write: those in the request (main resource only), or else the stored ones. They are
+/// removed from `new`.
 fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> Managers {
     let is_reset = subresource.is_empty() && managers::is_reset(new);
     let path = ["metadata", "managedFields"];
@@ -251,28 +255,29 @@ fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> M
     }
 }
 
-/// Puts the old times back when nothing but times in `managedFields` changed, so that a write without effect is none.
+/// Restores the old object if only `managedFields` timestamps changed, so that the write is a no-op.
 pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
     let (was, is) = (&old["metadata"], &new["metadata"]);
-    if !meta::equal_but(was, is, &["managedFields", "resourceVersion"]) || !meta::equal_but(old, new, &["metadata"]) {
+    if !meta::equal_except(was, is, &["managedFields", "resourceVersion"])
+        || !meta::equal_except(old, new, &["metadata"])
+    {
         return;
     }
     let (before, after) = (meta::list_at(was, &["managedFields"]), meta::list_at(is, &["managedFields"]));
-    if before.len() == after.len() && before.iter().zip(after).all(|(a, b)| meta::equal_but(a, b, &["time"])) {
+    if before.len() == after.len() && before.iter().zip(after).all(|(a, b)| meta::equal_except(a, b, &["time"])) {
         *new = old.clone();
     }
 }
 
-/// An object of a type before anybody wrote to it: what its type always carries is there already, so that a writer owns
-/// what it puts in and not the place itself.
+/// An empty object with its type's always-present fields, so that writers own only the values that they add.
 fn new_object(schema: &TypeDef, api_version: &str, kind: &str) -> Value {
     let mut obj = json!({"apiVersion": api_version, "kind": kind});
     schema.normalize(&mut obj);
     obj
 }
 
-/// Fields that are the server's, or that name the object: nobody owns them.
-static NOBODYS: LazyLock<FieldSet> = LazyLock::new(|| {
+/// Identity and server-set fields, which have no owner.
+static UNOWNED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     const METADATA: [&str; 9] = [
         "name",
         "namespace",
@@ -288,13 +293,13 @@ static NOBODYS: LazyLock<FieldSet> = LazyLock::new(|| {
     outer.into_iter().chain(METADATA.map(|name| FieldSet::of(&["metadata", name]))).collect()
 });
 
-/// Fields that a path cannot write.
+/// The fields that an endpoint cannot write.
 fn reset_fields(kind: &Kind, subresource: &str) -> FieldSet {
     match subresource {
         "" | "scale" | "ephemeralcontainers" | "resize" if kind.has_status() => FieldSet::of(&["status"]),
         "status" => {
             let some = kind.rules.status_resets().iter().map(|name| FieldSet::of(&["metadata", name]));
-            let all = (!kind.is_of_kubernetes()).then(|| FieldSet::of(&["metadata"]));
+            let all = (!kind.is_builtin()).then(|| FieldSet::of(&["metadata"]));
             some.chain(all).chain([FieldSet::of(&["spec"])]).collect()
         }
         "approval" => FieldSet::of(&["spec"]).union(FieldSet::of(&["status", "certificate"])),
@@ -302,7 +307,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> FieldSet {
     }
 }
 
-/// Keeps the annotation of client-side apply in step, for objects that have it.
+/// Updates the client-side apply annotation on objects that have it.
 fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager: &str) -> Value {
     if manager != "kubectl" || meta::annotation(live, LAST_APPLIED).is_none() {
         return merged;
@@ -320,7 +325,7 @@ fn update_last_applied(mut merged: Value, live: &Value, applied: &Value, manager
     merged
 }
 
-/// The same document with all members in order: the annotation's form.
+/// The document with sorted keys, as the annotation stores it.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -333,7 +338,7 @@ fn sorted(value: &Value) -> Value {
     }
 }
 
-fn does_not_fit(kind: &Kind, applied: &Value, problems: &[String]) -> Status {
+fn schema_mismatch(kind: &Kind, applied: &Value, problems: &[String]) -> Status {
     let text = match problems {
         [one] => one.clone(),
         many => format!("errors:\n{}", many.iter().map(|p| format!("  {p}")).collect::<Vec<_>>().join("\n")),
@@ -353,7 +358,7 @@ fn conflict_status(conflicts: &[Conflict]) -> Status {
     let mut lines: Vec<String> = Vec::new();
     let mut count = 0;
     for (manager, set) in conflicts {
-        let shown = manager.shown();
+        let shown = manager.display_name();
         lines.push(format!("conflicts with {shown}:"));
         count += set.count();
         for path in set.paths(CONFLICTS_SHOWN_MAX - causes.len()) {
@@ -368,7 +373,7 @@ fn conflict_status(conflicts: &[Conflict]) -> Status {
     let message = match (count, conflicts, causes.first()) {
         (1, [(manager, _)], Some(cause)) => {
             let path = meta::str_at(cause, &["field"]);
-            format!("Apply failed with 1 conflict: conflict with {}: {path}", manager.shown())
+            format!("Apply failed with 1 conflict: conflict with {}: {path}", manager.display_name())
         }
         _ => format!("Apply failed with {count} conflicts: {}", lines.join("\n")),
     };

@@ -1,6 +1,6 @@
-//! Steps of a path into an object, and what the schema says of where they lead.
+//! Field path elements for server-side apply, and schema lookup along a path.
 //!
-//! A path element names a field, an item of a keyed list, a value of a set, or an index.
+//! A path element is a field, a keyed list item, a set value or an index.
 
 use crate::schema::{Shape, TypeDef};
 use crate::validate::error::go_quote;
@@ -57,7 +57,7 @@ impl PathElement {
     }
 }
 
-/// As a path shows it: `.spec`, `[name="c"]`, `[="v"]`, `[0]`.
+/// Formats as `.spec`, `[name="c"]`, `[="v"]` or `[0]`.
 impl std::fmt::Display for PathElement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let shown = |v: &Value| match v {
@@ -105,44 +105,44 @@ impl PartialOrd for PathElement {
     }
 }
 
-/// What the schema says about the place a walk has reached.
+/// The schema at the current position of a traversal.
 #[derive(Debug, Clone, Copy)]
-pub enum Known<'a> {
+pub enum SchemaRef<'a> {
     Type(&'a TypeDef),
     Shape(&'a Shape),
-    /// Nothing: it lies in an object that may hold anything. What it is its value tells.
+    /// Inside an object that preserves unknown fields. The type is inferred from the value.
     Open,
 }
 
-impl<'a> Known<'a> {
+impl<'a> SchemaRef<'a> {
     pub fn of(shape: &'a Shape) -> Self {
         match shape {
-            Shape::Object(def) => Known::Type(def.get()),
-            other => Known::Shape(other),
+            Shape::Object(def) => SchemaRef::Type(def.get()),
+            other => SchemaRef::Shape(other),
         }
     }
 
-    /// The shape below `element`; `Any` where the schema does not say.
-    pub fn step(self, element: &PathElement) -> Known<'a> {
+    /// The schema below `element`, or `Any` if it is unspecified.
+    pub fn step(self, element: &PathElement) -> SchemaRef<'a> {
         match (self, element) {
-            (Known::Open, _) => Known::Open,
-            (Known::Shape(Shape::List(list)), _) => Known::of(&list.item),
+            (SchemaRef::Open, _) => SchemaRef::Open,
+            (SchemaRef::Shape(Shape::List(list)), _) => SchemaRef::of(&list.item),
             (_, PathElement::Field(name)) => self.field(name),
-            _ => Known::Shape(&Shape::Any),
+            _ => SchemaRef::Shape(&Shape::Any),
         }
     }
 
-    /// The same for a member of an object.
-    pub fn field(self, name: &str) -> Known<'a> {
+    /// The schema of an object member.
+    pub fn field(self, name: &str) -> SchemaRef<'a> {
         match self {
-            Known::Open => Known::Open,
-            Known::Type(def) => match def.field(name) {
-                Some(field) => Known::of(&field.shape),
-                None if def.open => Known::Open,
-                None => Known::Shape(&Shape::Any),
+            SchemaRef::Open => SchemaRef::Open,
+            SchemaRef::Type(def) => match def.field(name) {
+                Some(field) => SchemaRef::of(&field.shape),
+                None if def.open => SchemaRef::Open,
+                None => SchemaRef::Shape(&Shape::Any),
             },
-            Known::Shape(Shape::Map(map)) => Known::of(&map.value),
-            Known::Shape(_) => Known::Shape(&Shape::Any),
+            SchemaRef::Shape(Shape::Map(map)) => SchemaRef::of(&map.value),
+            SchemaRef::Shape(_) => SchemaRef::Shape(&Shape::Any),
         }
     }
 }

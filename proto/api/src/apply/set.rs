@@ -1,22 +1,22 @@
-//! Sets of paths into an object: what `managedFields` holds.
+//! Sets of field paths, as stored in `managedFields`.
 //!
-//! A set is a tree whose branches lie in order. Its JSON form is the API's `fieldsV1`:
-//! `{"f:spec": {"f:ports": {"k:{\"port\":80}": {".": {}, "f:name": {}}}}}`.
+//! A set is a tree with sorted branches. Its JSON form is the API's `fieldsV1`: `{"f:spec": {"f:ports":
+//! {"k:{\"port\":80}": {".": {}, "f:name": {}}}}}`.
 //!
-//! Every write makes and reads some, so they are built from the leaves up and changed in place.
+//! Every write uses them, so they are built bottom-up and modified in place.
 
-use super::path::{Known, PathElement};
+use super::path::{PathElement, SchemaRef};
 use serde_json::{Map, Value};
 
 /// A set of paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet(Vec<Branch>);
 
-/// The paths that begin with one element. In a set there is at least one.
+/// The paths that start with one element. Never empty within a set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     pub element: PathElement,
-    /// One of them ends here.
+    /// The element itself is in the set.
     pub is_member: bool,
     pub below: FieldSet,
 }
@@ -27,7 +27,7 @@ impl Branch {
     }
 }
 
-/// Branches in any order; those that begin alike become one.
+/// Builds a set from unsorted branches, merging those with equal elements.
 impl From<Vec<Branch>> for FieldSet {
     fn from(mut branches: Vec<Branch>) -> Self {
         branches.retain(|branch| !branch.is_empty());
@@ -55,7 +55,7 @@ impl FromIterator<FieldSet> for FieldSet {
 }
 
 impl FieldSet {
-    /// The one path that these fields make.
+    /// A set containing the single path of these fields.
     pub fn of(fields: &[&str]) -> Self {
         let Some((first, rest)) = fields.split_first() else { return FieldSet::default() };
         let element = PathElement::Field((*first).into());
@@ -106,12 +106,12 @@ impl FieldSet {
         FieldSet(self.0.iter().filter_map(both).collect())
     }
 
-    /// Takes the paths out that are in the other set; false if there were none.
-    pub fn take_out(&mut self, other: &FieldSet) -> bool {
+    /// Removes the other set's paths. Returns false if none were present.
+    pub fn remove_all(&mut self, other: &FieldSet) -> bool {
         let mut is_changed = false;
         self.0.retain_mut(|ours| {
             let Some(theirs) = other.branch(&ours.element) else { return true };
-            is_changed |= ours.below.take_out(&theirs.below) || ours.is_member && theirs.is_member;
+            is_changed |= ours.below.remove_all(&theirs.below) || ours.is_member && theirs.is_member;
             ours.is_member &= !theirs.is_member;
             !ours.is_empty()
         });
@@ -120,7 +120,7 @@ impl FieldSet {
 
     /// Paths of this set that are not in the other.
     pub fn difference(mut self, other: &FieldSet) -> FieldSet {
-        self.take_out(other);
+        self.remove_all(other);
         self
     }
 
@@ -134,10 +134,10 @@ impl FieldSet {
         self
     }
 
-    /// Also counts the named fields that lead to members: owning `a.b.c` is owning `a`, where `a` is a type's field.
-    pub fn with_named_fields(mut self, shape: Known) -> FieldSet {
+    /// Adds the struct fields that lead to members: owning `a.b.c` implies owning `a` if `a` is a declared field.
+    pub fn with_named_fields(mut self, shape: SchemaRef) -> FieldSet {
         for branch in self.0.iter_mut().filter(|branch| !branch.below.is_empty()) {
-            if let (PathElement::Field(name), Known::Type(def)) = (&branch.element, shape) {
+            if let (PathElement::Field(name), SchemaRef::Type(def)) = (&branch.element, shape) {
                 branch.is_member |= def.field(name).is_some();
             }
             branch.below = std::mem::take(&mut branch.below).with_named_fields(shape.step(&branch.element));
@@ -159,8 +159,8 @@ impl FieldSet {
 
     fn collect(&self, prefix: &str, limit: usize, out: &mut Vec<String>) {
         let path = |branch: &Branch| format!("{prefix}{:.512}", branch.element.to_string());
-        let room = limit.saturating_sub(out.len());
-        out.extend(self.0.iter().filter(|branch| branch.is_member).take(room).map(path));
+        let remaining = limit.saturating_sub(out.len());
+        out.extend(self.0.iter().filter(|branch| branch.is_member).take(remaining).map(path));
         for branch in self.0.iter().filter(|branch| !branch.below.is_empty()) {
             if out.len() < limit {
                 branch.below.collect(&path(branch), limit, out);

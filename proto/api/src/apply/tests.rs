@@ -1,4 +1,4 @@
-//! Apply and tracking as scripts: who writes what, and what is owned then.
+//! Scenario tests for server-side apply and ownership tracking.
 
 use super::*;
 use crate::kinds;
@@ -48,7 +48,7 @@ fn leaving_a_field_out_removes_it() {
 }
 
 #[test]
-fn conflicts_are_told_and_forced() {
+fn conflicts_are_reported_and_can_be_forced() {
     let (kind, schema) = deployments();
     let config = |replicas: i64| {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {"replicas": replicas,
@@ -71,7 +71,7 @@ fn conflicts_are_told_and_forced() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn rejects_configuration_that_violates_schema() {
     let (kind, schema) = config_map();
     let check = |config: Value, message: &str| {
         let refused = apply(&kind, schema, None, &config, "one", false, "", at(0)).expect_err("refused");
@@ -103,7 +103,7 @@ fn ordinary_writes_own_what_they_change() {
     let mut reset = data(json!({"a": "2"}));
     reset["metadata"]["managedFields"] = json!([{}]);
     track_update(&kind, Some(&put), &mut reset, "x", Operation::Update, "", at(2));
-    assert_eq!(owners(&reset), json!({}), "asked to forget, and an object nobody tracks stays so");
+    assert_eq!(owners(&reset), json!({}), "managed fields are reset, and an untracked object stays untracked");
 }
 
 #[test]

@@ -1,36 +1,36 @@
-//! Walks over typed values: which paths a value sets, and how one merges into another.
+//! Schema-aware traversal for server-side apply: validation, field sets, merge and removal.
 //!
-//! Granular maps and keyed lists are walked into; scalars, atomic values and values of any form are leaves.
+//! Granular maps and keyed lists are traversed. Scalars, atomic values and untyped values are leaves.
 
-use super::path::{Known, PathElement};
+use super::path::{PathElement, SchemaRef};
 use super::set::{Branch, FieldSet};
 use crate::schema::{Absent, ListOwnership, ListShape, Shape};
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
-/// How a place is treated.
-pub(super) enum Form<'a> {
+/// How a node is traversed.
+pub(super) enum NodeKind<'a> {
     Leaf,
     Map,
     List(&'a ListShape),
 }
 
-/// `one` and `other` are the values of the place, before and after, where it has them.
-pub(super) fn form<'k>(known: Known<'k>, one: Option<&Value>, other: Option<&Value>) -> Form<'k> {
-    match known {
-        Known::Open if [one, other].into_iter().flatten().all(Value::is_object) => Form::Map,
-        Known::Open => Form::Leaf,
-        Known::Type(def) if def.atomic => Form::Leaf,
-        Known::Type(_) => Form::Map,
-        Known::Shape(Shape::Map(map)) if map.atomic => Form::Leaf,
-        Known::Shape(Shape::Map(_)) => Form::Map,
-        Known::Shape(Shape::List(list)) if list.ownership == ListOwnership::Atomic => Form::Leaf,
-        Known::Shape(Shape::List(list)) => Form::List(list),
-        Known::Shape(_) => Form::Leaf,
+/// `one` and `other` are the node's old and new values, if present.
+pub(super) fn node_kind<'k>(schema: SchemaRef<'k>, one: Option<&Value>, other: Option<&Value>) -> NodeKind<'k> {
+    match schema {
+        SchemaRef::Open if [one, other].into_iter().flatten().all(Value::is_object) => NodeKind::Map,
+        SchemaRef::Open => NodeKind::Leaf,
+        SchemaRef::Type(def) if def.atomic => NodeKind::Leaf,
+        SchemaRef::Type(_) => NodeKind::Map,
+        SchemaRef::Shape(Shape::Map(map)) if map.atomic => NodeKind::Leaf,
+        SchemaRef::Shape(Shape::Map(_)) => NodeKind::Map,
+        SchemaRef::Shape(Shape::List(list)) if list.ownership == ListOwnership::Atomic => NodeKind::Leaf,
+        SchemaRef::Shape(Shape::List(list)) => NodeKind::List(list),
+        SchemaRef::Shape(_) => NodeKind::Leaf,
     }
 }
 
-/// The element that names an item of a list.
+/// The path element that identifies a list item.
 pub(super) fn element(list: &ListShape, item: &Value) -> PathElement {
     match &list.ownership {
         ListOwnership::Map(keys) => {
@@ -48,11 +48,11 @@ pub(super) fn element(list: &ListShape, item: &Value) -> PathElement {
     }
 }
 
-/// A key that is left out counts with its default.
+/// The default value used for an omitted list key.
 fn key_default(item: &Shape, key: &str) -> Option<Value> {
     let field = item.object()?.field(key)?;
     match (&field.absent, &field.shape) {
-        (Absent::Default(value) | Absent::Kept { default: Some(value), .. }, _) => Some(value.clone()),
+        (Absent::Default(value) | Absent::Preserved { default: Some(value), .. }, _) => Some(value.clone()),
         (Absent::Zero, Shape::String) => Some("".into()),
         (Absent::Zero, Shape::Int32 | Shape::Int64) => Some(0.into()),
         _ => None,
@@ -71,28 +71,28 @@ fn is_empty_map(value: &Value) -> bool {
     value.as_object().is_some_and(Map::is_empty)
 }
 
-/// What an applied configuration gets wrong, as paths and reasons.
-pub(super) fn check(known: Known, value: &Value) -> Vec<String> {
+/// Validates an applied configuration and returns one "path: reason" message per error.
+pub(super) fn check(schema: SchemaRef, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    check_at(known, value, &mut Vec::new(), &mut found);
+    check_at(schema, value, &mut Vec::new(), &mut found);
     found
 }
 
-fn check_at(known: Known, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
+fn check_at(schema: SchemaRef, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
     if value.is_null() {
         return;
     }
     let at = |path: &[PathElement]| path.iter().map(|e| e.to_string()).collect::<String>();
     let expected = |what: &str, path: &[PathElement]| format!("{}: expected {what}, got {}", at(path), go_value(value));
-    match known {
-        Known::Type(def) => match value {
+    match schema {
+        SchemaRef::Type(def) => match value {
             Value::Object(map) => {
                 let mut keys: Vec<&String> = map.keys().collect();
                 keys.sort();
                 for key in keys {
                     path.push(PathElement::Field(key.clone()));
                     match def.field(key) {
-                        Some(field) => check_at(Known::of(&field.shape), &map[key], path, found),
+                        Some(field) => check_at(SchemaRef::of(&field.shape), &map[key], path, found),
                         None if def.open => {}
                         None => found.push(format!("{}: field not declared in schema", at(path))),
                     }
@@ -101,22 +101,22 @@ fn check_at(known: Known, value: &Value, path: &mut Vec<PathElement>, found: &mu
             }
             _ => found.push(expected("map", path)),
         },
-        Known::Shape(Shape::Map(shape)) => match value {
+        SchemaRef::Shape(Shape::Map(shape)) => match value {
             Value::Object(map) => {
                 for (key, member) in map {
                     path.push(PathElement::Field(key.clone()));
-                    check_at(Known::of(&shape.value), member, path, found);
+                    check_at(SchemaRef::of(&shape.value), member, path, found);
                     path.pop();
                 }
             }
             _ => found.push(expected("map", path)),
         },
-        Known::Shape(Shape::List(shape)) => match value {
+        SchemaRef::Shape(Shape::List(shape)) => match value {
             Value::Array(list) => check_list(shape, list, path, found),
             _ => found.push(expected("list", path)),
         },
-        Known::Open => {}
-        Known::Shape(shape) => {
+        SchemaRef::Open => {}
+        SchemaRef::Shape(shape) => {
             let (what, ok) = match shape {
                 Shape::String | Shape::Bytes | Shape::Time | Shape::MicroTime | Shape::Duration => {
                     ("string", value.is_string())
@@ -145,12 +145,12 @@ fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, fo
             }
             path.push(name);
         }
-        check_at(Known::of(&shape.item), item, path, found);
+        check_at(SchemaRef::of(&shape.item), item, path, found);
         path.pop();
     }
 }
 
-/// A value as the reference implementation's messages show it.
+/// Formats a value as upstream error messages do.
 fn go_value(value: &Value) -> String {
     let inner = match value {
         Value::String(s) => s.clone(),
@@ -162,34 +162,34 @@ fn go_value(value: &Value) -> String {
 }
 
 /// The paths that a value sets.
-pub(super) fn field_set(known: Known, value: &Value) -> FieldSet {
-    match form(known, Some(value), None) {
-        Form::Leaf => FieldSet::default(),
-        Form::Map => {
+pub(super) fn field_set(schema: SchemaRef, value: &Value) -> FieldSet {
+    match node_kind(schema, Some(value), None) {
+        NodeKind::Leaf => FieldSet::default(),
+        NodeKind::Map => {
             let branch = |(key, member): (&String, &Value)| {
-                let below = known.field(key);
-                let is_named = matches!(known, Known::Type(def) if def.field(key).is_some());
-                let is_leaf = matches!(form(below, Some(member), None), Form::Leaf);
+                let below = schema.field(key);
+                let is_named = matches!(schema, SchemaRef::Type(def) if def.field(key).is_some());
+                let is_leaf = matches!(node_kind(below, Some(member), None), NodeKind::Leaf);
                 let is_member = is_leaf || member.is_null() || is_empty_map(member) || !is_named;
                 Branch { element: PathElement::Field(key.clone()), is_member, below: field_set(below, member) }
             };
             members(Some(value)).into_iter().flatten().map(branch).collect()
         }
-        Form::List(list) => {
-            let below = |item| field_set(Known::of(&list.item), item);
+        NodeKind::List(list) => {
+            let below = |item| field_set(SchemaRef::of(&list.item), item);
             let branch = |item| Branch { element: element(list, item), is_member: true, below: below(item) };
             items(Some(value)).into_iter().flatten().map(branch).collect()
         }
     }
 }
 
-/// `config` merged into `live`; what both have is as in `config`.
-pub(super) fn merge(known: Known, live: Option<&Value>, config: Option<&Value>) -> Option<Value> {
+/// Merges `config` into `live`. `config` wins where both set a value.
+pub(super) fn merge(schema: SchemaRef, live: Option<&Value>, config: Option<&Value>) -> Option<Value> {
     let leaf = || config.or(live).cloned();
-    match form(known, live, config) {
+    match node_kind(schema, live, config) {
         _ if live.is_none() || config.is_none() => leaf(),
-        Form::Leaf => leaf(),
-        Form::Map => {
+        NodeKind::Leaf => leaf(),
+        NodeKind::Map => {
             let (a, b) = (members(live), members(config));
             if a.is_none_or(Map::is_empty) && b.is_none_or(Map::is_empty) {
                 return leaf();
@@ -198,14 +198,14 @@ pub(super) fn merge(known: Known, live: Option<&Value>, config: Option<&Value>) 
             let keys = a.into_iter().flatten().map(|(k, _)| k);
             let more = b.into_iter().flatten().map(|(k, _)| k).filter(|k| a.is_none_or(|a| !a.contains_key(*k)));
             for key in keys.chain(more) {
-                let below = known.field(key);
+                let below = schema.field(key);
                 if let Some(merged) = merge(below, a.and_then(|m| m.get(key)), b.and_then(|m| m.get(key))) {
                     out.insert(key.clone(), merged);
                 }
             }
             Some(Value::Object(out))
         }
-        Form::List(list) => {
+        NodeKind::List(list) => {
             let (a, b) = (items(live), items(config));
             if a.is_none_or(Vec::is_empty) && b.is_none_or(Vec::is_empty) {
                 return leaf();
@@ -216,12 +216,12 @@ pub(super) fn merge(known: Known, live: Option<&Value>, config: Option<&Value>) 
     }
 }
 
-/// Items keep the order of `live`; items that `config` names keep the order they have there.
+/// Items stay in `live` order, except that items in `config` follow their order in `config`.
 fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value> {
     let left: Vec<PathElement> = live.iter().map(|i| element(list, i)).collect();
     let right: Vec<PathElement> = config.iter().map(|i| element(list, i)).collect();
-    let item = Known::of(&list.item);
-    // Backwards: of several with one name the first counts.
+    let item = SchemaRef::of(&list.item);
+    // Reversed so that the first of several items with the same key wins.
     let in_live: HashMap<&PathElement, &Value> = left.iter().zip(live).rev().collect();
     let in_config: HashSet<&PathElement> = right.iter().collect();
     let mut shared = right.iter().filter(|name| in_live.contains_key(name));
@@ -269,41 +269,41 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
     out
 }
 
-/// `value` without the paths in `gone`. None when nothing is left of a map or a list.
-pub(super) fn remove(known: Known, value: &Value, gone: &FieldSet) -> Option<Value> {
-    match form(known, Some(value), None) {
-        Form::Leaf => Some(value.clone()),
-        Form::Map => {
+/// Returns `value` without the paths in `removed`, or `None` if a map or list becomes empty.
+pub(super) fn remove(schema: SchemaRef, value: &Value, removed: &FieldSet) -> Option<Value> {
+    match node_kind(schema, Some(value), None) {
+        NodeKind::Leaf => Some(value.clone()),
+        NodeKind::Map => {
             let map = members(Some(value))?;
             if map.is_empty() {
                 return Some(value.clone());
             }
             let mut out = Map::new();
             for (key, member) in map {
-                let left = remove_at(known.field(key), member, gone.branch(&PathElement::Field(key.clone())));
+                let left = remove_at(schema.field(key), member, removed.branch(&PathElement::Field(key.clone())));
                 if let Some(left) = left {
                     out.insert(key.clone(), left);
                 }
             }
             (!out.is_empty()).then_some(Value::Object(out))
         }
-        Form::List(list) => {
+        NodeKind::List(list) => {
             let all = items(Some(value))?;
             if all.is_empty() {
                 return Some(value.clone());
             }
-            let left = |item| remove_at(Known::of(&list.item), item, gone.branch(&element(list, item)));
+            let left = |item| remove_at(SchemaRef::of(&list.item), item, removed.branch(&element(list, item)));
             let out: Vec<Value> = all.iter().filter_map(left).collect();
             (!out.is_empty()).then_some(Value::Array(out))
         }
     }
 }
 
-/// What is left of one member or item.
-fn remove_at(known: Known, value: &Value, gone: Option<&Branch>) -> Option<Value> {
-    match gone {
+/// Applies the removal to one member or item.
+fn remove_at(schema: SchemaRef, value: &Value, removed: Option<&Branch>) -> Option<Value> {
+    match removed {
         Some(branch) if branch.is_member => None,
-        Some(branch) => remove(known, value, &branch.below),
+        Some(branch) => remove(schema, value, &branch.below),
         None => Some(value.clone()),
     }
 }

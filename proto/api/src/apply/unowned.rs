@@ -1,18 +1,19 @@
-//! Merging a configuration into an object without anybody coming to own it: what mutating policies do.
+//! Server-side apply merge without field ownership, used by mutating admission policies.
 //!
 //! Source: Kubernetes documentation, "Mutating Admission Policy" (`ApplyConfiguration`).
 
-use super::path::Known;
+use super::path::SchemaRef;
 use super::typed;
 use crate::schema::{ListOwnership, Shape, TypeDef};
 use serde_json::Value;
 
-/// The object with what the configuration says.
+/// Merges the applied configuration into the object.
 ///
 /// # Errors
-/// In upstream's words: a field that the schema does not have, or a place that can only be replaced as a whole; others may have a part in that.
+/// Fails with the upstream message if a field is not in the schema, or if the configuration sets an atomic value, which
+/// other managers may have contributed to.
 pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, String> {
-    let known = Known::Type(schema);
+    let known = SchemaRef::Type(schema);
     let problems = typed::check(known, applied);
     if !problems.is_empty() {
         return Err(format!("failed to convert patch object to typed object: {}", problems.join(", ")));
@@ -26,25 +27,25 @@ pub fn merge(schema: &TypeDef, live: &Value, applied: &Value) -> Result<Value, S
     Ok(typed::merge(known, Some(live), Some(applied)).unwrap_or_else(|| live.clone()))
 }
 
-fn find_atomic(known: Known<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+fn find_atomic(known: SchemaRef<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
     match (known, value) {
-        (Known::Type(def), Value::Object(members)) => {
+        (SchemaRef::Type(def), Value::Object(members)) => {
             if def.atomic {
                 found.push(path.to_string());
             }
             for (name, member) in members {
                 if let Some(field) = def.field(name) {
-                    find_atomic(Known::of(&field.shape), member, &format!("{path}.{name}"), found);
+                    find_atomic(SchemaRef::of(&field.shape), member, &format!("{path}.{name}"), found);
                 }
             }
         }
-        (Known::Shape(Shape::Map(map)), Value::Object(_)) if map.atomic => found.push(path.to_string()),
-        (Known::Shape(Shape::List(list)), Value::Array(items)) => {
+        (SchemaRef::Shape(Shape::Map(map)), Value::Object(_)) if map.atomic => found.push(path.to_string()),
+        (SchemaRef::Shape(Shape::List(list)), Value::Array(items)) => {
             if list.ownership == ListOwnership::Atomic {
                 found.push(path.to_string());
             }
             for (at, item) in items.iter().enumerate() {
-                find_atomic(Known::of(&list.item), item, &format!("{path}[{at}]"), found);
+                find_atomic(SchemaRef::of(&list.item), item, &format!("{path}[{at}]"), found);
             }
         }
         _ => {}
@@ -58,7 +59,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_applied_joins_what_is_there() {
+    fn merges_configuration_into_live_object() {
         let kind = by_kind("", "v1", "Pod").expect("a kind");
         let schema = kind.schema().expect("a schema");
         let pod = json!({"metadata": {"labels": {"a": "1"}}, "spec": {"containers": [{"name": "c", "image": "x"}]}});

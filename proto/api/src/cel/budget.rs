@@ -1,8 +1,8 @@
-//! What the asking of an expression may cost. Every copy, every comparison and every turn of a loop is paid for, so that no expression runs for long or fills
-//! the memory, whatever it says.
+//! Runtime cost budget for CEL evaluation.
 //!
-//! The functions here cannot be called by name: [`super::meter`] puts them into an expression. One unit is about what the reference server counts as one: a place that is
-//! looked at, or ten characters.
+//! Every copy, comparison and loop iteration is charged, which bounds the time and memory of any expression. Users
+//! cannot call these functions by name: [`super::meter`] inserts the calls. One unit is roughly one upstream cost unit:
+//! one value visited, or ten characters.
 
 use cel::common::types::{
     CelBytes, CelInt, CelList, CelMap, CelOptional, CelString, CelStruct, DYN_TYPE, INT_TYPE, Type,
@@ -12,62 +12,62 @@ use cel::{DeclarationError, Env, ExecutionError};
 use std::any::Any;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// What all expressions of one write may cost together, as upstream (`RuntimeCELCostBudget`).
+/// Total cost limit for all expressions of one write (upstream `RuntimeCELCostBudget`).
 pub(crate) const UNITS: i64 = 10_000_000;
 
-/// What a single expression may cost, as upstream (`PerCallLimit`).
+/// Cost limit for a single expression (upstream `PerCallLimit`).
 const CALL_UNITS: i64 = 1_000_000;
 
-/// How deep a value may be nested: an object, and as much again around it.
+/// Maximum nesting depth of a value: twice the limit for an object.
 const DEPTH_MAX: usize = 2 * crate::size::DEPTH_MAX;
 
-/// What it costs to look through the roles of a cluster.
-const RULING_UNITS: u64 = 5_000;
+/// Cost of one authorization check.
+const AUTHORIZATION_UNITS: u64 = 5_000;
 
-/// What is told when an expression costs more than one may. Source of the words: cel-go.
-pub(crate) const DEAR: &str = "operation cancelled: actual cost limit exceeded";
+/// Error for an expression that exceeds the per-call limit. The wording is from cel-go.
+pub(crate) const COST_LIMIT_EXCEEDED: &str = "operation cancelled: actual cost limit exceeded";
 
-/// What is told when all is used up. Source of the words: the answers of the reference server.
-pub(crate) const SPENT: &str =
+/// Error for an exhausted total budget. The wording is from the reference server.
+pub(crate) const BUDGET_EXHAUSTED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// What is left to spend.
+/// The remaining cost budget.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    all: AtomicI64,
-    /// Of the expression that is being asked.
+    total: AtomicI64,
+    /// Remaining units for the current expression.
     call: AtomicI64,
 }
 
 impl Budget {
     pub fn new(units: i64) -> Budget {
-        Budget { all: AtomicI64::new(units), call: AtomicI64::new(CALL_UNITS) }
+        Budget { total: AtomicI64::new(units), call: AtomicI64::new(CALL_UNITS) }
     }
 
-    /// Another expression is asked from now on.
-    pub fn begin(&self) {
+    /// Resets the per-call limit for the next expression.
+    pub fn start_call(&self) {
         self.call.store(CALL_UNITS, Ordering::Relaxed);
     }
 
-    /// Whether nothing more can be asked.
-    pub fn is_spent(&self) -> bool {
-        self.all.load(Ordering::Relaxed) < 0
+    /// Whether the total budget is exhausted.
+    pub fn is_exhausted(&self) -> bool {
+        self.total.load(Ordering::Relaxed) < 0
     }
 
-    /// Why the expression that is being asked must stop, if it must.
-    pub fn stop(&self) -> Option<&'static str> {
-        let is_dear = self.call.load(Ordering::Relaxed) < 0;
-        if self.is_spent() { Some(SPENT) } else { is_dear.then_some(DEAR) }
+    /// The reason to abort the current expression, if any.
+    pub fn abort_reason(&self) -> Option<&'static str> {
+        let over_call_limit = self.call.load(Ordering::Relaxed) < 0;
+        if self.is_exhausted() { Some(BUDGET_EXHAUSTED) } else { over_call_limit.then_some(COST_LIMIT_EXCEEDED) }
     }
 
-    pub fn pay(&self, units: u64) -> Result<(), ExecutionError> {
-        // Far more than there is, and far from where counting down would wrap around.
+    pub fn charge(&self, units: u64) -> Result<(), ExecutionError> {
+        // The cap exceeds any budget but cannot cause the subtraction to overflow.
         let units = i64::try_from(units).unwrap_or(i64::MAX).min(i64::MAX / 4);
-        if self.stop().is_none() {
-            self.all.fetch_sub(units, Ordering::Relaxed);
+        if self.abort_reason().is_none() {
+            self.total.fetch_sub(units, Ordering::Relaxed);
             self.call.fetch_sub(units, Ordering::Relaxed);
         }
-        self.stop().map_or(Ok(()), |why| Err(ExecutionError::function_error("cost", why)))
+        self.abort_reason().map_or(Ok(()), |reason| Err(ExecutionError::function_error("cost", reason)))
     }
 }
 
@@ -80,7 +80,7 @@ impl Val for Budget {
         &TYPE
     }
     fn clone_as_boxed<'v>(&self) -> Box<dyn Val + 'v> {
-        Box::new(Budget::new(self.all.load(Ordering::Relaxed)))
+        Box::new(Budget::new(self.total.load(Ordering::Relaxed)))
     }
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
@@ -92,62 +92,62 @@ impl StaticVal for Budget {}
 pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_overload("@weigh", "@weigh", vec![DYN_TYPE, DYN_TYPE], weigh)?;
     env.add_overload("@text", "@text", vec![DYN_TYPE, DYN_TYPE], weigh_text)?;
-    env.add_overload("@ruling", "@ruling", vec![DYN_TYPE, DYN_TYPE], ruling)?;
-    env.add_overload("@square", "@square", vec![DYN_TYPE, DYN_TYPE], square)?;
-    env.add_overload("@turns", "@turns", vec![DYN_TYPE, INT_TYPE, DYN_TYPE], turns)?;
-    env.add_overload("@turn", "@turn", vec![DYN_TYPE, INT_TYPE, DYN_TYPE], turn)
+    env.add_overload("@ruling", "@ruling", vec![DYN_TYPE, DYN_TYPE], charge_authorization)?;
+    env.add_overload("@square", "@square", vec![DYN_TYPE, DYN_TYPE], charge_quadratic)?;
+    env.add_overload("@turns", "@turns", vec![DYN_TYPE, INT_TYPE, DYN_TYPE], charge_loop)?;
+    env.add_overload("@turn", "@turn", vec![DYN_TYPE, INT_TYPE, DYN_TYPE], charge_iteration)
 }
 
 pub(super) fn take<const N: usize, T>(args: Vec<T>) -> Result<[T; N], ExecutionError> {
     args.try_into().map_err(|args: Vec<T>| ExecutionError::invalid_argument_count(N, args.len()))
 }
 
-pub(super) fn pay(budget: &dyn Val, units: u64) -> Result<(), ExecutionError> {
+pub(super) fn charge(budget: &dyn Val, units: u64) -> Result<(), ExecutionError> {
     let budget: &Budget = budget.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
-    budget.pay(units)
+    budget.charge(units)
 }
 
-/// Passes a value on that is about to be copied or compared.
+/// Charges for a value that is about to be copied or compared, and returns it.
 fn weigh<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, value] = take(args)?;
-    pay(&*budget, weight(&*value))?;
+    charge(&*budget, weight(&*value))?;
     Ok(value)
 }
 
-/// The same for something whose length is asked for: that of a text is counted, that of others is known.
+/// Charges for `size()`: linear for strings, constant for other types.
 fn weigh_text<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, value] = take(args)?;
-    pay(&*budget, value.downcast_ref::<CelString<'_>>().map_or(1, |text| weight(text)))?;
+    charge(&*budget, value.downcast_ref::<CelString<'_>>().map_or(1, |text| weight(text)))?;
     Ok(value)
 }
 
-/// Pays for a look at who may do what.
-fn ruling<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+/// Charges for an authorization check.
+fn charge_authorization<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, value] = take(args)?;
-    pay(&*budget, RULING_UNITS)?;
+    charge(&*budget, AUTHORIZATION_UNITS)?;
     Ok(value)
 }
 
-/// The same for a list of which every two items are compared.
-fn square<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+/// Charges for a pairwise comparison of a list's items.
+fn charge_quadratic<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, value] = take(args)?;
     let items = value.downcast_ref::<CelList<'_>>().map_or(1, |list| list.inner().len() as u64);
-    pay(&*budget, weight(&*value).saturating_add(items.saturating_mul(items) / 2))?;
+    charge(&*budget, weight(&*value).saturating_add(items.saturating_mul(items) / 2))?;
     Ok(value)
 }
 
-/// Pays for a whole loop: what it goes over, and what each turn costs.
-fn turns<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+/// Charges for a complete loop up front: the range plus every iteration.
+fn charge_loop<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, each, over] = take(args)?;
-    let turns = over.as_sizer().map_or(1, |over| u64::try_from(*over.size().inner()).unwrap_or(0));
-    pay(&*budget, turns.saturating_mul(units(&*each)).saturating_add(weight(&*over)))?;
+    let charge_loop = over.as_sizer().map_or(1, |over| u64::try_from(*over.size().inner()).unwrap_or(0));
+    charge(&*budget, charge_loop.saturating_mul(units(&*each)).saturating_add(weight(&*over)))?;
     Ok(over)
 }
 
-/// Pays for one turn of a loop that may end early.
-fn turn<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+/// Charges for one iteration of a loop that may exit early.
+fn charge_iteration<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [budget, each, condition] = take(args)?;
-    pay(&*budget, units(&*each))?;
+    charge(&*budget, units(&*each))?;
     Ok(condition)
 }
 
@@ -155,12 +155,13 @@ fn units(value: &dyn Val) -> u64 {
     value.downcast_ref::<CelInt>().map_or(1, |units| u64::try_from(*units.inner()).unwrap_or(1))
 }
 
-/// How many places there are in a value; ten characters are one more.
+/// The cost of a value: one unit per node plus one per ten characters.
 pub(super) fn weight(value: &dyn Val) -> u64 {
     weight_at(value, 0)
 }
 
-/// Every new list, map and object is weighed, so one that is nested past [`DEPTH_MAX`] exhausts the budget before it can overflow the stack.
+/// Every new list, map and object is weighed, so one that is nested past [`DEPTH_MAX`] exhausts the budget before it
+/// can overflow the stack.
 fn weight_at(value: &dyn Val, depth: usize) -> u64 {
     if depth > DEPTH_MAX {
         return UNITS.unsigned_abs();

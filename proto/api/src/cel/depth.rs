@@ -1,62 +1,65 @@
-//! How deep an expression is, told from its text: reading one and asking one goes down with it, and must not go through the floor. So the deep ones get a floor of
-//! their own, and those that are deeper than that are refused.
+//! Nesting depth limits for CEL expressions.
+//!
+//! Parsing and evaluation are recursive, so depth is estimated from the text first. Deep expressions run on a thread
+//! with a large stack, and those over the limit are rejected.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The longest text, as upstream.
+/// Maximum expression length, as upstream.
 const BYTES_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 250;
-/// What a server's thread has room for, whatever it was doing.
+/// Depth that is always safe on a regular server thread.
 const SHALLOW: usize = 10;
-/// Of expressions that ask for each other's values, all together.
-const TOGETHER_MAX: usize = 4 * DEPTH_MAX;
-/// Enough for either, in a build without optimization as well. What is not used is never there.
+/// Maximum combined depth of expressions that reference each other.
+const COMBINED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
+/// Sufficient for both limits, even in unoptimized builds. Unused stack pages are never committed.
 const STACK_BYTES: usize = 128 << 20;
 
-/// How deep down the asking is at this moment.
+/// The current evaluation depth.
 #[derive(Debug, Default)]
 pub(super) struct Depth(AtomicUsize);
 
 impl Depth {
-    /// Asks an expression of such a depth, where there is room for it.
+    /// Runs `evaluate` for an expression of the given depth, switching to a large stack if needed.
     ///
     /// # Errors
-    /// There is none.
-    pub fn down<T: Send>(&self, depth: usize, ask: impl FnOnce() -> T + Send) -> Result<T, String> {
+    /// Fails if the combined depth exceeds the limit or a thread cannot be spawned.
+    pub fn descend<T: Send>(&self, depth: usize, evaluate: impl FnOnce() -> T + Send) -> Result<T, String> {
         let before = self.0.fetch_add(depth + 1, Ordering::Relaxed);
         let after = before + depth + 1;
-        let answer = if after > TOGETHER_MAX {
+        let result = if after > COMBINED_DEPTH_MAX {
             Err(format!(
-                "variables are nested too deeply: more than {TOGETHER_MAX} operators, members or brackets hang on each other"
+                "variables are nested too deeply: more than {COMBINED_DEPTH_MAX} levels of operators, field selections or brackets"
             ))
         } else if before <= SHALLOW && after > SHALLOW {
-            roomy(ask)
+            with_large_stack(evaluate)
         } else {
-            Ok(ask())
+            Ok(evaluate())
         };
         self.0.fetch_sub(depth + 1, Ordering::Relaxed);
-        answer
+        result
     }
 }
 
-/// Does something that goes deep down in a thread that has room for it.
+/// Runs deeply recursive work on a thread with a large stack.
 ///
 /// # Errors
-/// The system has no thread to give.
-pub(super) fn roomy<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
+/// Fails if the thread cannot be spawned.
+pub(super) fn with_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("expression".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, work);
         let thread =
-            thread.map_err(|error| format!("there is no thread to read or ask a deep expression in: {error}"))?;
+            thread.map_err(|error| format!("failed to spawn a thread for a deeply nested expression: {error}"))?;
         thread.join().or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-/// How deep a text is.
+/// Returns the nesting depth of an expression.
 ///
 /// # Errors
-/// The text is too long, or too much in it hangs on each other: `1 + 1 + 1`, `a.b.c`, `((a))`. What `&&` and `||` join lies side by side.
+/// Fails if the text is too long or nested too deeply, as in long chains of `1 + 1 + 1`, `a.b.c` or `((a))`. Operands
+/// of `&&` and `||` do not add depth.
 pub(super) fn check(text: &str) -> Result<usize, String> {
     if text.len() > BYTES_MAX {
         return Err(format!("expression code point size exceeds limit: size: {}, limit {BYTES_MAX}", text.len()));
@@ -64,22 +67,22 @@ pub(super) fn check(text: &str) -> Result<usize, String> {
     let found = depth(text);
     if found > DEPTH_MAX {
         return Err(format!(
-            "expression is nested too deeply: more than {DEPTH_MAX} operators, members or brackets hang on each other"
+            "expression is nested too deeply: more than {DEPTH_MAX} levels of operators, field selections or brackets"
         ));
     }
     Ok(found)
 }
 
-/// What stands between two brackets, as far as it is read.
+/// Scanner state for one bracket level.
 #[derive(Default)]
 struct Level {
-    /// `?` and `:`, which hang on each other whatever stands between them.
+    /// Count of `?` and `:`, which nest regardless of the operators between them.
     choices: usize,
-    /// Operators, members and brackets since the last `&&`, `||` or comma.
+    /// Operators, field selections and brackets since the last `&&`, `||` or comma.
     count: usize,
-    /// The deepest of those brackets.
+    /// Maximum depth inside those brackets.
     inner: usize,
-    /// The deepest before that.
+    /// Maximum depth of earlier operands.
     most: usize,
 }
 
@@ -93,7 +96,7 @@ impl Level {
     }
 }
 
-/// At most so many things hang on each other. It may be less: the sides of an operator count together.
+/// An upper bound on the nesting depth. Both sides of an operator are counted together.
 fn depth(text: &str) -> usize {
     let (mut around, mut level): (Vec<Level>, Level) = Default::default();
     let close = |around: &mut Vec<Level>, level: &mut Level| {
@@ -107,7 +110,7 @@ fn depth(text: &str) -> usize {
     while let Some(c) = rest.next() {
         let next = rest.clone().next();
         match c {
-            '"' | '\'' => skip_text(c, before.eq_ignore_ascii_case(&'r'), &mut rest),
+            '"' | '\'' => skip_string_literal(c, before.eq_ignore_ascii_case(&'r'), &mut rest),
             '/' if next == Some('/') => rest.by_ref().take_while(|c| *c != '\n').for_each(drop),
             '(' | '[' | '{' => {
                 level.count += 1;
@@ -121,7 +124,7 @@ fn depth(text: &str) -> usize {
             '&' | '|' => level.part(),
             '?' | ':' => level.choices += 1,
             '+' | '-' | '*' | '/' | '%' | '.' | '<' | '>' | '=' | '!' => level.count += 1,
-            // `in`, the only operator that is a word.
+            // `in` is the only keyword operator.
             'i' if next == Some('n') && !is_word(before) && !rest.clone().nth(1).is_some_and(is_word) => {
                 level.count += 1
             }
@@ -133,8 +136,8 @@ fn depth(text: &str) -> usize {
     level.depth()
 }
 
-/// Goes behind the end of a text that has begun: with one quote or three, and with signs of escape that count or not.
-fn skip_text(quote: char, is_raw: bool, rest: &mut std::str::Chars<'_>) {
+/// Skips the rest of a string literal: single or triple quoted, raw or with escapes.
+fn skip_string_literal(quote: char, is_raw: bool, rest: &mut std::str::Chars<'_>) {
     let end = match rest.as_str().starts_with([quote]) {
         true if rest.as_str()[1..].starts_with(quote) => {
             rest.by_ref().take(2).for_each(drop);
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_hangs_on_each_other_is_counted() {
+    fn counts_nesting_depth() {
         let check = |text: &str, expect: usize| assert_eq!(depth(text), expect, "{text}");
         check("a", 0);
         check("a.b.c", 2);
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_ones_are_refused() {
+    fn rejects_deeply_nested_expressions() {
         for text in [
             vec!["1"; 5000].join("+"),
             format!("{}1{}", "(".repeat(5000), ")".repeat(5000)),

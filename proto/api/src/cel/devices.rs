@@ -1,7 +1,9 @@
-//! What a device looks like to the selectors of claims and classes. Source: Kubernetes API reference, `CELDeviceSelector`.
+//! CEL device selectors of ResourceClaims and DeviceClasses.
+//!
+//! Source: Kubernetes API reference, `CELDeviceSelector`.
 
 use super::library::{amount, version};
-use super::{Boxed, Free, Program, Said, Scope, of_json};
+use super::{BoxedVal, EvalResult, Program, Scope, Untyped, from_json};
 use cel::common::types::{CelMap, CelMapKey};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -11,14 +13,14 @@ skiff_types::message_error! {
     SelectorError
 }
 
-/// For all questions together: the scheduler decides nothing else meanwhile.
+/// Total budget for all evaluations, because they block the scheduler.
 const UNITS: i64 = 2_000_000;
-/// Of all different expressions together.
+/// Combined size limit for all distinct expressions.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
-/// Domains that an expression asks for and a device lacks.
-const LACKING_MAX: usize = 8;
+/// Maximum number of domains that an expression references but the device lacks.
+const MISSING_DOMAINS_MAX: usize = 8;
 
-/// The questions of one decision: each expression is read once, and all pay out of one budget.
+/// Evaluates selectors for one scheduling decision. Each expression is compiled once, and all share one budget.
 pub struct DeviceSelectors {
     programs: HashMap<String, Program>,
     scope: Scope<'static>,
@@ -31,31 +33,32 @@ impl Default for DeviceSelectors {
 }
 
 impl DeviceSelectors {
-    /// Whether an expression holds of a device, which is as its driver's slice has it.
+    /// Whether the expression matches a device, given in its ResourceSlice form.
     ///
     /// # Errors
-    /// The expression cannot be read, fails, costs too much, or says neither yes nor no.
-    pub fn holds(&mut self, expression: &str, driver: &str, device: &Value) -> Result<bool, SelectorError> {
+    /// Fails if the expression does not compile, fails at runtime, exceeds the budget or does not return a bool.
+    pub fn matches(&mut self, expression: &str, driver: &str, device: &Value) -> Result<bool, SelectorError> {
         if !self.programs.contains_key(expression) {
             if self.programs.keys().map(String::len).sum::<usize>() > TEXT_BYTES_MAX {
-                return Err(format!("the selectors of one pod may have {TEXT_BYTES_MAX} bytes together").into());
+                return Err(format!("the selectors of one pod must not exceed {TEXT_BYTES_MAX} bytes in total").into());
             }
             let program =
-                Program::compile(expression, &["device"]).map_err(|why| format!("CEL compile error: {why}"))?;
+                Program::compile(expression, &["device"]).map_err(|error| format!("CEL compile error: {error}"))?;
             self.programs.insert(expression.into(), program);
         }
-        let mut lacking = Vec::new();
+        let mut missing = Vec::new();
         loop {
-            self.scope.set("device", shown(driver, device, &lacking));
-            let why = match self.programs[expression].run(&self.scope) {
-                Ok(Said::Bool(holds)) => return Ok(holds),
-                Ok(_) => "the result is no bool".into(),
-                Err(why) => why,
+            self.scope.set("device", device_value(driver, device, &missing));
+            let error = match self.programs[expression].run(&self.scope) {
+                Ok(EvalResult::Bool(matches)) => return Ok(matches),
+                Ok(_) => "the result is not a bool".into(),
+                Err(error) => error,
             };
-            // An unknown domain is an empty one, and the interpreter's maps have no defaults. A key that is missed again was no domain.
-            match why.strip_prefix("no such key: ").map(String::from) {
-                Some(key) if !lacking.contains(&key) && lacking.len() < LACKING_MAX => lacking.push(key),
-                _ => return Err(format!("CEL runtime error: {why}").into()),
+            // An unknown domain must act as an empty map, but the interpreter's maps have no defaults, so add it and
+            // retry. A key that is still missing was not a domain.
+            match error.strip_prefix("no such key: ").map(String::from) {
+                Some(key) if !missing.contains(&key) && missing.len() < MISSING_DOMAINS_MAX => missing.push(key),
+                _ => return Err(format!("CEL runtime error: {error}").into()),
             }
         }
     }
@@ -66,13 +69,13 @@ pub(crate) fn is_version(text: &str) -> bool {
     version(text).is_some()
 }
 
-fn map<'a>(members: impl IntoIterator<Item = (&'a str, Boxed)>) -> Boxed {
+fn map<'a>(members: impl IntoIterator<Item = (&'a str, BoxedVal)>) -> BoxedVal {
     let members = members.into_iter().map(|(name, value)| (CelMapKey::from(name.to_owned()), value));
     Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
 }
 
-fn shown(driver: &str, device: &Value, empty_domains: &[String]) -> Boxed {
-    let by_domain = |all: &Value, read: fn(&Value) -> Option<Boxed>| {
+fn device_value(driver: &str, device: &Value, empty_domains: &[String]) -> BoxedVal {
+    let by_domain = |all: &Value, read: fn(&Value) -> Option<BoxedVal>| {
         let mut domains: HashMap<_, _> = empty_domains.iter().map(|domain| (domain.as_str(), Vec::new())).collect();
         for (name, value) in all.as_object().into_iter().flatten() {
             let (domain, name) = name.split_once('/').unwrap_or((driver, name));
@@ -81,16 +84,16 @@ fn shown(driver: &str, device: &Value, empty_domains: &[String]) -> Boxed {
         map(domains.into_iter().map(|(domain, members)| (domain, map(members))))
     };
     map([
-        ("driver", of_json(&driver.into(), &Free)),
-        ("allowMultipleAllocations", of_json(&(device["allowMultipleAllocations"] == true).into(), &Free)),
+        ("driver", from_json(&driver.into(), &Untyped)),
+        ("allowMultipleAllocations", from_json(&(device["allowMultipleAllocations"] == true).into(), &Untyped)),
         ("attributes", by_domain(&device["attributes"], attribute)),
         ("capacity", by_domain(&device["capacity"], |one| amount(&one["value"]))),
     ])
 }
 
-fn attribute(one: &Value) -> Option<Boxed> {
+fn attribute(one: &Value) -> Option<BoxedVal> {
     match one["version"].as_str() {
         Some(text) => version(text),
-        None => Some(of_json(one.as_object()?.values().next()?, &Free)),
+        None => Some(from_json(one.as_object()?.values().next()?, &Untyped)),
     }
 }

@@ -1,8 +1,8 @@
-//! How members are called in expressions whose names are no identifiers there: `a-b` is `a__dash__b`.
+//! Escaping of property names that are not valid CEL identifiers: `a-b` becomes `a__dash__b`.
 //!
 //! Source: Kubernetes documentation, "Escaping" of validation rules.
 
-/// Words of the language, which no member can be called by.
+/// CEL reserved words, which cannot be used as field names.
 const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -27,10 +27,10 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-const SIGNS: [(&str, char); 3] = [("__dot__", '.'), ("__dash__", '-'), ("__slash__", '/')];
+const ESCAPES: [(&str, char); 3] = [("__dot__", '.'), ("__dash__", '-'), ("__slash__", '/')];
 const UNDERSCORES: &str = "__underscores__";
 
-/// The member that is meant by a name in an expression.
+/// Converts a CEL identifier to the property name.
 pub(super) fn unescaped(name: &str) -> String {
     if !name.contains("__") {
         return name.to_string();
@@ -46,7 +46,7 @@ pub(super) fn unescaped(name: &str) -> String {
             out.push_str("__");
             rest = after;
         } else if let Some((sign, after)) =
-            SIGNS.iter().find_map(|(word, sign)| Some((*sign, rest.strip_prefix(word)?)))
+            ESCAPES.iter().find_map(|(word, sign)| Some((*sign, rest.strip_prefix(word)?)))
         {
             out.push(sign);
             rest = after;
@@ -58,7 +58,7 @@ pub(super) fn unescaped(name: &str) -> String {
     out
 }
 
-/// How an expression calls a member; None where it has no word for it.
+/// Converts a property name to a CEL identifier, or `None` if it cannot be escaped.
 pub(super) fn escaped(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
@@ -74,7 +74,7 @@ pub(super) fn escaped(name: &str) -> Option<String> {
             rest = after;
             continue;
         }
-        match SIGNS.iter().find(|(_, sign)| *sign == first) {
+        match ESCAPES.iter().find(|(_, sign)| *sign == first) {
             Some((word, _)) => out.push_str(word),
             None if first.is_ascii_alphanumeric() || first == '_' => out.push(first),
             None => return None,
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_words() {
+    fn escapes_property_names() {
         let check = |name: &str, expect: Option<&str>| {
             assert_eq!(escaped(name).as_deref(), expect);
             assert!(expect.is_none_or(|word| unescaped(word) == name), "{name}");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_what_they_stand_for() {
+    fn unescapes_identifiers() {
         let check = |name: &str, expect: &str| assert_eq!(unescaped(name), expect);
         check("replicas", "replicas");
         check("__namespace__", "namespace");
@@ -115,7 +115,7 @@ mod tests {
         check("example__dot__com__slash__owner", "example.com/owner");
         check("a__underscores__b", "a__b");
         check("a__underscores__dot__underscores__b", "a__dot__b");
-        // What is no escape is a name.
+        // An unknown escape sequence is left unchanged.
         check("__other__", "__other__");
         check("a__b", "a__b");
     }

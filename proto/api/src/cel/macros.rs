@@ -1,6 +1,7 @@
-//! Loops with two names: an index or a key, and what is there. `{'a': 1}.all(key, value, value > 0)`.
+//! CEL macros for two-variable comprehensions, such as `{'a': 1}.all(key, value, value > 0)`, and `cel.bind`.
 //!
-//! The interpreter knows loops with one name only, so they go over pairs, and the pair's parts get their names inside.
+//! The interpreter supports only one loop variable, so the macros iterate over pairs and bind both names in the loop
+//! body.
 //!
 //! Source: Kubernetes documentation, "CEL options, language features, and libraries" (two-variable comprehensions).
 
@@ -23,13 +24,13 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     for (name, loops) in
         [("all", Loop::All), ("exists", Loop::Exists), ("exists_one", Loop::One), ("existsOne", Loop::One)]
     {
-        env.add_macro(two_names(name, 3, loops))?;
+        env.add_macro(two_variable_macro(name, 3, loops))?;
     }
     for (name, loops) in
         [("transformList", Loop::List), ("transformMap", Loop::Map), ("transformMapEntry", Loop::Entries)]
     {
-        env.add_macro(two_names(name, 3, loops))?;
-        env.add_macro(two_names(name, 4, loops))?;
+        env.add_macro(two_variable_macro(name, 3, loops))?;
+        env.add_macro(two_variable_macro(name, 4, loops))?;
     }
     env.add_macro(Macro::receiver("bind", 3, |helper, target, args| {
         if !target.as_ref().is_some_and(|target| matches!(&target.expr, Expr::Ident(name) if name == "cel")) {
@@ -42,7 +43,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     Ok(())
 }
 
-/// `cel.bind(name, value, inside)`: a loop without a turn.
+/// Expands `cel.bind(name, value, inside)` to a comprehension with no iterations.
 fn bound(helper: &mut MacroExprHelper<'_>, name: String, value: IdedExpr, inside: IdedExpr) -> IdedExpr {
     let over = ComprehensionExpr {
         iter_range: helper.next_expr(Expr::List(ListExpr::new(Vec::new()))),
@@ -67,16 +68,16 @@ enum Loop {
     Entries,
 }
 
-fn two_names(name: &str, args: usize, loops: Loop) -> Macro {
+fn two_variable_macro(name: &str, args: usize, loops: Loop) -> Macro {
     Macro::receiver(name, args, move |helper, target, args| {
         let Some(range) = target.take() else { return Ok(None) };
         let mut args = std::mem::take(args).into_iter();
         let mut next = || args.next().unwrap_or_default();
         let names = [named(helper, next())?, named(helper, next())?];
         let (first, second) = (next(), args.next());
-        let mut make = Maker { helper, names };
-        let range = make.call("@pairs", vec![range]);
-        Ok(Some(make.loops(loops, range, first, second)))
+        let mut builder = ComprehensionBuilder { helper, names };
+        let range = builder.call("@pairs", vec![range]);
+        Ok(Some(builder.loops(loops, range, first, second)))
     })
 }
 
@@ -87,12 +88,12 @@ fn named(helper: &MacroExprHelper<'_>, arg: IdedExpr) -> Result<String, ParseErr
     }
 }
 
-struct Maker<'h, 'e> {
+struct ComprehensionBuilder<'h, 'e> {
     helper: &'h mut MacroExprHelper<'e>,
     names: [String; 2],
 }
 
-impl Maker<'_, '_> {
+impl ComprehensionBuilder<'_, '_> {
     fn loops(&mut self, loops: Loop, range: IdedExpr, first: IdedExpr, second: Option<IdedExpr>) -> IdedExpr {
         match loops {
             Loop::All => self.fold(range, first, true),
@@ -104,18 +105,18 @@ impl Maker<'_, '_> {
                 self.call(operators::EQUALS, vec![count, one])
             }
             Loop::List | Loop::Map | Loop::Entries => {
-                let (filter, made) = match second {
-                    Some(made) => (Some(first), made),
+                let (filter, element) = match second {
+                    Some(element) => (Some(first), element),
                     None => (None, first),
                 };
-                let made = self.inside(made);
-                let made = if matches!(loops, Loop::Map) {
+                let element = self.inside(element);
+                let element = if matches!(loops, Loop::Map) {
                     let key = self.part(0);
-                    self.helper.next_expr(Expr::List(ListExpr::new(vec![key, made])))
+                    self.helper.next_expr(Expr::List(ListExpr::new(vec![key, element])))
                 } else {
-                    made
+                    element
                 };
-                let all = self.collect(range, filter, made);
+                let all = self.collect(range, filter, element);
                 match loops {
                     Loop::Map => self.call("@map", vec![all]),
                     Loop::Entries => self.call("@merged", vec![all]),
@@ -130,15 +131,15 @@ impl Maker<'_, '_> {
         let predicate = self.inside(predicate);
         let (accu, seen) = (self.ident(RESULT), self.ident(RESULT));
         let step = self.call(if all { operators::LOGICAL_AND } else { operators::LOGICAL_OR }, vec![accu, predicate]);
-        let goes_on = if all { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
-        let condition = self.call(operators::NOT_STRICTLY_FALSE, vec![goes_on]);
+        let keep_going = if all { seen } else { self.call(operators::LOGICAL_NOT, vec![seen]) };
+        let condition = self.call(operators::NOT_STRICTLY_FALSE, vec![keep_going]);
         let init = self.literal(LiteralValue::Boolean(all.into()));
         self.comprehension(range, [init, condition, step])
     }
 
-    /// A list of what is made in each turn for which the filter holds.
-    fn collect(&mut self, range: IdedExpr, filter: Option<IdedExpr>, made: IdedExpr) -> IdedExpr {
-        let item = self.helper.next_expr(Expr::List(ListExpr::new(vec![made])));
+    /// Collects `element` for each iteration that passes the filter.
+    fn collect(&mut self, range: IdedExpr, filter: Option<IdedExpr>, element: IdedExpr) -> IdedExpr {
+        let item = self.helper.next_expr(Expr::List(ListExpr::new(vec![element])));
         let accu = self.ident(RESULT);
         let mut step = self.call(operators::ADD, vec![accu, item]);
         if let Some(filter) = filter {
@@ -164,7 +165,7 @@ impl Maker<'_, '_> {
         })))
     }
 
-    /// An expression of a turn, in which the parts of the pair have their names.
+    /// Wraps a loop body so that both loop variables are bound.
     fn inside(&mut self, expression: IdedExpr) -> IdedExpr {
         let mut inside = expression;
         for (at, name) in self.names.clone().into_iter().enumerate().rev() {
@@ -196,7 +197,7 @@ fn list<'b, 'v>(items: Vec<Box<dyn Val + 'v>>) -> CowVal<'b, 'v> {
     CowVal::owned(CelList::from(items))
 }
 
-/// Indices and items of a list; keys, in order, and values of a map.
+/// Returns index-item pairs for a list, or key-value pairs sorted by key for a map.
 fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [over] = take(args)?;
     let pair = |key: Box<dyn Val + 'v>, value: &Item<'v>| {
@@ -214,7 +215,7 @@ fn pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionE
     Ok(list(members.into_iter().map(|(key, value)| pair(key.inner().clone_as_boxed(), value)).collect()))
 }
 
-/// A map of pairs.
+/// Builds a map from pairs.
 fn map_of_pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [all] = take(args)?;
     let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;
@@ -227,7 +228,7 @@ fn map_of_pairs<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Exe
     Ok(CowVal::owned(CelMap::from(all.inner().iter().map(one).collect::<Result<HashMap<_, _>, _>>()?)))
 }
 
-/// One map of many; no key may be in two.
+/// Merges maps. Duplicate keys are an error.
 fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [all] = take(args)?;
     let all = all.downcast_ref::<CelList<'v>>().ok_or_else(ExecutionError::missing_argument_or_target)?;

@@ -1,10 +1,11 @@
-//! An expression as it is carried out: with what it costs written into it, and in the words of the objects.
+//! Rewrites a CEL syntax tree for execution, adding cost metering and unescaping field names.
 //!
-//! - Loops and copies pay out of the budget ([`super::budget`]).
-//! - A member that is written as `a__dash__b` is the member `a-b`.
-//! - `Object.spec{...}` makes a value that knows which part of an object it is.
+//! - Loops and copies are charged to the budget ([`super::budget`]).
+//! - The field `a__dash__b` becomes `a-b`.
+//! - `Object.spec{...}` builds a value tagged with its type name.
 //!
-//! The interpreter knows the loops of `map`, `filter`, `all` and `exists` by their form, and is quick only with those: the form stays.
+//! The interpreter has fast paths that recognize the shape of `map`, `filter`, `all` and `exists` loops, so that shape
+//! is preserved.
 
 use super::check::is_function;
 use super::escape::unescaped;
@@ -12,39 +13,40 @@ use cel::IdedExpr;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, MapEntryExpr, MapExpr, StructExpr};
 use cel::common::ast::{IdedEntryExpr, operators};
 
-/// The name by which an expression finds its budget. Nobody can write it.
+/// The variable that holds the budget. It is not a valid identifier, so users cannot reference it.
 pub(super) const BUDGET: &str = "@budget";
 
-/// Functions that cost the same whatever they are given.
-const FREE: [&str; 4] = ["type", "dyn", "hasValue", "value"];
-/// Functions that compare all items of a list with each other.
+/// Constant-cost functions.
+const CONSTANT_COST: [&str; 4] = ["type", "dyn", "hasValue", "value"];
+/// Functions that compare list items pairwise.
 const QUADRATIC: [&str; 4] = ["distinct", "sets.intersects", "sets.equivalent", "sets.contains"];
-/// Functions that cost more than it takes to look at what they are given, and their twins that pay for it.
-const DEAR: [(&str, &str); 5] =
+/// Functions that cost more than the size of their arguments, with their metered variants.
+const EXPENSIVE: [(&str, &str); 5] =
     [("replace", "@replace"), ("join", "@join"), ("matches", "@matches"), ("find", "@find"), ("findAll", "@findAll")];
 
-/// Expressions are looked for names in all loops around them: so many of those make a turn cost as much again.
-const LOOPS_AS_A_TURN: u32 = 16;
+/// Variable lookup searches every enclosing loop. Each group of this many enclosing loops adds the cost of one
+/// iteration.
+const LOOPS_PER_SURCHARGE: u32 = 16;
 
 pub(super) fn metered(expression: IdedExpr) -> IdedExpr {
-    within(expression, 0)
+    rewrite(expression, 0)
 }
 
-/// An expression with so many loops around it.
-fn within(expression: IdedExpr, loops: u32) -> IdedExpr {
+/// Rewrites an expression that is nested in `loops` loops.
+fn rewrite(expression: IdedExpr, loops: u32) -> IdedExpr {
     let IdedExpr { id, expr } = expression;
     let expr = match expr {
         Expr::Call(call) => self::call(call, loops),
         Expr::Comprehension(over) => Expr::Comprehension(Box::new(comprehension(*over, loops))),
         Expr::List(mut list) => {
-            list.elements = list.elements.into_iter().map(|item| weighed(within(item, loops), "@weigh")).collect();
+            list.elements = list.elements.into_iter().map(|item| weighed(rewrite(item, loops), "@weigh")).collect();
             Expr::List(list)
         }
         Expr::Map(map) => {
             Expr::Map(MapExpr { entries: map.entries.into_iter().map(|one| entry(one, loops)).collect() })
         }
         Expr::Select(mut select) => {
-            select.operand = Box::new(within(*select.operand, loops));
+            select.operand = Box::new(rewrite(*select.operand, loops));
             select.field = unescaped(&select.field);
             Expr::Select(select)
         }
@@ -57,8 +59,8 @@ fn within(expression: IdedExpr, loops: u32) -> IdedExpr {
 fn entry(entry: IdedEntryExpr, loops: u32) -> IdedEntryExpr {
     let expr = match entry.expr {
         EntryExpr::MapEntry(one) => EntryExpr::MapEntry(MapEntryExpr {
-            key: within(one.key, loops),
-            value: weighed(within(one.value, loops), "@weigh"),
+            key: rewrite(one.key, loops),
+            value: weighed(rewrite(one.value, loops), "@weigh"),
             optional: one.optional,
         }),
         field @ EntryExpr::StructField(_) => field,
@@ -66,12 +68,12 @@ fn entry(entry: IdedEntryExpr, loops: u32) -> IdedEntryExpr {
     IdedEntryExpr { id: entry.id, expr }
 }
 
-/// `Object.spec{replicas: 3}` as a call that makes the value.
+/// Rewrites `Object.spec{replicas: 3}` to a constructor call.
 fn construction(object: StructExpr, loops: u32) -> Expr {
     let field = |one: IdedEntryExpr| match one.expr {
         EntryExpr::StructField(field) => {
             let key = literal(LiteralValue::String(unescaped(&field.field).into()));
-            let value = weighed(within(field.value, loops), "@weigh");
+            let value = weighed(rewrite(field.value, loops), "@weigh");
             let expr = EntryExpr::MapEntry(MapEntryExpr { key, value, optional: field.optional });
             IdedEntryExpr { id: one.id, expr }
         }
@@ -82,8 +84,8 @@ fn construction(object: StructExpr, loops: u32) -> Expr {
 }
 
 fn call(mut call: CallExpr, loops: u32) -> Expr {
-    call.target = call.target.map(|target| Box::new(within(*target, loops)));
-    call.args = call.args.into_iter().map(|arg| within(arg, loops)).collect();
+    call.target = call.target.map(|target| Box::new(rewrite(*target, loops)));
+    call.args = call.args.into_iter().map(|arg| rewrite(arg, loops)).collect();
     match call.func_name.as_str() {
         operators::OPT_SELECT => {
             if let Some(Expr::Literal(LiteralValue::String(field))) = call.args.get_mut(1).map(|field| &mut field.expr)
@@ -113,12 +115,12 @@ fn call(mut call: CallExpr, loops: u32) -> Expr {
             }
             Expr::Call(call)
         }
-        name if name.starts_with(['_', '@', '!', '-']) || FREE.contains(&name) => Expr::Call(call),
+        name if name.starts_with(['_', '@', '!', '-']) || CONSTANT_COST.contains(&name) => Expr::Call(call),
         _ => function(call),
     }
 }
 
-/// A function with a name: it looks at all that it is given.
+/// Rewrites a named function call, charging for the size of every argument.
 fn function(mut call: CallExpr) -> Expr {
     let target = call.target.as_deref().and_then(|target| match &target.expr {
         Expr::Ident(space) => Some(format!("{space}.{}", call.func_name)).filter(|name| is_function(name)),
@@ -133,34 +135,34 @@ fn function(mut call: CallExpr) -> Expr {
     if target.is_none() {
         let by = if call.func_name == "check" { "@ruling" } else { by };
         call.target = call.target.map(|target| Box::new(weighed(*target, by)));
-        if let Some((_, twin)) = DEAR.iter().find(|(name, _)| *name == call.func_name) {
-            call.func_name = (*twin).to_string();
+        if let Some((_, metered_name)) = EXPENSIVE.iter().find(|(name, _)| *name == call.func_name) {
+            call.func_name = (*metered_name).to_string();
             call.args.push(bare(Expr::Ident(BUDGET.into())));
         }
     }
-    // A list out of nothing but a number.
+    // The argument is only a number, so charge for the resulting list.
     if target.as_deref() == Some("lists.range") { weighed(bare(Expr::Call(call)), by).expr } else { Expr::Call(call) }
 }
 
 fn comprehension(mut over: ComprehensionExpr, loops: u32) -> ComprehensionExpr {
-    let each = literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_AS_A_TURN)).into()));
-    over.accu_init = within(over.accu_init, loops);
-    over.iter_range = within(over.iter_range, loops);
-    over.loop_step = within(over.loop_step, loops + 1);
-    over.result = within(over.result, loops + 1);
+    let each = literal(LiteralValue::Int(i64::from(nodes(&over.loop_step) * (1 + loops / LOOPS_PER_SURCHARGE)).into()));
+    over.accu_init = rewrite(over.accu_init, loops);
+    over.iter_range = rewrite(over.iter_range, loops);
+    over.loop_step = rewrite(over.loop_step, loops + 1);
+    over.result = rewrite(over.result, loops + 1);
     match over.loop_cond.expr {
-        // A value that is given a name, by a loop without a turn.
+        // `cel.bind`: a comprehension with no iterations.
         Expr::Literal(LiteralValue::Boolean(ref goes_on)) if !*goes_on.inner() => {}
-        Expr::Literal(_) => over.iter_range = paying("@turns", vec![each, over.iter_range]),
+        Expr::Literal(_) => over.iter_range = charge_call("@turns", vec![each, over.iter_range]),
         _ => {
-            over.loop_cond = paying("@turn", vec![each, over.loop_cond]);
+            over.loop_cond = charge_call("@turn", vec![each, over.loop_cond]);
             over.iter_range = weighed(over.iter_range, "@weigh");
         }
     }
     over
 }
 
-/// How much there is to do in an expression, loops in it aside: they pay for themselves.
+/// Counts the nodes of an expression, excluding nested loop bodies, which are charged separately.
 fn nodes(expression: &IdedExpr) -> u32 {
     let all = |parts: &[IdedExpr]| parts.iter().map(nodes).sum::<u32>();
     1 + match &expression.expr {
@@ -187,10 +189,10 @@ fn is_scalar(expr: &Expr) -> bool {
 }
 
 fn weighed(expression: IdedExpr, by: &str) -> IdedExpr {
-    if matches!(expression.expr, Expr::Literal(_)) { expression } else { paying(by, vec![expression]) }
+    if matches!(expression.expr, Expr::Literal(_)) { expression } else { charge_call(by, vec![expression]) }
 }
 
-fn paying(function: &str, args: Vec<IdedExpr>) -> IdedExpr {
+fn charge_call(function: &str, args: Vec<IdedExpr>) -> IdedExpr {
     let budget = bare(Expr::Ident(BUDGET.into()));
     bare(called(function, std::iter::once(budget).chain(args).collect()))
 }

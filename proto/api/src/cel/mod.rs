@@ -1,38 +1,38 @@
-//! Expressions in the Common Expression Language, with the functions that Kubernetes adds.
+//! Common Expression Language (CEL) with the Kubernetes extensions.
 //!
-//! Definitions of kinds hold rules in it (`x-kubernetes-validations`), and so do policies and the conditions of webhooks. The language is the `cel` crate's;
-//! here stand what an object looks like to an expression ([`values`]), what else it may look at ([`scope`]), the functions that are not in every CEL
-//! ([`library`], [`macros`]), and what asking may cost ([`budget`], [`meter`]). What can be told of an expression before it is asked: its type ([`check`], over [`types`]),
-//! and what it costs at most ([`estimate`]).
+//! CEL is used in CRD validation rules (`x-kubernetes-validations`), admission policies and webhook match conditions.
+//! The `cel` crate provides the interpreter. This module adds value conversion ([`values`]), variable bindings
+//! ([`scope`]), Kubernetes functions ([`library`], [`macros`]), runtime cost limits ([`budget`], [`meter`]), static
+//! type checking ([`check`], [`types`]) and static cost estimation ([`estimate`]).
 //!
 //! Source: Kubernetes documentation, "Common Expression Language in Kubernetes".
 
 mod budget;
 mod check;
+mod compiler;
+mod declarations;
 mod depth;
 mod devices;
 mod escape;
 mod estimate;
-mod forms;
 mod library;
 mod macros;
 mod meter;
 mod scope;
 mod types;
 mod values;
-mod written;
 
-pub(crate) use budget::{DEAR, SPENT, UNITS};
-pub(crate) use check::Names;
+pub(crate) use budget::{BUDGET_EXHAUSTED, COST_LIMIT_EXCEEDED, UNITS};
+pub(crate) use check::Declarations;
+pub(crate) use compiler::BatchCompiler;
+pub(crate) use declarations::{ExpectedType, add_variable, compile_error, policy_declarations, webhook_declarations};
 pub use devices::DeviceSelectors;
 pub(crate) use devices::is_version;
-pub(crate) use forms::{Form, add_variable, of_webhook, of_write, problem};
-pub use library::{Authorizer, Check, Ruling, Subject};
-pub(crate) use library::{asker, resource_check};
+pub use library::{AccessCheck, AuthorizationDecision, Authorizer, Subject};
+pub(crate) use library::{authorizer_value, resource_check};
 pub(crate) use scope::{Scope, VARIABLES};
 pub(crate) use types::{Declared, REQUEST_BYTES, Schema, Type};
-pub(crate) use values::{Free, Typed, named_parts, of_json, to_json};
-pub(crate) use written::Room;
+pub(crate) use values::{Untyped, ValueSchema, from_json, to_json, visit_typed_objects};
 
 pub(crate) use cel::common::value::Val;
 
@@ -42,9 +42,9 @@ use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
-/// A value as expressions have it.
-pub(crate) type Boxed = Box<dyn Val>;
-/// One that is held by another.
+/// An owned CEL value.
+pub(crate) type BoxedVal = Box<dyn Val>;
+/// A CEL value inside a container.
 type Item<'v> = Box<dyn Val + 'v>;
 
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| {
@@ -62,7 +62,7 @@ static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| {
     Arc::new(env)
 });
 
-/// An expression, ready to be asked.
+/// A compiled expression.
 #[derive(Debug)]
 pub(crate) struct Program {
     expression: IdedExpr,
@@ -70,24 +70,24 @@ pub(crate) struct Program {
     depth: usize,
 }
 
-/// What an expression said, as far as rules go by it.
+/// An expression's result, reduced to the cases that rules distinguish.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Said {
+pub(crate) enum EvalResult {
     Bool(bool),
     Text(String),
     Null,
-    /// The name of its type.
+    /// Any other value, given by its type name.
     Other(String),
 }
 
 impl Program {
-    /// Reads an expression over these variables, of which nothing else is known.
+    /// Compiles an expression whose variables all have type `dyn`.
     ///
     /// # Errors
-    /// As [`typed`].
+    /// See [`compile_typed`].
     pub fn compile(text: &str, variables: &[&str]) -> Result<Program, String> {
         let names = variables.iter().map(|name| (name.to_string(), Type::Dyn)).collect();
-        typed(text, &names).map(|(program, _)| program)
+        compile_typed(text, &names).map(|(program, _)| program)
     }
 
     pub fn mentions(&self, variable: &str) -> bool {
@@ -98,42 +98,43 @@ impl Program {
         Value::resolve_val(&self.expression, context)
     }
 
-    /// The value of the expression, handed to `look`.
+    /// Evaluates the expression and passes the value to `inspect`.
     ///
     /// # Errors
-    /// In upstream's words: what went wrong, or that it costs too much ([`DEAR`], [`SPENT`]).
-    pub fn ask<T: Send>(
+    /// Returns the upstream message for a runtime error or an exceeded cost limit ([`COST_LIMIT_EXCEEDED`],
+    /// [`BUDGET_EXHAUSTED`]).
+    pub fn evaluate<T: Send>(
         &self,
         scope: &Scope<'_>,
-        look: impl FnOnce(&dyn Val) -> Result<T, String> + Send,
+        inspect: impl FnOnce(&dyn Val) -> Result<T, String> + Send,
     ) -> Result<T, String> {
-        scope.budget().begin();
-        let answer = scope.depth().down(self.depth, || {
+        scope.budget().start_call();
+        let result = scope.depth().descend(self.depth, || {
             let context = scope.context();
             let value = self.value(&context);
-            // An expression may have gone on without what it could not pay for.
-            match scope.budget().stop() {
-                Some(why) => Err(why.to_string()),
-                None => look(&*value.map_err(told)?),
+            // Evaluation may have absorbed a cost error and continued.
+            match scope.budget().abort_reason() {
+                Some(reason) => Err(reason.to_string()),
+                None => inspect(&*value.map_err(error_message)?),
             }
         });
-        answer.flatten()
+        result.flatten()
     }
 
-    /// What the expression says.
+    /// Evaluates the expression.
     ///
     /// # Errors
-    /// As [`Program::ask`].
-    pub fn run(&self, scope: &Scope<'_>) -> Result<Said, String> {
-        self.ask(scope, |value| Ok(said(value)))
+    /// See [`Program::evaluate`].
+    pub fn run(&self, scope: &Scope<'_>) -> Result<EvalResult, String> {
+        self.evaluate(scope, |value| Ok(to_eval_result(value)))
     }
 }
 
-/// Reads an expression over names of which more is known, and says of which type its value is.
+/// Compiles an expression against typed variables and returns its result type.
 ///
 /// # Errors
-/// What cannot be read, and what is certainly wrong, in upstream's words.
-pub(crate) fn typed<'s>(text: &str, names: &Names<'s>) -> Result<(Program, Type<'s>), String> {
+/// Returns syntax and type errors with the upstream messages.
+pub(crate) fn compile_typed<'s>(text: &str, names: &Declarations<'s>) -> Result<(Program, Type<'s>), String> {
     let depth = depth::check(text)?;
     let read = || {
         let program = ENVIRONMENT.compile(text).map_err(|errors| errors.to_string())?;
@@ -141,22 +142,22 @@ pub(crate) fn typed<'s>(text: &str, names: &Names<'s>) -> Result<(Program, Type<
         let mentions = program.references().variables().into_iter().map(String::from).collect();
         Ok((Program { expression: meter::metered(program.expression().clone()), mentions, depth }, found))
     };
-    depth::roomy(read).flatten()
+    depth::with_large_stack(read).flatten()
 }
 
-fn said(value: &dyn Val) -> Said {
+fn to_eval_result(value: &dyn Val) -> EvalResult {
     if let Some(flag) = value.downcast_ref::<CelBool>() {
-        return Said::Bool(*flag.inner());
+        return EvalResult::Bool(*flag.inner());
     }
     match value.downcast_ref::<CelString<'_>>() {
-        Some(text) => Said::Text(text.inner().to_string()),
-        None if value.get_type().name() == "null_type" => Said::Null,
-        None => Said::Other(value.get_type().name().to_string()),
+        Some(text) => EvalResult::Text(text.inner().to_string()),
+        None if value.get_type().name() == "null_type" => EvalResult::Null,
+        None => EvalResult::Other(value.get_type().name().to_string()),
     }
 }
 
-/// An error of the interpreter in upstream's words.
-fn told(error: ExecutionError) -> String {
+/// Converts an interpreter error to the upstream message.
+fn error_message(error: ExecutionError) -> String {
     match error {
         ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
         ExecutionError::DivisionByZero(_) => "division by zero".into(),
@@ -176,12 +177,12 @@ fn told(error: ExecutionError) -> String {
     }
 }
 
-/// A value that may be none.
-pub(crate) fn optional(value: Option<Boxed>) -> Boxed {
+/// Wraps a value in a CEL optional.
+pub(crate) fn optional(value: Option<BoxedVal>) -> BoxedVal {
     Box::new(CelOptional::from(value))
 }
 
-/// Names that are there in every expression.
+/// Type identifiers available in every expression.
 const TYPES: [&str; 11] =
     ["int", "uint", "double", "bool", "string", "bytes", "list", "map", "null_type", "type", "google"];
 

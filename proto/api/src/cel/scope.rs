@@ -1,10 +1,10 @@
-//! What an expression may look at, by name: values that are there, and variables that are worked out when they are first asked for.
+//! CEL evaluation scope: bound values, lazily evaluated variables and the cost budget.
 
 use super::budget::Budget;
 use super::depth::Depth;
-use super::library::kept;
+use super::library::to_owned_val;
 use super::meter::BUDGET;
-use super::{Program, told};
+use super::{Program, error_message};
 use cel::common::traits::Indexer;
 use cel::common::types::{CelBool, CelString, Type};
 use cel::common::value::{CowVal, Val};
@@ -12,10 +12,10 @@ use cel::context::VariableResolver;
 use cel::{Context, ExecutionError};
 use std::sync::OnceLock;
 
-/// The name under which variables are.
+/// The identifier that holds policy variables.
 pub(crate) const VARIABLES: &str = "variables";
 
-/// Values by their names, and what is left to spend on asking about them.
+/// Named values and the remaining budget for evaluating expressions over them.
 #[derive(Debug)]
 pub(crate) struct Scope<'p> {
     values: Vec<(&'static str, Box<dyn Val>)>,
@@ -44,24 +44,24 @@ impl<'p> Scope<'p> {
         }
     }
 
-    /// Gives a name a value, instead of the one that it had.
+    /// Binds a name, replacing any previous value.
     pub fn set(&mut self, name: &'static str, value: Box<dyn Val>) {
         self.values.retain(|(known, _)| *known != name);
         self.values.push((name, value));
     }
 
-    /// Adds a variable that later ones may use.
+    /// Defines a variable that later variables may reference.
     pub fn define(&mut self, name: &'p str, program: &'p Result<Program, String>) {
         self.variables.0.push(Variable { name, program, value: OnceLock::new() });
     }
 
-    /// Forgets the variables, as other expressions follow.
-    pub fn leave(&mut self) {
+    /// Removes all variables before an unrelated set of expressions is evaluated.
+    pub fn clear_variables(&mut self) {
         self.variables.0.clear();
     }
 
-    /// Forgets what the variables were, as something that they look at is another now.
-    pub fn forget(&mut self) {
+    /// Discards cached variable values after one of their inputs has changed.
+    pub fn invalidate_variables(&mut self) {
         self.variables.0.iter_mut().for_each(|variable| variable.value = OnceLock::new());
     }
 
@@ -73,8 +73,8 @@ impl<'p> Scope<'p> {
         &self.depth
     }
 
-    /// From now on there is this much to spend.
-    pub fn grant(&mut self, units: i64) {
+    /// Resets the budget to `units`.
+    pub fn reset_budget(&mut self, units: i64) {
         self.budget = Budget::new(units);
     }
 
@@ -87,13 +87,13 @@ impl<'p> Scope<'p> {
     fn variable(&self, name: &str) -> Option<CowVal<'_, '_>> {
         let variable = self.variables.0.iter().find(|variable| variable.name == name)?;
         let value = variable.value.get_or_init(|| match variable.program {
-            Err(why) => Err(format!("composited variable {name:?} fails to compile: {why}")),
+            Err(error) => Err(format!("composited variable {name:?} fails to compile: {error}")),
             Ok(program) => {
-                let value = self.depth.down(program.depth, || {
+                let value = self.depth.descend(program.depth, || {
                     let context = self.context();
-                    program.value(&context).and_then(|value| kept(&*value)).map_err(told)
+                    program.value(&context).and_then(|value| to_owned_val(&*value)).map_err(error_message)
                 });
-                value.flatten().map_err(|why| format!("composited variable {name:?} fails to evaluate: {why}"))
+                value.flatten().map_err(|error| format!("composited variable {name:?} fails to evaluate: {error}"))
             }
         });
         value.as_ref().ok().map(|value| CowVal::Borrowed(&**value))
@@ -104,7 +104,7 @@ impl VariableResolver for Scope<'_> {
     fn resolve<'b>(&'b self, name: &str) -> Option<CowVal<'b, 'b>> {
         match name {
             BUDGET => return Some(CowVal::Borrowed(&self.budget)),
-            VARIABLES if !self.variables.0.is_empty() => return Some(CowVal::owned(Names(&self.variables))),
+            VARIABLES if !self.variables.0.is_empty() => return Some(CowVal::owned(VariablesObject(&self.variables))),
             _ => {}
         }
         if let Some(variable) = name.strip_prefix("variables.") {
@@ -114,11 +114,11 @@ impl VariableResolver for Scope<'_> {
     }
 }
 
-/// `variables` itself, which is asked for only where one of them has no value: it says why.
+/// The `variables` object itself. It is resolved only when a variable has no value, and reports the reason.
 #[derive(Debug, Clone, Copy)]
-struct Names<'b>(&'b Variables<'b>);
+struct VariablesObject<'b>(&'b Variables<'b>);
 
-impl Val for Names<'_> {
+impl Val for VariablesObject<'_> {
     fn get_type(&self) -> &Type {
         <Self as Val>::cel_type()
     }
@@ -140,7 +140,7 @@ impl Val for Names<'_> {
     }
 }
 
-impl Indexer for Names<'_> {
+impl Indexer for VariablesObject<'_> {
     fn get<'b, 'v>(&'b self, name: &dyn Val) -> Result<CowVal<'b, 'v>, ExecutionError>
     where
         Self: 'v,
@@ -149,8 +149,8 @@ impl Indexer for Names<'_> {
         let known = self.0.0.iter().find(|variable| variable.name == name);
         match known.map(|variable| variable.value.get()) {
             None => Err(ExecutionError::no_such_key(name)),
-            Some(Some(Err(why))) => Err(ExecutionError::function_error(VARIABLES, why)),
-            // Only whether it is there is asked in this way.
+            Some(Some(Err(error))) => Err(ExecutionError::function_error(VARIABLES, error)),
+            // Only presence tests reach this case.
             Some(_) => Ok(CowVal::owned(CelBool::from(true))),
         }
     }

@@ -1,27 +1,27 @@
-//! The language as people write it: expressions of `self`, and what they say.
+//! Tests that evaluate typical CEL expressions over `self`.
 
 use super::*;
 use serde_json::json;
 
-fn ask(text: &str) -> Result<Said, String> {
+fn evaluate(text: &str) -> Result<EvalResult, String> {
     let object = json!({"name": "abc", "n": 5, "f": 1.5, "list": [1, 2, 3], "at": "2026-01-02T03:04:05Z", "wait": "90s",
         "a-b": {"c/d": 1}, "namespace": "x", "url": "https://example.com:80/p?q=1&q=2", "size": "1Gi", "ip": "10.0.0.1",
         "labels": {"a": "1", "b": "2"}});
     let mut scope = Scope::new(UNITS);
-    scope.set("self", of_json(&object, &Free));
+    scope.set("self", from_json(&object, &Untyped));
     Program::compile(text, &["self"])?.run(&scope)
 }
 
-/// Each of them is true.
-fn all_hold(texts: &[&str]) {
+/// Asserts that every expression is true.
+fn assert_all_true(texts: &[&str]) {
     for text in texts {
-        assert_eq!(ask(text), Ok(Said::Bool(true)), "{text}");
+        assert_eq!(evaluate(text), Ok(EvalResult::Bool(true)), "{text}");
     }
 }
 
 #[test]
-fn what_people_write_is_understood() {
-    all_hold(&[
+fn evaluates_common_expressions() {
+    assert_all_true(&[
         "self.name.startsWith('a') && self.n > 4",
         "has(self.name) && !has(self.none)",
         "self.list.all(x, x > 0) && self.list.exists(x, x == 2) && self.list.exists_one(x, x == 2)",
@@ -44,8 +44,8 @@ fn what_people_write_is_understood() {
 }
 
 #[test]
-fn loops_may_have_two_names() {
-    all_hold(&[
+fn supports_two_variable_comprehensions() {
+    assert_all_true(&[
         "self.list.all(i, v, v == i + 1) && self.labels.exists(k, v, k == 'b' && v == '2')",
         "self.labels.existsOne(k, v, v == '1') && !self.labels.exists_one(k, v, k != 'z')",
         "self.list.transformList(i, v, i * v) == [0, 2, 6] && self.list.transformList(i, v, i > 0, v) == [2, 3]",
@@ -54,12 +54,12 @@ fn loops_may_have_two_names() {
         "self.labels.transformMapEntry(k, v, {v: k}) == {'1': 'a', '2': 'b'}",
         "self.list.all(i, v, self.labels.all(k, w, i < 3 && w != ''))",
     ]);
-    assert!(ask("self.list.all(i.x, v, true)").unwrap_err().contains("argument must be a simple name"));
+    assert!(evaluate("self.list.all(i.x, v, true)").unwrap_err().contains("argument must be a simple name"));
 }
 
 #[test]
-fn the_functions_of_kubernetes_are_there() {
-    all_hold(&[
+fn provides_kubernetes_functions() {
+    assert_all_true(&[
         "isURL(self.url) && url(self.url).getScheme() == 'https' && url(self.url).getHostname() == 'example.com'",
         "!isURL('zz') && url(self.url).getPort() == '80' && url(self.url).getEscapedPath() == '/p'",
         "url(self.url).getQuery() == {'q': ['1', '2']} && url('/a?b=c%20d+e').getQuery()['b'] == ['c d e']",
@@ -83,10 +83,10 @@ fn the_functions_of_kubernetes_are_there() {
     ]);
 }
 
-/// Source of the words: the answers of the reference server, and cel-go.
+/// The expected messages come from the reference server and cel-go.
 #[test]
-fn what_goes_wrong_is_told_in_upstreams_words() {
-    let check = |text: &str, expect: &str| assert_eq!(ask(text), Err(expect.into()), "{text}");
+fn errors_match_upstream_messages() {
+    let check = |text: &str, expect: &str| assert_eq!(evaluate(text), Err(expect.into()), "{text}");
     check("self.none == 1", "no such key: none");
     check("self.n / 0 == 1", "division by zero");
     check("self.list[7] == 1", "index out of bounds: 7");
@@ -96,20 +96,20 @@ fn what_goes_wrong_is_told_in_upstreams_words() {
         "ERROR: <input>:1:11: undeclared reference to 'other' (in container '')\n | self.a == other.b\n | ..........^";
     check("self.a == other.b", undeclared);
     check("int('x') == 1 || self.none", "no such key: none");
-    assert!(ask("self.").is_err());
+    assert!(evaluate("self.").is_err());
 }
 
 #[test]
-fn none_runs_for_long() {
+fn cost_limit_stops_expensive_expressions() {
     let large = |n: usize| {
         let mut scope = Scope::new(UNITS);
-        scope.set("self", of_json(&json!({"list": vec![1; n], "text": "a".repeat(n)}), &Free));
+        scope.set("self", from_json(&json!({"list": vec![1; n], "text": "a".repeat(n)}), &Untyped));
         scope
     };
     let loops = "self.list.all(a, self.list.all(b, self.list.all(c, self.list.all(d, a + b + c + d > 0))))";
-    let ask = |text: &str, n: usize| Program::compile(text, &["self"]).unwrap().run(&large(n));
-    assert_eq!(ask(loops, 5), Ok(Said::Bool(true)));
-    assert_eq!(ask("self.list.all(a, self.list.exists_one(b, b == a) || true)", 300), Ok(Said::Bool(true)));
+    let evaluate = |text: &str, n: usize| Program::compile(text, &["self"]).unwrap().run(&large(n));
+    assert_eq!(evaluate(loops, 5), Ok(EvalResult::Bool(true)));
+    assert_eq!(evaluate("self.list.all(a, self.list.exists_one(b, b == a) || true)", 300), Ok(EvalResult::Bool(true)));
     let doubled = format!("[self.text]{}.size() > 0", ".map(x, x + x)".repeat(40));
     let copied = format!("[self.text]{}.size() > 0", ".map(x, [x, x, x, x, x, x, x, x])".repeat(30));
     for text in [
@@ -126,14 +126,14 @@ fn none_runs_for_long() {
         "self.list.all(a, self.text.size() > 0 && self.text <= self.text)",
         "self.list.exists(a, self.list.exists(b, self.list.exists(c, false))) || true",
     ] {
-        let told = ask(text, 20_000).expect_err("it costs too much");
-        assert!(told == DEAR || told == SPENT, "{}: {told}", &text[..text.len().min(80)]);
+        let told = evaluate(text, 20_000).expect_err("it costs too much");
+        assert!(told == COST_LIMIT_EXCEEDED || told == BUDGET_EXHAUSTED, "{}: {told}", &text[..text.len().min(80)]);
     }
 }
 
-/// As deep as [`depth`] lets them be, in a thread as servers have them.
+/// Runs expressions at the [`depth`] limit on a thread with a server's stack size.
 #[test]
-fn deep_ones_do_not_go_through_the_floor() {
+fn deep_expressions_do_not_overflow_stack() {
     for text in [
         vec!["1"; 240].join("+"),
         format!("{}1{}", "(".repeat(90), ")".repeat(90)),
@@ -143,39 +143,39 @@ fn deep_ones_do_not_go_through_the_floor() {
         format!("self.list{}", ".map(x, x)".repeat(60)),
         format!("{}true{}", "self.list.all(x, ".repeat(60), ")".repeat(60)),
     ] {
-        let _ = ask(&text);
+        let _ = evaluate(&text);
     }
 }
 
-/// Each is shallow, and asks for the one before it.
+/// Each variable is shallow but references the previous one.
 #[test]
-fn variables_do_not_hang_on_each_other_without_end() {
+fn limits_variable_reference_depth() {
     let programs: Vec<(String, Result<Program, String>)> = (0..2000)
         .map(|n| (format!("v{n}"), if n == 0 { "1".into() } else { format!("variables.v{} + 1", n - 1) }))
         .map(|(name, text)| (name, Program::compile(&text, &[VARIABLES])))
         .collect();
     let mut scope = Scope::new(UNITS);
     programs.iter().for_each(|(name, program)| scope.define(name, program));
-    let ask = |text: &str| Program::compile(text, &[VARIABLES]).unwrap().run(&scope);
-    assert!(ask("variables.v1999 == 2000").unwrap_err().contains("variables are nested too deeply"));
-    assert_eq!(ask("variables.v200 == 201"), Ok(Said::Bool(true)));
+    let evaluate = |text: &str| Program::compile(text, &[VARIABLES]).unwrap().run(&scope);
+    assert!(evaluate("variables.v1999 == 2000").unwrap_err().contains("variables are nested too deeply"));
+    assert_eq!(evaluate("variables.v200 == 201"), Ok(EvalResult::Bool(true)));
 }
 
 #[test]
-fn patterns_have_a_size() {
-    all_hold(&[
+fn limits_regex_size() {
+    assert_all_true(&[
         "'a-b'.matches('^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$')",
         "'x'.matches('^.{1,1000}$')",
         "!'٣'.matches('[0-9]') && !'٣'.matches(r'\\d')",
     ]);
     for pattern in ["((a{1000}){1000}){1000}", "(.{200}){200}", "a{1000000}"] {
-        let told = ask(&format!("'aaa'.matches('{pattern}')")).unwrap_err();
+        let told = evaluate(&format!("'aaa'.matches('{pattern}')")).unwrap_err();
         assert!(told.starts_with("error parsing regexp: "), "{pattern}: {told}");
     }
 }
 
 #[test]
-fn variables_are_worked_out_once_and_only_when_asked_for() {
+fn variables_are_lazy_and_cached() {
     let compile = |text: &str| Program::compile(text, &["self", VARIABLES]);
     let programs = [
         ("twice", compile("self.n * 2")),
@@ -185,33 +185,33 @@ fn variables_are_worked_out_once_and_only_when_asked_for() {
         ("unread", compile("self.")),
     ];
     let mut scope = Scope::new(UNITS);
-    scope.set("self", of_json(&json!({"n": 2}), &Free));
+    scope.set("self", from_json(&json!({"n": 2}), &Untyped));
     programs.iter().for_each(|(name, program)| scope.define(name, program));
-    let check = |text: &str, expect: Result<Said, &str>| {
+    let check = |text: &str, expect: Result<EvalResult, &str>| {
         assert_eq!(compile(text).unwrap().run(&scope), expect.map_err(String::from), "{text}");
     };
-    check("variables.more == 5 && variables.twice == 4", Ok(Said::Bool(true)));
-    check("variables.size.isGreaterThan(quantity('1Mi'))", Ok(Said::Bool(true)));
-    check("true || variables.wrong", Ok(Said::Bool(true)));
+    check("variables.more == 5 && variables.twice == 4", Ok(EvalResult::Bool(true)));
+    check("variables.size.isGreaterThan(quantity('1Mi'))", Ok(EvalResult::Bool(true)));
+    check("true || variables.wrong", Ok(EvalResult::Bool(true)));
     check("variables.wrong == 1", Err("composited variable \"wrong\" fails to evaluate: no such key: none"));
     check("variables.other == 1", Err("no such key: other"));
     assert!(compile("variables.unread").unwrap().run(&scope).unwrap_err().contains("fails to compile"));
 }
 
 #[test]
-fn objects_can_be_made() {
+fn constructs_objects() {
     let program = Program::compile(
         "Object{metadata: Object.metadata{labels: {'a': 'b'}}, spec: Object.spec{?replicas: optional.of(3), ?x: optional.none(), list: [JSONPatch{op: 'add'}]}}",
         &[],
     );
-    let made = program.unwrap().ask(&Scope::new(UNITS), to_json);
+    let made = program.unwrap().evaluate(&Scope::new(UNITS), to_json);
     let expect = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"replicas": 3, "list": [{"op": "add"}]}});
     assert_eq!(made, Ok(expect));
 }
 
-/// Numbers and sizes at the ends of what there is: nothing may panic or fill the memory.
+/// Extreme numbers and sizes must not panic or exhaust memory.
 #[test]
-fn the_ends_of_numbers_are_safe() {
+fn extreme_numbers_are_safe() {
     for text in [
         "lists.range(9223372036854775807).size() > 0",
         "lists.range(3000000000).size() > 0",
@@ -261,6 +261,6 @@ fn the_ends_of_numbers_are_safe() {
         "'a'.lastIndexOf('b', 9223372036854775807) == 0 || 'a'.indexOf('b', -1) == 0",
         "{1: 1, 1u: 2}.size() == 1",
     ] {
-        let _ = ask(text);
+        let _ = evaluate(text);
     }
 }

@@ -1,4 +1,4 @@
-//! What an object looks like to an expression, and what an expression's value looks like as JSON.
+//! Conversion between JSON and CEL values.
 
 use super::Item;
 use cel::common::types::{
@@ -9,65 +9,65 @@ use cel::common::value::Val;
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
-/// What a schema says of a value, as far as expressions see it.
-pub(crate) trait Typed {
-    /// The format of a text.
+/// The schema information that affects conversion to CEL.
+pub(crate) trait ValueSchema {
+    /// The string format.
     fn format(&self) -> &str;
-    /// Whether a number is one with a fraction, also where it has none.
-    fn is_fraction(&self) -> bool;
-    /// What is said of a member, if that is named by the schema.
-    fn member(&self, name: &str) -> Option<&dyn Typed>;
-    /// What is said of all other members.
-    fn others(&self) -> Option<&dyn Typed>;
-    fn item(&self) -> Option<&dyn Typed>;
+    /// Whether numbers are doubles, even if they have no fractional part.
+    fn is_double(&self) -> bool;
+    /// The schema of a declared property.
+    fn member(&self, name: &str) -> Option<&dyn ValueSchema>;
+    /// The schema of additional properties.
+    fn additional(&self) -> Option<&dyn ValueSchema>;
+    fn item(&self) -> Option<&dyn ValueSchema>;
 }
 
-/// Nothing is said.
-pub(crate) struct Free;
+/// No schema information.
+pub(crate) struct Untyped;
 
-impl Typed for Free {
+impl ValueSchema for Untyped {
     fn format(&self) -> &str {
         ""
     }
-    fn is_fraction(&self) -> bool {
+    fn is_double(&self) -> bool {
         false
     }
-    fn member(&self, _: &str) -> Option<&dyn Typed> {
+    fn member(&self, _: &str) -> Option<&dyn ValueSchema> {
         None
     }
-    fn others(&self) -> Option<&dyn Typed> {
+    fn additional(&self) -> Option<&dyn ValueSchema> {
         None
     }
-    fn item(&self) -> Option<&dyn Typed> {
+    fn item(&self) -> Option<&dyn ValueSchema> {
         None
     }
 }
 
-/// A JSON value as expressions see it: texts with a format are what they mean.
-pub(crate) fn of_json(value: &Value, typed: &dyn Typed) -> Box<dyn Val> {
+/// Converts JSON to a CEL value. Strings with a known format become timestamps, durations or bytes.
+pub(crate) fn from_json(value: &Value, typed: &dyn ValueSchema) -> Box<dyn Val> {
     match value {
         Value::Null => Box::new(CelNull),
         Value::Bool(flag) => Box::new(CelBool::from(*flag)),
         Value::Number(number) => match number.as_i64() {
-            Some(whole) if !typed.is_fraction() => Box::new(CelInt::from(whole)),
+            Some(integer) if !typed.is_double() => Box::new(CelInt::from(integer)),
             _ => Box::new(CelDouble::from(number.as_f64().unwrap_or(f64::MAX))),
         },
-        Value::String(text) => of_text(text, typed.format()),
+        Value::String(text) => from_string(text, typed.format()),
         Value::Array(items) => {
-            let inner = typed.item().unwrap_or(&Free);
-            Box::new(CelList::from(items.iter().map(|item| of_json(item, inner)).collect::<Vec<_>>()))
+            let inner = typed.item().unwrap_or(&Untyped);
+            Box::new(CelList::from(items.iter().map(|item| from_json(item, inner)).collect::<Vec<_>>()))
         }
         Value::Object(members) => {
             let one = |(name, value): (&String, &Value)| {
-                let inner = typed.member(name).or_else(|| typed.others()).unwrap_or(&Free);
-                (CelMapKey::from(name.clone()), of_json(value, inner))
+                let inner = typed.member(name).or_else(|| typed.additional()).unwrap_or(&Untyped);
+                (CelMapKey::from(name.clone()), from_json(value, inner))
             };
             Box::new(CelMap::from(members.iter().map(one).collect::<HashMap<_, _>>()))
         }
     }
 }
 
-fn of_text(text: &str, format: &str) -> Box<dyn Val> {
+fn from_string(text: &str, format: &str) -> Box<dyn Val> {
     let time = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok();
     let read: Option<Box<dyn Val>> = match format {
         "date-time" => time(text).map(|at| Box::new(CelTimestamp::from(at)) as _),
@@ -79,10 +79,10 @@ fn of_text(text: &str, format: &str) -> Box<dyn Val> {
     read.unwrap_or_else(|| Box::new(CelString::from(text.to_string())))
 }
 
-/// The value of an expression as JSON.
+/// Converts a CEL value to JSON.
 ///
 /// # Errors
-/// It is of a type that JSON has no words for.
+/// Fails if the type has no JSON representation.
 pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
     if let Some(text) = value.downcast_ref::<CelString<'_>>() {
         return Ok(text.inner().into());
@@ -121,44 +121,45 @@ pub(crate) fn to_json(value: &dyn Val) -> Result<Value, String> {
                 .map(|at| at.inner().to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true).into())
         })
         .or_else(|| value.downcast_ref::<CelDuration>().map(|duration| seconds(*duration.inner()).into()))
-        .ok_or_else(|| format!("a value of type {} has no JSON", value.get_type().name()))
+        .ok_or_else(|| format!("a value of type {} cannot be converted to JSON", value.get_type().name()))
 }
 
-/// Every part of an object that was made in an expression, with the path at which it stands and the name that it has: `Object.spec` twice, where it is right.
-pub(crate) fn named_parts(value: &dyn Val, look: &mut dyn FnMut(&str, &str)) {
-    parts_at(value, "Object", look);
+/// Calls `visit` with the path and type name of every object constructed in an expression. For a correct object the two
+/// are equal, such as `Object.spec`.
+pub(crate) fn visit_typed_objects(value: &dyn Val, visit: &mut dyn FnMut(&str, &str)) {
+    parts_at(value, "Object", visit);
 }
 
-fn parts_at(value: &dyn Val, path: &str, look: &mut dyn FnMut(&str, &str)) {
+fn parts_at(value: &dyn Val, path: &str, visit: &mut dyn FnMut(&str, &str)) {
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
-        let is_step = object.name() == "JSONPatch";
-        if !is_step {
-            look(path, object.name());
+        let is_patch = object.name() == "JSONPatch";
+        if !is_patch {
+            visit(path, object.name());
         }
         for (name, field) in object.field_values() {
-            // A step's value may be of any part: it begins anew.
-            if is_step {
+            // A JSONPatch value may be any sub-object, so the path restarts at its type name.
+            if is_patch {
                 let root = field.downcast_ref::<CelStruct<'_>>().map_or(path, CelStruct::name).to_string();
-                parts_at(&*field, &root, look);
+                parts_at(&*field, &root, visit);
             } else {
-                parts_at(&*field, &format!("{path}.{name}"), look);
+                parts_at(&*field, &format!("{path}.{name}"), visit);
             }
         }
     } else if let Some(items) = value.downcast_ref::<CelList<'_>>() {
-        items.inner().iter().for_each(|item| parts_at(&**item, path, look));
+        items.inner().iter().for_each(|item| parts_at(&**item, path, visit));
     } else if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        members.inner().values().for_each(|member| parts_at(&**member, path, look));
+        members.inner().values().for_each(|member| parts_at(&**member, path, visit));
     }
 }
 
-/// As JSON has durations: `90s`, `1.5s`.
+/// Formats a duration for JSON: `90s`, `1.5s`.
 fn seconds(duration: chrono::Duration) -> String {
-    let (whole, rest) = (duration.num_seconds(), duration.subsec_nanos().abs());
+    let (integer, rest) = (duration.num_seconds(), duration.subsec_nanos().abs());
     let fraction = if rest == 0 { String::new() } else { format!(".{rest:09}").trim_end_matches('0').to_string() };
-    format!("{whole}{fraction}s")
+    format!("{integer}{fraction}s")
 }
 
-/// A duration as Go writes it: `1h30m`, `-1.5s`.
+/// Parses a Go duration: `1h30m`, `-1.5s`.
 fn duration(text: &str) -> Option<chrono::Duration> {
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1.0, rest),
@@ -182,6 +183,6 @@ fn duration(text: &str) -> Option<chrono::Duration> {
         nanoseconds += number.parse::<f64>().ok()? * unit;
         rest = after;
     }
-    #[expect(clippy::cast_possible_truncation, reason = "a float that is too large becomes the largest integer")]
+    #[expect(clippy::cast_possible_truncation, reason = "out-of-range floats saturate")]
     Some(chrono::Duration::nanoseconds((sign * nanoseconds) as i64))
 }

@@ -1,6 +1,7 @@
-//! Groups that are Kubernetes' own ask for a word that their kinds were looked at: an annotation says where they were approved, or why they were not.
+//! The `api-approved.kubernetes.io` annotation, which CRDs in protected Kubernetes groups must have.
 //!
-//! Source: Kubernetes API reference, `CustomResourceDefinition`, condition `KubernetesAPIApprovalPolicyConformant`; the words are upstream's.
+//! Source: Kubernetes API reference, `CustomResourceDefinition`, condition `KubernetesAPIApprovalPolicyConformant`.
+//! Messages match upstream.
 
 use crate::meta;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use serde_json::Value;
 pub const ANNOTATION: &str = "api-approved.kubernetes.io";
 const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
 
-/// What a definition says of that.
+/// The approval state of a CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Approval {
     Missing,
@@ -18,17 +19,17 @@ pub enum Approval {
 }
 
 impl Approval {
-    /// None where the group asks for none.
+    /// Returns `None` if the group is not protected.
     pub fn of(definition: &Value) -> Option<Approval> {
         let group = meta::str_at(definition, &["spec", "group"]);
         let is_below = |own: &str| group == own || group.strip_suffix(own).is_some_and(|rest| rest.ends_with('.'));
         if !["k8s.io", "kubernetes.io"].into_iter().any(is_below) {
             return None;
         }
-        let said = meta::annotation(definition, ANNOTATION).unwrap_or_default();
-        Some(match said.split_once("://") {
-            _ if said.is_empty() => Approval::Missing,
-            _ if said.starts_with("unapproved") => Approval::Unapproved,
+        let annotation = meta::annotation(definition, ANNOTATION).unwrap_or_default();
+        Some(match annotation.split_once("://") {
+            _ if annotation.is_empty() => Approval::Missing,
+            _ if annotation.starts_with("unapproved") => Approval::Unapproved,
             Some((scheme, rest)) if !scheme.is_empty() && !rest.is_empty() => Approval::Approved,
             _ => Approval::Invalid,
         })
@@ -44,15 +45,15 @@ impl Approval {
         }
     }
 
-    /// The same in words.
-    pub fn told(self, definition: &Value) -> String {
-        let said = meta::annotation(definition, ANNOTATION).unwrap_or_default();
+    /// The condition's message.
+    pub fn message(self, definition: &Value) -> String {
+        let annotation = meta::annotation(definition, ANNOTATION).unwrap_or_default();
         let wanted = format!("protected groups must have approval annotation {ANNOTATION:?}");
         match self {
             Approval::Missing => format!("{wanted}, {SEE}"),
             Approval::Invalid => format!("{wanted} with either a URL or a reason starting with \"unapproved\", {SEE}"),
-            Approval::Unapproved => format!("not approved: {said:?}"),
-            Approval::Approved => format!("approved in {said}"),
+            Approval::Unapproved => format!("not approved: {annotation:?}"),
+            Approval::Approved => format!("approved in {annotation}"),
         }
     }
 }
@@ -63,10 +64,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_is_asked_and_what_counts() {
-        let check = |group: &str, said: &str, expect: Option<Approval>| {
-            let definition = json!({"metadata": {"annotations": {ANNOTATION: said}}, "spec": {"group": group}});
-            assert_eq!(Approval::of(&definition), expect, "{group} {said:?}");
+    fn requires_approval_in_protected_groups() {
+        let check = |group: &str, annotation: &str, expect: Option<Approval>| {
+            let definition = json!({"metadata": {"annotations": {ANNOTATION: annotation}}, "spec": {"group": group}});
+            assert_eq!(Approval::of(&definition), expect, "{group} {annotation:?}");
         };
         check("example.com", "", None);
         check("notk8s.io", "", None);

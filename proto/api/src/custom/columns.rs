@@ -1,4 +1,4 @@
-//! What `kubectl get` prints of a custom kind: the columns that its definition asks for.
+//! Printer columns that `kubectl get` shows for custom resources.
 
 use super::JsonPath;
 use super::definition::PrinterColumn;
@@ -7,43 +7,46 @@ use crate::table::{Column, human_duration};
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// A column, and where its cells are found.
-pub(super) struct Printed {
+/// A column definition and the JSONPath of its value.
+pub(super) struct CustomColumn {
     pub head: Column,
-    /// None where it cannot be read: then there is nothing to show.
+    /// `None` if the path does not parse, which leaves the cell empty.
     path: Option<JsonPath>,
 }
 
-impl Printed {
-    /// The columns of a version; its age, where it asks for none.
-    pub fn all(asked: Vec<PrinterColumn>) -> Vec<Printed> {
+impl CustomColumn {
+    /// The columns of a version. Defaults to `Age` if it declares none.
+    pub fn all(declared: Vec<PrinterColumn>) -> Vec<CustomColumn> {
         let age = || PrinterColumn {
             name: "Age".into(),
             type_: "date".into(),
             json_path: ".metadata.creationTimestamp".into(),
-            description: "Time since the object was made".into(),
+            description: "Time since the object was created".into(),
             ..PrinterColumn::default()
         };
-        let asked = if asked.is_empty() { vec![age()] } else { asked };
-        asked.into_iter().map(Printed::of).collect()
+        let declared = if declared.is_empty() { vec![age()] } else { declared };
+        declared.into_iter().map(CustomColumn::of).collect()
     }
 
-    fn of(column: PrinterColumn) -> Printed {
+    fn of(column: PrinterColumn) -> CustomColumn {
         let PrinterColumn { name, type_, format, mut description, priority, json_path } = column;
         if description.is_empty() {
             description = format!("Custom resource definition column (in JSONPath format): {json_path}");
         }
-        Printed { head: Column { name, type_, format, description, priority }, path: JsonPath::parse(&json_path).ok() }
+        CustomColumn {
+            head: Column { name, type_, format, description, priority },
+            path: JsonPath::parse(&json_path).ok(),
+        }
     }
 
-    /// The cell of an object; null where there is nothing, or something of another type.
+    /// The cell for an object, or null if the value is missing or has the wrong type.
     pub fn cell(&self, object: &Value, now: Timestamp) -> Value {
         let found = self.path.as_ref().and_then(|path| path.find(object).first().copied());
         let Some(found) = found.filter(|value| !value.is_null()) else { return Value::Null };
         match (self.head.type_.as_str(), found) {
             ("string", Value::String(_)) => found.clone(),
             ("string", other) => other.to_string().into(),
-            #[expect(clippy::cast_possible_truncation, reason = "as upstream: the whole part")]
+            #[expect(clippy::cast_possible_truncation, reason = "truncates, as upstream does")]
             ("integer", Value::Number(n)) => n.as_i64().or_else(|| n.as_f64().map(|n| n as i64)).into(),
             ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => found.clone(),
             ("date", Value::String(text)) => match meta::parse_time(text) {
@@ -61,13 +64,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn cells_are_of_their_columns_type() {
+    fn cells_match_column_type() {
         let object = json!({"spec": {"t": "x", "n": 5, "f": 1.5, "b": true, "l": ["p"], "o": {"k": 1}, "at": "2026-01-01T00:00:00Z"}});
         let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();
         let check = |type_: &str, field: &str, expect: Value| {
             let column =
                 PrinterColumn { type_: type_.into(), json_path: format!(".spec.{field}"), ..Default::default() };
-            assert_eq!(Printed::of(column).cell(&object, now), expect, "{type_} {field}");
+            assert_eq!(CustomColumn::of(column).cell(&object, now), expect, "{type_} {field}");
         };
         check("string", "t", json!("x"));
         check("string", "n", json!("5"));
@@ -81,6 +84,6 @@ mod tests {
         check("boolean", "b", json!(true));
         check("date", "at", json!("60m"));
         check("date", "t", json!("<invalid>"));
-        assert_eq!(Printed::all(Vec::new())[0].head.name, "Age");
+        assert_eq!(CustomColumn::all(Vec::new())[0].head.name, "Age");
     }
 }

@@ -1,13 +1,14 @@
-//! Conversion by a webhook (`spec.conversion.strategy: Webhook`): how it is asked, and what of its answer counts.
+//! CRD conversion webhooks (`spec.conversion.strategy: Webhook`): building requests and validating responses.
 //!
-//! Source: Kubernetes API reference, `ConversionReview`; documentation, "Versions in CustomResourceDefinitions", "Webhook conversion".
+//! Source: Kubernetes API reference, `ConversionReview`; documentation, "Versions in CustomResourceDefinitions",
+//! "Webhook conversion".
 
 use super::definition::Definition;
 use crate::kinds::api_version;
 use crate::meta;
 use crate::validate::check::{Errors, Path};
 use crate::validate::{FieldError, metadata};
-use crate::webhook::{Endpoint, check_review};
+use crate::webhook::{WebhookEndpoint, check_review};
 use serde_json::{Map, Value, json};
 
 skiff_types::message_error! {
@@ -17,31 +18,31 @@ skiff_types::message_error! {
 
 const GROUP: &str = "apiextensions.k8s.io";
 
-/// Who converts the objects of a definition.
+/// The conversion webhook of a CRD.
 #[derive(Clone, Debug)]
 pub struct Conversion {
-    /// Where it is; otherwise why it can never be asked.
-    pub endpoint: Result<Endpoint, String>,
-    /// The version of `ConversionReview` that it speaks.
+    /// The webhook's endpoint, or the reason that it is invalid.
+    pub endpoint: Result<WebhookEndpoint, String>,
+    /// The `ConversionReview` version that it supports.
     review_version: &'static str,
 }
 
 impl Conversion {
-    /// None where the versions differ by name only.
+    /// Returns `None` unless the strategy is `Webhook`.
     pub fn of(definition: &Definition) -> Option<Conversion> {
         let conversion = &definition.spec.conversion;
         if conversion.strategy != "Webhook" {
             return None;
         }
-        let spoken = |version: &String| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        let supported = |version: &String| ["v1", "v1beta1"].into_iter().find(|known| version == known);
         Some(Conversion {
-            endpoint: Endpoint::read(&conversion.webhook.client_config).map_err(String::from),
-            review_version: conversion.webhook.conversion_review_versions.iter().find_map(spoken).unwrap_or("v1"),
+            endpoint: WebhookEndpoint::read(&conversion.webhook.client_config).map_err(String::from),
+            review_version: conversion.webhook.conversion_review_versions.iter().find_map(supported).unwrap_or("v1"),
         })
     }
 
-    /// The review that asks for all objects in another version.
-    pub fn question(&self, uid: &str, desired: &str, objects: &[Value]) -> Value {
+    /// Builds the `ConversionReview` request for `objects`.
+    pub fn build_request(&self, uid: &str, desired: &str, objects: &[Value]) -> Value {
         json!({
             "kind": "ConversionReview",
             "apiVersion": api_version(GROUP, self.review_version),
@@ -49,25 +50,25 @@ impl Conversion {
         })
     }
 
-    /// The converted objects of an answer, in the order of those that were sent.
+    /// Returns the converted objects from a response, in request order.
     ///
     /// # Errors
-    /// Why none of them can be used, as [`failed`] without its beginning.
-    pub fn answer(
+    /// Returns the reason that the response is unusable. [`failed`] adds the prefix.
+    pub fn parse_response(
         &self,
         uid: &str,
         desired: &str,
         sent: &[Value],
         body: &[u8],
     ) -> Result<Vec<Value>, InvalidConversion> {
-        let review: Value = serde_json::from_slice(body).map_err(|why| format!("failed: {why}"))?;
-        let converted = self.converted(uid, review).map_err(|why| format!("failed: {why}"))?;
+        let review: Value = serde_json::from_slice(body).map_err(|reason| format!("failed: {reason}"))?;
+        let converted = self.converted(uid, review).map_err(|reason| format!("failed: {reason}"))?;
         if converted.len() != sent.len() {
             return Err(format!("returned {} objects, expected {}", converted.len(), sent.len()).into());
         }
         let checked = sent.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
             let checked = checked(original, converted, desired);
-            checked.map_err(|why| format!("returned invalid converted object at index {index}: {why}"))
+            checked.map_err(|reason| format!("returned invalid converted object at index {index}: {reason}"))
         });
         Ok(checked.collect::<Result<_, String>>()?)
     }
@@ -76,9 +77,9 @@ impl Conversion {
         check_review(&review, &api_version(GROUP, self.review_version), "ConversionReview")?;
         let response =
             review.get_mut("response").filter(|response| response.is_object()).ok_or("no response provided")?;
-        let told = meta::str_at(response, &["uid"]);
-        if told != uid {
-            return Err(format!("expected response.uid={uid:?}, got {told:?}"));
+        let returned = meta::str_at(response, &["uid"]);
+        if returned != uid {
+            return Err(format!("expected response.uid={uid:?}, got {returned:?}"));
         }
         match (meta::str_at(response, &["result", "status"]), meta::str_at(response, &["result", "message"])) {
             ("Success", _) => {}
@@ -92,12 +93,12 @@ impl Conversion {
     }
 }
 
-/// Why objects cannot be told in the version that was asked for: `kind` is theirs, `why` what [`Conversion::answer`] says.
-pub fn failed(object: &Value, why: &str) -> String {
-    format!("conversion webhook for {}, Kind={} {why}", meta::api_version(object), meta::kind(object))
+/// The error message for a failed conversion of `object`. `reason` comes from [`Conversion::parse_response`].
+pub fn failed(object: &Value, reason: &str) -> String {
+    format!("conversion webhook for {}, Kind={} {reason}", meta::api_version(object), meta::kind(object))
 }
 
-/// A converted object with the metadata of its original, of which a webhook may change labels and annotations only.
+/// Validates a converted object and restores the original metadata. A webhook may change only labels and annotations.
 fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Value, String> {
     let found = meta::api_version(&converted);
     if found != desired {
@@ -113,10 +114,11 @@ fn checked(original: &Value, mut converted: Value, desired: &str) -> Result<Valu
             return Err(format!("must have the same {what}: {before} != {after}"));
         }
     }
-    let told = converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
+    let returned =
+        converted.get("metadata").and_then(Value::as_object).ok_or("missing metadata in converted object")?;
     let mut metadata = original.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     for key in ["labels", "annotations"] {
-        match told.get(key).filter(|map| !map.is_null()) {
+        match returned.get(key).filter(|map| !map.is_null()) {
             None => drop(metadata.shift_remove(key)),
             Some(map) => {
                 let map = map.as_object().ok_or_else(|| format!("invalid metadata.{key} in converted object"))?;
@@ -135,12 +137,12 @@ fn check_map(key: &str, map: &Map<String, Value>) -> Result<(), String> {
     if let Some((name, _)) = map.iter().find(|(_, value)| !value.is_string()) {
         return Err(format!("metadata.{key}[{name}] must be a string"));
     }
-    let (mut wrong, path) = (Errors::new(), Path::new("metadata").child(key));
+    let (mut errors, path) = (Errors::new(), Path::new("metadata").child(key));
     match key {
-        "labels" => metadata::labels(&mut wrong, Some(map), &path),
-        _ => metadata::annotations(&mut wrong, Some(map), &path),
+        "labels" => metadata::labels(&mut errors, Some(map), &path),
+        _ => metadata::annotations(&mut errors, Some(map), &path),
     }
-    crate::status::aggregate(wrong.iter().map(FieldError::to_string)).map_or(Ok(()), Err)
+    crate::status::aggregate(errors.iter().map(FieldError::to_string)).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_counts_of_an_answer() {
+    fn validates_converted_objects() {
         let conversion = conversion();
         let sent = [ship("v1", json!({"name": "a", "uid": "1", "generation": 3, "labels": {"x": "y"}}))];
         let check = |converted: Value, expect: Result<Value, &str>| {
@@ -166,9 +168,9 @@ mod tests {
             let response = json!({"uid": "u", "result": result, "convertedObjects": converted});
             let review =
                 json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
-            let found = conversion.answer("u", "sea.io/v2", &sent, review.to_string().as_bytes());
+            let found = conversion.parse_response("u", "sea.io/v2", &sent, review.to_string().as_bytes());
             let found = found.as_ref().map(|objects| &objects[0]["metadata"]).map_err(|error| error.0.as_str());
-            assert_eq!(found, expect.as_ref().map_err(|why| *why), "{converted}");
+            assert_eq!(found, expect.as_ref().map_err(|reason| *reason), "{converted}");
         };
         let same = json!({"name": "a", "uid": "1"});
         check(json!([ship("v2", same.clone())]), Ok(json!({"name": "a", "uid": "1", "generation": 3})));
@@ -193,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_none() {
+    fn rejects_malformed_responses() {
         let conversion = conversion();
         let check = |response: Value, expect: &str| {
             let review =
                 json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "response": response});
-            let found = conversion.answer("u", "sea.io/v2", &[], review.to_string().as_bytes());
+            let found = conversion.parse_response("u", "sea.io/v2", &[], review.to_string().as_bytes());
             assert_eq!(found, Err(format!("failed: {expect}").into()), "{response}");
         };
         check(Value::Null, "no response provided");

@@ -1,4 +1,4 @@
-//! A definition as it is read from the store: its parts, with the schemas left as text.
+//! Typed representation of a stored CRD. Schemas remain unparsed JSON.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -8,17 +8,17 @@ pub const CONDITION_NAMES_ACCEPTED: &str = "NamesAccepted";
 pub const CONDITION_ESTABLISHED: &str = "Established";
 pub const CONDITION_TERMINATING: &str = "Terminating";
 
-/// A path of fields (`.spec.replicas`) without the dot that it begins with.
-pub(super) fn bare(path: &str) -> String {
+/// Strips the leading dot from a field path (`.spec.replicas`).
+pub(super) fn strip_leading_dot(path: &str) -> String {
     path.strip_prefix('.').unwrap_or(path).to_string()
 }
 
-/// What is missing is empty, and so is what is null.
+/// Deserializes null as the default value.
 fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(decoder: D) -> Result<T, D::Error> {
     Option::deserialize(decoder).map(Option::unwrap_or_default)
 }
 
-/// A CustomResourceDefinition. What is missing is empty.
+/// A CustomResourceDefinition. Missing fields are empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Definition {
@@ -37,7 +37,7 @@ pub struct Metadata {
     pub name: String,
     #[serde(deserialize_with = "or_empty")]
     pub uid: String,
-    /// Counts the changes of the spec.
+    /// Incremented on every spec change.
     #[serde(deserialize_with = "or_empty")]
     pub generation: i64,
     pub deletion_timestamp: Option<String>,
@@ -67,7 +67,7 @@ pub enum Scope {
     Namespaced,
 }
 
-/// How objects get from one version to another.
+/// The conversion strategy between versions.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Conversion {
@@ -78,7 +78,7 @@ pub struct Conversion {
     pub webhook: ConversionWebhook,
 }
 
-/// Who is asked for other versions.
+/// The conversion webhook's configuration.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ConversionWebhook {
@@ -87,7 +87,7 @@ pub struct ConversionWebhook {
     pub conversion_review_versions: Vec<String>,
 }
 
-/// How a kind is called.
+/// The names of a custom resource.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Names {
@@ -199,10 +199,10 @@ pub struct Condition {
 }
 
 impl Definition {
-    /// Reads a definition.
+    /// Parses a CRD.
     ///
     /// # Errors
-    /// JSON that is no such object.
+    /// Fails if the JSON is not a CRD.
     pub fn read(json: &[u8]) -> Result<Definition, serde_json::Error> {
         serde_json::from_slice(json)
     }
@@ -212,7 +212,7 @@ impl Definition {
         self.status.conditions.iter().any(|c| c.type_ == condition && c.status == "True")
     }
 
-    /// Whether both stand for the same kinds, whatever else is said of them in their status.
+    /// Whether both CRDs produce the same kinds, ignoring other status fields.
     pub fn is_served_as(&self, other: &Definition) -> bool {
         let parts = |one: &'_ Definition| (one.metadata.generation, one.is(CONDITION_ESTABLISHED));
         self.metadata.uid == other.metadata.uid

@@ -1,12 +1,12 @@
-//! The kinds that a definition stands for: one for each served version.
+//! Builds the API registry entry (`Kind`) for each served version of a CRD.
 
-use super::columns::Printed;
+use super::columns::CustomColumn;
 use super::conversion::Conversion;
-use super::definition::{CONDITION_ESTABLISHED, Definition, ScalePaths, Scope, Version, bare};
+use super::definition::{CONDITION_ESTABLISHED, Definition, ScalePaths, Scope, Version, strip_leading_dot};
 use super::versions::Versions;
 use crate::kinds::{Generation, Kind, Rules, Scale, Schema, Subresource, api_version, storage_version_hash, stored};
 use crate::schema::Document;
-use crate::selector::places;
+use crate::selector::field_paths;
 use crate::table::Column;
 use crate::validate::FieldError;
 use crate::{meta, strategy};
@@ -15,11 +15,11 @@ use serde_json::Value;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Verbs in the order in which a kube-apiserver tells them of custom kinds.
+/// Verbs in the order in which kube-apiserver lists them for custom resources.
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
-const BELOW: [&str; 3] = ["get", "patch", "update"];
+const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 
-/// The kinds of a definition, the preferred version first; none before its names were accepted, nor in the place of one of Kubernetes' own.
+/// The kinds of a CRD, preferred version first. Empty if the CRD is not established or would shadow a built-in kind.
 pub fn kinds(definition: &Definition) -> Vec<Kind> {
     let (spec, names) = (&definition.spec, &definition.status.accepted_names);
     if !definition.is(CONDITION_ESTABLISHED) || stored(&spec.group, &names.plural).is_some() {
@@ -46,7 +46,7 @@ pub fn kinds(definition: &Definition) -> Vec<Kind> {
             storage_version_hash: hash.clone(),
             stored_as: None,
             schema: schema.cloned().map_or(Schema::Any, Schema::Document),
-            rules: Arc::new(Custom::of(version, &spec.group, &names.kind, versions.clone())),
+            rules: Arc::new(CustomRules::of(version, &spec.group, &names.kind, versions.clone())),
             version: version.name.clone(),
         }
     };
@@ -59,15 +59,14 @@ fn subresources(kind: &str, version: &Version) -> Vec<Subresource> {
         group: group.into(),
         version: version.into(),
         kind: kind.into(),
-        verbs: BELOW.map(String::from).into(),
+        verbs: SUBRESOURCE_VERBS.map(String::from).into(),
     };
     let status = version.subresources.status.as_ref().map(|_| below("status", "", "", kind));
     let scale = version.subresources.scale.as_ref().map(|_| below("scale", "autoscaling", "v1", "Scale"));
     status.into_iter().chain(scale).collect()
 }
 
-/// How mature a version is: `v2` before `v1`, `v1` before `v1beta2`, any of these before `v2alpha1`, and those before whatever is named otherwise, in the order
-/// of the alphabet.
+/// Version priority: `v2`, `v1`, `v1beta2`, `v2alpha1`, then all other names in alphabetical order.
 ///
 /// Source: Kubernetes documentation, "Versions in CustomResourceDefinitions", "Version priority".
 fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
@@ -87,16 +86,16 @@ fn priority(name: &str) -> (u8, u64, u64, Reverse<String>) {
     }
 }
 
-/// The number at the beginning, and what follows it.
+/// Parses a leading number and returns the rest.
 fn number(text: &str) -> Option<(u64, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     Some((digits.parse().ok().filter(|_| !digits.starts_with('0'))?, rest))
 }
 
-/// The rules of a custom kind: what of them is not in its schema.
-struct Custom {
-    columns: Vec<Printed>,
+/// The behaviour of a custom kind that its schema does not cover.
+struct CustomRules {
+    columns: Vec<CustomColumn>,
     selectable: Vec<String>,
     scale: Option<ScalePaths>,
     has_status: bool,
@@ -104,22 +103,22 @@ struct Custom {
     deprecation: Option<String>,
 }
 
-impl Custom {
-    fn of(version: &Version, group: &str, kind: &str, versions: Arc<Versions>) -> Custom {
-        let told =
+impl CustomRules {
+    fn of(version: &Version, group: &str, kind: &str, versions: Arc<Versions>) -> CustomRules {
+        let warning =
             || version.deprecation_warning.clone().unwrap_or(format!("{group}/{} {kind} is deprecated", version.name));
-        Custom {
-            columns: Printed::all(version.additional_printer_columns.clone()),
-            selectable: version.selectable_fields.iter().map(|field| bare(&field.json_path)).collect(),
+        CustomRules {
+            columns: CustomColumn::all(version.additional_printer_columns.clone()),
+            selectable: version.selectable_fields.iter().map(|field| strip_leading_dot(&field.json_path)).collect(),
             scale: version.subresources.scale.clone(),
             has_status: version.subresources.status.is_some(),
             versions,
-            deprecation: version.deprecated.then(told),
+            deprecation: version.deprecated.then(warning),
         }
     }
 }
 
-impl Rules for Custom {
+impl Rules for CustomRules {
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         let managed = meta::at(new, &["metadata", "managedFields"]).cloned();
         strategy::set_or_remove(new, "metadata", old.get("metadata").cloned());
@@ -133,15 +132,17 @@ impl Rules for Custom {
         if self.has_status { Generation::Intent } else { Generation::Content }
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
-    /// The schema says of which type the numbers are, not that they can be counted.
+    /// The schema checks the type of the replica fields, but not their range.
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         let Some(scale) = &self.scale else { return };
         for path in [&scale.spec_replicas_path, &scale.status_replicas_path] {
-            let Some(value) = meta::at(object, &places::path(&bare(path))).filter(|value| !value.is_null()) else {
+            let Some(value) =
+                meta::at(object, &field_paths::path(&strip_leading_dot(path))).filter(|value| !value.is_null())
+            else {
                 continue;
             };
             let detail = match value.as_i64() {
@@ -164,18 +165,18 @@ impl Rules for Custom {
         Some(self.selectable.iter().map(String::as_str).collect())
     }
 
-    /// The fields of every version: whichever is asked for, one index finds its objects.
+    /// The selectable fields of all versions, so that one index serves every version.
     fn stored_fields(&self) -> Vec<&str> {
         self.versions.selectable.iter().map(String::as_str).collect()
     }
 
-    fn is_found_as_stored(&self, field: &str) -> bool {
-        self.versions.shows(field)
+    fn matches_without_conversion(&self, field: &str) -> bool {
+        self.versions.is_stored_field(field)
     }
 
-    /// What is not stored may have a default, by which it is found as well.
+    /// A field that is not stored may have a default, which selectors also match.
     fn field(&self, object: &Value, field: &str) -> String {
-        let path = places::path(field);
+        let path = field_paths::path(field);
         let default = || self.versions.schema(&self.versions.stored_as)?.fields().value_at(object, &path);
         match meta::at(object, &path).filter(|value| !value.is_null()).or_else(default) {
             None | Some(Value::Null) => String::new(),
@@ -195,9 +196,9 @@ impl Rules for Custom {
     fn scale(&self) -> Scale {
         let scale = self.scale.clone().unwrap_or_default();
         Scale {
-            replicas: bare(&scale.spec_replicas_path).into(),
-            status_replicas: bare(&scale.status_replicas_path).into(),
-            selector: bare(&scale.label_selector_path).into(),
+            replicas: strip_leading_dot(&scale.spec_replicas_path).into(),
+            status_replicas: strip_leading_dot(&scale.status_replicas_path).into(),
+            selector: strip_leading_dot(&scale.label_selector_path).into(),
         }
     }
 
@@ -205,8 +206,8 @@ impl Rules for Custom {
         self.deprecation.as_deref()
     }
 
-    /// Other versions may be gone from the definition, and still be those in which objects are stored.
-    fn has_forms(&self) -> bool {
+    /// Objects may still be stored in versions that were removed from the CRD.
+    fn has_other_versions(&self) -> bool {
         true
     }
 
@@ -239,13 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_served_by_their_maturity() {
+    fn orders_versions_by_priority() {
         let order = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"];
         let mut versions: Vec<Value> = order.iter().rev().map(|name| json!({"name": name, "served": true})).collect();
         versions.push(json!({"name": "v99", "served": false, "storage": true}));
         let kinds = made(json!({"scope": "Cluster", "versions": versions}));
         assert_eq!(kinds.iter().map(|k| k.version.as_str()).collect::<Vec<_>>(), order);
-        assert!(kinds.iter().all(|k| k.rules.has_forms() && !k.namespaced && k.short_names == ["bt"]));
+        assert!(kinds.iter().all(|k| k.rules.has_other_versions() && !k.namespaced && k.short_names == ["bt"]));
         assert!(kinds.iter().all(|k| k.storage_version_hash == storage_version_hash("example.com", "v99", "Boat")));
     }
 
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_brings_its_paths_fields_and_columns() {
+    fn version_sets_subresources_fields_and_columns() {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {"n": {"type": "integer"}}}}});
         let scale = json!({"specReplicasPath": ".spec.n", "statusReplicasPath": ".status.n"});
         let kind = made(json!({"versions": [{"name": "v1", "served": true, "storage": true, "deprecated": true,
@@ -271,10 +272,10 @@ mod tests {
         assert_eq!(kind.rules.cells(&object, Timestamp::UNIX_EPOCH), [json!(5)]);
         assert_eq!((&*kind.rules.scale().replicas, kind.rules.selectable()), ("spec.n", Some(vec!["spec.n"])));
         assert!(kind.schema().is_some_and(|def| def.at(&["spec", "n"]).is_some()));
-        let told = crate::validate::update(&kind, &json!({"spec": {"n": -1}}), &object);
+        let warning = crate::validate::update(&kind, &json!({"spec": {"n": -1}}), &object);
         assert!(
-            told.iter().any(|e| e.to_string() == ".spec.n: Invalid value: -1: should be a non-negative integer"),
-            "{told:?}"
+            warning.iter().any(|e| e.to_string() == ".spec.n: Invalid value: -1: should be a non-negative integer"),
+            "{warning:?}"
         );
     }
 }

@@ -1,14 +1,14 @@
-//! Kinds that users define: from a CustomResourceDefinition to the [`Kind`](crate::Kind)s that it stands for.
+//! Custom resources: builds [`Kind`](crate::Kind)s from a CustomResourceDefinition (CRD).
 //!
 //! ```text
-//!   definition ─► which of its names it may have (names.rs), and whether its group was asked (approval.rs)
-//!              └► a kind for each served version (kind.rs): schema, columns (columns.rs, by json_path.rs), scale, selectable fields
-//!              └► in which version objects are stored, and what is known of the others (versions.rs)
-//!              └► who brings objects from one version to another (conversion.rs)
+//!   CRD ─► accepted names (names.rs) and approval for protected groups (approval.rs)
+//!       └► one kind per served version (kind.rs): schema, columns (columns.rs), scale, selectable fields
+//!       └► the storage version and the schemas of all versions (versions.rs)
+//!       └► the conversion webhook (conversion.rs)
 //! ```
 //!
-//! A kind made here is the same type as a built-in one, and nothing that serves kinds can tell them apart. Whether a definition is valid is the
-//! business of `validate/definition`.
+//! Custom and built-in kinds have the same type, so the serving code treats them alike. CRD validation is in
+//! `validate/definition`.
 //!
 //! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions".
 
@@ -25,8 +25,8 @@ pub use definition::{
     CONDITION_ESTABLISHED, CONDITION_NAMES_ACCEPTED, CONDITION_TERMINATING, Definition, Names, Scope,
 };
 pub use kind::kinds;
-pub use names::{Others, is_settled, judged, terminating};
+pub use names::{TakenNames, desired_status, is_settled, terminating_status};
 pub use skiff_types::jsonpath::JsonPath;
 
-/// What holds a definition until its objects are gone.
-pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+/// The finalizer that blocks deletion of a CRD until its custom resources are deleted.
+pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

@@ -1,7 +1,7 @@
-//! Which of its names a definition may have, and what is said of it until it is served and until it is gone.
+//! CRD name conflict resolution and status conditions.
 //!
-//! In one group each name belongs to one definition: the first that had it accepted. Whoever comes later keeps what it had before, and is told of whose
-//! name it wants.
+//! Within a group, each name belongs to the first CRD that had it accepted. A later CRD retains its previously accepted
+//! names, and its status reports the conflict.
 //!
 //! Source: Kubernetes API reference, `CustomResourceDefinitionStatus`.
 
@@ -14,19 +14,19 @@ use std::collections::HashSet;
 
 const CONDITION_CONFORMANT: &str = "KubernetesAPIApprovalPolicyConformant";
 
-/// The names in a group that are taken: by Kubernetes' own kinds, and by what other definitions have had accepted.
+/// The names in a group that are taken by built-in kinds or by other CRDs.
 #[derive(Debug, Default)]
-pub struct Others {
-    /// Plural, singular and short names: what stands in paths and commands.
+pub struct TakenNames {
+    /// Plural, singular and short names, as used in URLs and commands.
     resources: HashSet<String>,
-    /// Kinds and kinds of lists: what stands in objects.
+    /// Kinds and list kinds, as used in objects.
     kinds: HashSet<String>,
 }
 
-impl Others {
-    /// Of all definitions, those of the same group as `of`, without itself.
-    pub fn of<'a>(of: &Definition, all: impl IntoIterator<Item = &'a Definition>) -> Others {
-        let mut others = Others::default();
+impl TakenNames {
+    /// Collects the names in the group of `of`, excluding its own.
+    pub fn of<'a>(of: &Definition, all: impl IntoIterator<Item = &'a Definition>) -> TakenNames {
+        let mut others = TakenNames::default();
         for own in kinds::builtin().served().iter().filter(|own| own.group == of.spec.group) {
             others.resources.extend([&own.plural, &own.singular].into_iter().chain(&own.short_names).cloned());
             others.kinds.extend([&own.kind, &own.list_kind].map(String::clone));
@@ -42,8 +42,8 @@ impl Others {
     }
 }
 
-/// Whether a definition has the names that it asks for, and is served: then others have no say any more. In a group that is Kubernetes' own, what an annotation says
-/// still counts.
+/// Whether a CRD is established with all requested names, so that other CRDs can no longer affect it. Always false in
+/// protected groups, where the approval annotation still matters.
 pub fn is_settled(definition: &Definition) -> bool {
     let group = &definition.spec.group;
     !group.ends_with("k8s.io")
@@ -53,22 +53,22 @@ pub fn is_settled(definition: &Definition) -> bool {
         && definition.is(CONDITION_ESTABLISHED)
 }
 
-/// The status that a definition should have, if that is not what it has. `object` is the definition as it is stored.
-pub fn judged(definition: &Definition, object: &Value, others: &Others, now: Timestamp) -> Option<Value> {
-    let (accepted, refused) = accept(&definition.spec.names, &definition.status.accepted_names, others);
+/// The new status for a CRD, or `None` if it is up to date. `object` is the stored CRD.
+pub fn desired_status(definition: &Definition, object: &Value, others: &TakenNames, now: Timestamp) -> Option<Value> {
+    let (accepted, conflict) = accept(&definition.spec.names, &definition.status.accepted_names, others);
     let is_established = definition.is(CONDITION_ESTABLISHED);
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     status["acceptedNames"] = as_json(&accepted);
-    let names = match &refused {
+    let names = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found".to_string()),
         Some((reason, name)) => ("False", *reason, format!("{name:?} is already in use")),
     };
     set(&mut status, CONDITION_NAMES_ACCEPTED, names, now);
-    // What is served once is served on, under the names that it had.
-    let established = match (&refused, is_established) {
+    // An established CRD remains served under its accepted names.
+    let established = match (&conflict, is_established) {
         (_, true) => None,
-        // Nobody could be asked for another version. It waits until somebody puts the authority in.
-        (None, false) if !has_authority(object) => {
+        // The conversion webhook cannot be called until a CA is injected.
+        (None, false) if !has_valid_ca_bundle(object) => {
             Some(("False", "Installing", "the caBundle of its conversion webhook has no certificate".to_string()))
         }
         (None, false) => Some(("True", "InitialNamesAccepted", "the initial names have been accepted".to_string())),
@@ -79,61 +79,62 @@ pub fn judged(definition: &Definition, object: &Value, others: &Others, now: Tim
     }
     if let Some(approval) = Approval::of(object) {
         let (value, reason) = approval.condition();
-        set(&mut status, CONDITION_CONFORMANT, (value, reason, approval.told(object)), now);
+        set(&mut status, CONDITION_CONFORMANT, (value, reason, approval.message(object)), now);
     }
     (object.get("status") != Some(&status)).then_some(status)
 }
 
-/// Whether the webhook that converts can be trusted by what is said of it.
-fn has_authority(object: &Value) -> bool {
+/// Whether the conversion webhook's `caBundle` is unset or contains a certificate.
+fn has_valid_ca_bundle(object: &Value) -> bool {
     match meta::str_at(object, &["spec", "conversion", "webhook", "clientConfig", "caBundle"]) {
         "" => true,
         bundle => webhook::has_certificate(bundle),
     }
 }
 
-/// The status of a definition that is being deleted, with why it is still there; None where that is said already.
-pub fn terminating(object: &Value, reason: &str, message: String, now: Timestamp) -> Option<Value> {
+/// The status of a CRD that is being deleted, with the reason that it still exists. `None` if it is unchanged.
+pub fn terminating_status(object: &Value, reason: &str, message: String, now: Timestamp) -> Option<Value> {
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
     set(&mut status, CONDITION_TERMINATING, ("True", reason, message), now);
     (object.get("status") != Some(&status)).then_some(status)
 }
 
-/// What of the names that are asked for is free or was had before, and the first that is not, with its reason.
-fn accept(asked: &Names, had: &Names, others: &Others) -> (Names, Option<(&'static str, String)>) {
-    let mut refused = None;
-    let mut take = |taken: &HashSet<String>, name: &str, had: &str, reason: &'static str| {
+/// Accepts each requested name that is free and otherwise retains the previous one. Also returns the first conflict and
+/// its reason.
+fn accept(requested: &Names, previous: &Names, others: &TakenNames) -> (Names, Option<(&'static str, String)>) {
+    let mut conflict = None;
+    let mut take = |taken: &HashSet<String>, name: &str, previous: &str, reason: &'static str| {
         if !taken.contains(name) {
             return name.to_string();
         }
-        refused.get_or_insert((reason, name.to_string()));
-        had.to_string()
+        conflict.get_or_insert((reason, name.to_string()));
+        previous.to_string()
     };
     let mut accepted = Names {
-        plural: take(&others.resources, &asked.plural, &had.plural, "PluralConflict"),
-        singular: take(&others.resources, &asked.singular, &had.singular, "SingularConflict"),
+        plural: take(&others.resources, &requested.plural, &previous.plural, "PluralConflict"),
+        singular: take(&others.resources, &requested.singular, &previous.singular, "SingularConflict"),
         short_names: Vec::new(),
         kind: String::new(),
         list_kind: String::new(),
-        categories: asked.categories.clone(),
+        categories: requested.categories.clone(),
     };
-    let taken = asked.short_names.iter().find(|name| others.resources.contains(*name));
+    let taken = requested.short_names.iter().find(|name| others.resources.contains(*name));
     accepted.short_names = match taken {
-        None => asked.short_names.clone(),
+        None => requested.short_names.clone(),
         Some(name) => {
             take(&others.resources, name, "", "ShortNamesConflict");
-            had.short_names.clone()
+            previous.short_names.clone()
         }
     };
-    accepted.kind = take(&others.kinds, &asked.kind, &had.kind, "KindConflict");
-    accepted.list_kind = take(&others.kinds, &asked.list_kind, &had.list_kind, "ListKindConflict");
-    (accepted, refused)
+    accepted.kind = take(&others.kinds, &requested.kind, &previous.kind, "KindConflict");
+    accepted.list_kind = take(&others.kinds, &requested.list_kind, &previous.list_kind, "ListKindConflict");
+    (accepted, conflict)
 }
 
 fn as_json(names: &Names) -> Value {
     let mut value = json!({"plural": names.plural});
     let texts = [("singular", &names.singular), ("kind", &names.kind), ("listKind", &names.list_kind)];
-    // Plural and kind are always there.
+    // `plural` and `kind` are always present.
     for (key, text) in texts.into_iter().filter(|(key, text)| !text.is_empty() || *key == "kind") {
         value[key] = text.clone().into();
     }
@@ -145,7 +146,7 @@ fn as_json(names: &Names) -> Value {
     value
 }
 
-/// Says a condition; its time is that of the last change of its status.
+/// Sets a condition. `lastTransitionTime` changes only when its status does.
 fn set(status: &mut Value, type_: &str, (value, reason, message): (&str, &str, String), now: Timestamp) {
     let conditions = &mut status["conditions"];
     if !conditions.is_array() {
@@ -178,14 +179,14 @@ mod tests {
         Definition::read(object.to_string().as_bytes()).unwrap()
     }
 
-    /// Beside boats (Boat, bt): what a newcomer's conditions say.
+    /// Checks the conditions of a new CRD next to an existing `boats` (Boat, bt).
     #[test]
-    fn the_first_keeps_its_names() {
+    fn first_crd_wins_name_conflicts() {
         let first = read(&definition("boats", "Boat", "bt", json!(true)));
         let check = |name: &str, kind: &str, short: &str, expect: &str| {
             let object = definition(name, kind, short, json!(false));
             let own = read(&object);
-            let status = judged(&own, &object, &Others::of(&own, [&first]), Timestamp::UNIX_EPOCH).unwrap();
+            let status = desired_status(&own, &object, &TakenNames::of(&own, [&first]), Timestamp::UNIX_EPOCH).unwrap();
             let told: Vec<String> = status["conditions"]
                 .as_array()
                 .unwrap()
@@ -202,18 +203,18 @@ mod tests {
         check("ships", "Boat", "sh", &taken("boat"));
         check("ships", "Ship", "bt", &taken("bt"));
         check("bt", "Ship", "sh", &taken("bt"));
-        // Itself is nobody else.
+        // A CRD does not conflict with itself.
         check("boats", "Boat", "bt", good);
     }
 
-    /// Kubernetes' own kinds were there first, whichever word stands in the annotation.
+    /// Built-in kinds take precedence, regardless of the approval annotation.
     #[test]
     fn built_in_names_are_taken() {
         let check = |group: &str, name: &str, kind: &str, expect: bool| {
             let mut object = definition(name, kind, "zz", json!(false));
             object["spec"]["group"] = group.into();
             let own = read(&object);
-            let status = judged(&own, &object, &Others::of(&own, []), Timestamp::UNIX_EPOCH).unwrap();
+            let status = desired_status(&own, &object, &TakenNames::of(&own, []), Timestamp::UNIX_EPOCH).unwrap();
             assert_eq!(status["conditions"][0]["status"] == "True", expect, "{group} {name} {kind}");
         };
         check("coordination.k8s.io", "leases", "Lease", false);
@@ -223,9 +224,9 @@ mod tests {
         check("example.com", "leases", "Lease", true);
     }
 
-    /// The conditions of a definition with something more in it.
+    /// Checks the conditions of a CRD with additional fields set.
     #[test]
-    fn what_else_a_definition_must_have() {
+    fn checks_ca_bundle_and_approval() {
         let check = |pointer: &str, value: Value, expect: &str| {
             let mut object = definition("boats", "Boat", "bt", json!(false));
             object["spec"]["conversion"] = json!({"webhook": {"clientConfig": {}}});
@@ -233,7 +234,7 @@ mod tests {
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             object.pointer_mut(parent).unwrap()[key] = value;
             let own = read(&object);
-            let status = judged(&own, &object, &Others::default(), Timestamp::UNIX_EPOCH).unwrap();
+            let status = desired_status(&own, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
             let all = status["conditions"].as_array().unwrap();
             let told = all.iter().skip(1).map(|c| format!("{}={} {}", c["type"], c["status"], c["reason"]));
             assert_eq!(told.collect::<Vec<_>>().join("; ").replace('"', ""), expect);
@@ -247,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_already_is_not_said_again() {
+    fn unchanged_status_is_not_rewritten() {
         let mut object = definition("boats", "Boat", "bt", json!(false));
         let own = read(&object);
-        object["status"] = judged(&own, &object, &Others::default(), Timestamp::UNIX_EPOCH).unwrap();
+        object["status"] = desired_status(&own, &object, &TakenNames::default(), Timestamp::UNIX_EPOCH).unwrap();
         let own = read(&object);
         assert!(own.is(CONDITION_ESTABLISHED));
-        assert_eq!(judged(&own, &object, &Others::default(), Timestamp::MAX), None);
-        // A new short name is taken over, and nothing else changes.
+        assert_eq!(desired_status(&own, &object, &TakenNames::default(), Timestamp::MAX), None);
+        // A new short name is accepted, and nothing else changes.
         object["spec"]["names"]["shortNames"] = json!(["b"]);
-        let status = judged(&read(&object), &object, &Others::default(), Timestamp::MAX).unwrap();
+        let status = desired_status(&read(&object), &object, &TakenNames::default(), Timestamp::MAX).unwrap();
         assert_eq!(status["acceptedNames"]["shortNames"], json!(["b"]));
         assert_eq!(status["conditions"], object["status"]["conditions"]);
     }

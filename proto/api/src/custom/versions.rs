@@ -1,24 +1,25 @@
-//! The versions of a kind that a user defines, as its objects lie in the store: written in one of them, and read as each.
+//! The storage version of a CRD and the schemas of all its versions.
 //!
-//! What was written before another version became that one stays as it was until it is written again. Its version need not be served any more.
+//! After the storage version changes, existing objects remain in their old version until they are rewritten, even if
+//! that version is no longer served.
 
 use super::conversion::Conversion;
-use super::definition::{Definition, Version, bare};
+use super::definition::{Definition, Version, strip_leading_dot};
 use crate::kinds::api_version;
 use crate::schema::Document;
 use std::sync::Arc;
 
-/// What the kinds of a definition have in common.
+/// State shared by all kinds of one CRD.
 pub(super) struct Versions {
-    /// `example.com/v1`: in which objects are written.
+    /// The storage version, such as `example.com/v1`.
     pub stored_as: String,
-    /// By the same names, served or not.
+    /// Schemas by API version, including versions that are not served.
     schemas: Vec<(String, Arc<Document>)>,
-    /// The fields by which objects are found in any of them.
+    /// The selectable fields of all versions.
     pub selectable: Vec<String>,
-    /// The same of the version in which they are written.
+    /// The selectable fields of the storage version.
     selectable_as_stored: Vec<String>,
-    /// Who knows how an object looks in another version; None where they differ by their names only, and by what their schemas have.
+    /// The conversion webhook. `None` if versions differ only in name and schema.
     pub conversion: Option<Conversion>,
 }
 
@@ -32,7 +33,7 @@ impl Versions {
         };
         let (mut selectable, mut selectable_as_stored) = (Vec::new(), Vec::new());
         for version in &spec.versions {
-            for field in version.selectable_fields.iter().map(|field| bare(&field.json_path)) {
+            for field in version.selectable_fields.iter().map(|field| strip_leading_dot(&field.json_path)) {
                 selectable_as_stored.extend(version.storage.then(|| field.clone()));
                 if !selectable.contains(&field) {
                     selectable.push(field);
@@ -48,12 +49,13 @@ impl Versions {
         }
     }
 
-    /// Whether a stored object shows the value of a field. Where a webhook converts, one that the stored version does not have shows in the other only.
-    pub fn shows(&self, field: &str) -> bool {
+    /// Whether a field can be read from the stored object. With a conversion webhook, fields of other versions exist
+    /// only after conversion.
+    pub fn is_stored_field(&self, field: &str) -> bool {
         self.conversion.is_none() || self.selectable_as_stored.iter().any(|own| own == field)
     }
 
-    /// The schema of `example.com/v1`; None for a version that is not there any more.
+    /// The schema for an API version, or `None` if that version was removed.
     pub fn schema(&self, api_version: &str) -> Option<&Arc<Document>> {
         self.schemas.iter().find(|(name, _)| name == api_version).map(|(_, schema)| schema)
     }

@@ -1,4 +1,6 @@
-//! What a claim of devices is when nobody says otherwise. Source: Kubernetes API reference, `ExactDeviceRequest`, `DeviceSubRequest`, `DeviceToleration`.
+//! Defaults for ResourceClaim device requests.
+//!
+//! Source: Kubernetes API reference, `ExactDeviceRequest`, `DeviceSubRequest`, `DeviceToleration`.
 
 use super::{each, or, with};
 use serde_json::{Map, Value};
@@ -7,13 +9,13 @@ use serde_json::{Map, Value};
 pub(crate) fn claim(spec: &mut Map<String, Value>) {
     with(spec, "devices", |devices| {
         each(devices, "requests", |request| {
-            with(request, "exactly", wanted);
-            each(request, "firstAvailable", wanted);
+            with(request, "exactly", device_request);
+            each(request, "firstAvailable", device_request);
         });
     });
 }
 
-fn wanted(request: &mut Map<String, Value>) {
+fn device_request(request: &mut Map<String, Value>) {
     or(request, "allocationMode", "ExactCount");
     if request.get("allocationMode").is_some_and(|mode| mode == "ExactCount") {
         or(request, "count", 1);

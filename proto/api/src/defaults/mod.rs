@@ -1,8 +1,10 @@
-//! What a field is when nobody set it.
+//! Field defaulting for API objects.
 //!
-//! [`apply_defaults`] first brings an object into the form of a typed round trip (see [`TypeDef::normalize`]), then
-//! lets the rules of its kind fill in the rest. Sources: the Kubernetes API reference, field by field. What is long or shared stands
-//! here, one file a family; the kind's file calls it.
+//! [`apply_defaults`] first normalizes an object as a typed round trip would (see [`TypeDef::normalize`]), then applies
+//! the defaults of its kind. Long or shared defaults are in this module, one file per family, and are called from each
+//! kind's file.
+//!
+//! Source: the Kubernetes API reference.
 //!
 //! [`TypeDef::normalize`]: crate::schema::TypeDef::normalize
 
@@ -19,11 +21,11 @@ use crate::kinds::Kind;
 use crate::meta;
 use serde_json::{Map, Value};
 
-/// Fills in what is absent. Applying it twice changes nothing.
+/// Sets defaults for unset fields. Idempotent.
 pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
     if let Some(schema) = kind.schema() {
         schema.normalize(obj);
-        if !kind.is_of_kubernetes() {
+        if !kind.is_builtin() {
             schema.fill(obj);
         }
     }
@@ -32,7 +34,7 @@ pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
     }
 }
 
-/// Sets `key` unless something is there.
+/// Sets `key` if it is missing or null.
 pub(crate) fn or(map: &mut Map<String, Value>, key: &str, value: impl Into<Value>) {
     if meta::member(map, key).is_none_or(Value::is_null) {
         map.insert(key.to_string(), value.into());
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn table() {
+    fn applies_defaults() {
         check(
             "",
             "pods",

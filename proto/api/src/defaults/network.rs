@@ -1,9 +1,9 @@
-//! What a service has by default.
+//! Default values of Service fields.
 
 use super::{each, empty, or, text, with};
 use serde_json::{Map, Value, json};
 
-/// Seconds a client sticks to its endpoint: three hours.
+/// Default session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
 pub(crate) fn service(map: &mut Map<String, Value>) {

@@ -1,4 +1,4 @@
-//! Defaults of pods and of the pod templates inside workloads.
+//! Defaults for pods and pod templates.
 
 use super::{each, empty, or, storage, text, with};
 use crate::meta;
@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 const HUGE_PAGES: &str = "hugepages-";
-/// Permissions of files that volumes make: 0644.
+/// Default mode for files in volumes: 0644.
 const FILE_MODE: i64 = 0o644;
 
-/// A pod: a template's defaults, and what only a real pod gets.
+/// Applies the template defaults and those specific to Pod objects.
 pub(crate) fn pod(map: &mut Map<String, Value>) {
     pair_addresses(map);
     with(map, "spec", |spec| {
-        // Requests follow from limits before anything else looks at them.
+        // Requests default to limits first, because later defaults depend on them.
         for list in ["initContainers", "containers"] {
             each(spec, list, |container| with(container, "resources", requests_from_limits));
         }
@@ -51,7 +51,7 @@ fn requests_from_limits(resources: &mut Map<String, Value>) {
     with(resources, "requests", |requests| limits.into_iter().for_each(|(name, limit)| or(requests, &name, limit)));
 }
 
-/// `podIP` is the first of `podIPs`; a writer may give either.
+/// `podIP` is the first of `podIPs`. A client may set either.
 fn pair_addresses(pod: &mut Map<String, Value>) {
     let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
     let single = text(status, "podIP").to_string();
@@ -63,15 +63,15 @@ fn pair_addresses(pod: &mut Map<String, Value>) {
     }
 }
 
-/// Whether a resource can be set for the pod as a whole.
+/// Whether a resource can be set at pod level.
 pub(crate) fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
 }
 
-/// The most of each resource that the containers of a pod need at one time. `kind` is `requests` or `limits`.
+/// The peak total of each resource over a pod's containers. `kind` is `requests` or `limits`.
 pub(crate) fn container_totals(spec: Option<&Map<String, Value>>, kind: &str) -> BTreeMap<String, Quantity> {
     let containers = |list: &str| spec.and_then(|spec| spec.get(list)).and_then(Value::as_array).into_iter().flatten();
-    // For each resource: what keeps running, and the peak while an init container runs beside that.
+    // For each resource: the total of long-running containers, and the peak including an init container.
     let mut totals: BTreeMap<String, (Quantity, Quantity)> = BTreeMap::new();
     for list in ["initContainers", "containers"] {
         for container in containers(list) {
@@ -90,7 +90,8 @@ pub(crate) fn container_totals(spec: Option<&Map<String, Value>>, kind: &str) ->
     totals.into_iter().map(|(name, (_, peak))| (name, peak)).collect()
 }
 
-/// Completes partial pod-level resources: huge page limits from the containers', then requests from the containers' or else from the pod's limits.
+/// Completes partial pod-level resources: huge page limits from the containers', then requests from the containers' or
+/// else from the pod's limits.
 fn pod_level_resources(spec: &mut Map<String, Value>) {
     if spec
         .get("resources")
@@ -132,7 +133,7 @@ pub(crate) fn pod_spec(spec: &mut Map<String, Value>) {
     or(spec, "dnsPolicy", "ClusterFirst");
     or(spec, "securityContext", empty());
     or(spec, "schedulerName", "default-scheduler");
-    // The old name of the service account says the same as the new one.
+    // The deprecated `serviceAccount` field mirrors `serviceAccountName`.
     let account = match (text(spec, "serviceAccountName"), text(spec, "serviceAccount")) {
         ("", old) => old.to_string(),
         (new, _) => new.to_string(),
@@ -180,7 +181,7 @@ fn http_get(get: &mut Map<String, Value>) {
     or(get, "scheme", "HTTP");
 }
 
-/// `Always` for a tag that moves (`latest`, or none), `IfNotPresent` for one that should not, and for digests.
+/// `Always` for `latest` or no tag, and `IfNotPresent` for other tags and digests.
 pub(crate) fn pull_policy(image: &str) -> &'static str {
     let (name, digest) = match image.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
@@ -212,7 +213,7 @@ fn round_resources(resources: &mut Map<String, Value>) {
     }
 }
 
-/// Amounts are kept to the thousandth, rounded up.
+/// Rounds quantities up to milli-units.
 pub(crate) fn round(list: &mut Map<String, Value>) {
     for amount in list.values_mut() {
         if let Some(quantity) = Quantity::from_value(amount) {

@@ -1,4 +1,4 @@
-//! Defaults of role bindings.
+//! RoleBinding and ClusterRoleBinding defaults.
 
 use super::{each, or, text, with};
 use serde_json::{Map, Value};

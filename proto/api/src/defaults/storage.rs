@@ -1,4 +1,4 @@
-//! Defaults of volumes, claims and classes.
+//! Defaults for volumes, PVCs and storage classes.
 
 use super::{or, with};
 use serde_json::{Map, Value};
@@ -24,7 +24,7 @@ pub(crate) fn volume_source(volume: &mut Map<String, Value>) {
     });
 }
 
-/// A claim, by itself or in a stateful set.
+/// A PVC, standalone or in a StatefulSet.
 pub(crate) fn claim(map: &mut Map<String, Value>) {
     with(map, "spec", claim_spec);
     with(map, "status", |status| or(status, "phase", "Pending"));
@@ -34,7 +34,7 @@ pub(crate) fn claim_spec(spec: &mut Map<String, Value>) {
     or(spec, "volumeMode", "Filesystem");
 }
 
-/// The data source of a claim may be given in either of two fields; the other one follows.
+/// Mirrors a PVC's `dataSource` and `dataSourceRef` if only one is set.
 pub(crate) fn pair_data_sources(claim: &mut Value) {
     let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if let (Some(old), false) = (spec.get("dataSource").cloned(), spec.contains_key("dataSourceRef")) {
@@ -46,7 +46,8 @@ pub(crate) fn pair_data_sources(claim: &mut Value) {
     }
 }
 
-/// Removes a `dataSource` that names neither a claim nor a snapshot. The API reference says that such a value is ignored unless `dataSourceRef` is set.
+/// Removes a `dataSource` that is neither a PVC nor a snapshot. Per the API reference, such a value is ignored unless
+/// `dataSourceRef` is set.
 pub(crate) fn drop_unknown_data_source(claim: &mut Value) {
     let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
     let source =

@@ -1,9 +1,9 @@
-//! Defaults of the kinds that make pods.
+//! Defaults for workload kinds.
 
 use super::{each, empty, or, pod, storage, text, with};
 use serde_json::{Map, Value, json};
 
-/// Annotation of daemon sets.
+/// DaemonSet annotation that counts template changes.
 pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub(crate) fn deployment(map: &mut Map<String, Value>) {
@@ -78,14 +78,14 @@ pub(crate) fn daemon_set(map: &mut Map<String, Value>) {
         });
         or(spec, "revisionHistoryLimit", 10);
     });
-    // Counts changes of the template, in the form of an older API; the strategy counts on.
+    // Legacy template generation counter. The update strategy increments it.
     with(map, "metadata", |meta| {
         or(meta, "annotations", empty());
         with(meta, "annotations", |annotations| or(annotations, TEMPLATE_GENERATION, "0"));
     });
 }
 
-/// A replication controller takes selector and labels from its template.
+/// A ReplicationController's selector and labels default to its template's labels.
 pub(crate) fn replication_controller(map: &mut Map<String, Value>) {
     let labels = map.get("spec").and_then(|s| s.pointer("/template/metadata/labels")).cloned();
     with(map, "spec", |spec| {
@@ -112,7 +112,7 @@ pub(crate) fn job(map: &mut Map<String, Value>) {
             spec.insert("completions".into(), 1.into());
         }
         or(spec, "parallelism", 1);
-        // With a limit for each index, there is none for all of them.
+        // A per-index backoff limit disables the overall limit.
         let limit = if spec.contains_key("backoffLimitPerIndex") { i64::from(i32::MAX) } else { 6 };
         or(spec, "backoffLimit", limit);
         or(spec, "completionMode", "NonIndexed");
@@ -127,7 +127,7 @@ pub(crate) fn job(map: &mut Map<String, Value>) {
     labels_from_template(map, labels);
 }
 
-/// As [`or`], for a string that a typed form always carries.
+/// Like [`or`], but also replaces the empty string that normalization adds.
 fn or_unless_empty(map: &mut Map<String, Value>, key: &str, value: &str) {
     if text(map, key).is_empty() {
         map.insert(key.to_string(), json!(value));

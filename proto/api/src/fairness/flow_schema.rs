@@ -1,15 +1,15 @@
-//! A FlowSchema: which requests belong together, and to which flow of theirs each belongs.
+//! FlowSchema parsing and request matching.
 
 use crate::meta;
 use serde_json::Value;
 
-/// A request, as FlowSchemas see it. Whatever does not apply to it is empty.
+/// The request attributes that FlowSchemas match on. Fields that do not apply are empty.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Asked<'a> {
+pub struct FlowRequest<'a> {
     pub user: &'a str,
     pub groups: &'a [String],
     pub verb: &'a str,
-    /// Set for a request that is not for a resource, such as `/healthz`.
+    /// Set for a non-resource request, such as `/healthz`.
     pub path: Option<&'a str>,
     pub group: &'a str,
     pub resource: &'a str,
@@ -17,10 +17,10 @@ pub struct Asked<'a> {
     pub namespace: &'a str,
 }
 
-/// What tells the flows of a FlowSchema apart.
+/// The flow distinguisher method of a FlowSchema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Distinguisher {
-    /// All its requests are one flow.
+    /// All requests form one flow.
     Nothing,
     User,
     Namespace,
@@ -30,9 +30,9 @@ enum Distinguisher {
 pub struct FlowSchema {
     pub name: String,
     pub uid: String,
-    /// The name of the priority level that its requests go to.
+    /// The name of the priority level for matching requests.
     pub level: String,
-    /// Of several that match, the one with the lowest number counts.
+    /// The matching FlowSchema with the lowest value wins.
     pub precedence: i64,
     distinguisher: Distinguisher,
     rules: Vec<Rule>,
@@ -76,7 +76,7 @@ fn has(list: &[String], wanted: &str) -> bool {
 }
 
 impl FlowSchema {
-    /// Reads an object; what is odd in it matches nothing.
+    /// Parses a FlowSchema. Malformed parts match nothing.
     pub fn read(object: &Value) -> FlowSchema {
         let text = |path: &[&str]| meta::str_at(object, path).to_owned();
         FlowSchema {
@@ -93,16 +93,16 @@ impl FlowSchema {
         }
     }
 
-    pub fn matches(&self, asked: &Asked<'_>) -> bool {
-        self.rules.iter().any(|rule| rule.matches(asked))
+    pub fn matches(&self, request: &FlowRequest<'_>) -> bool {
+        self.rules.iter().any(|rule| rule.matches(request))
     }
 
-    /// What tells this request's flow from the others of this FlowSchema.
-    pub fn flow<'a>(&self, asked: &Asked<'a>) -> &'a str {
+    /// The request's flow distinguisher.
+    pub fn flow<'a>(&self, request: &FlowRequest<'a>) -> &'a str {
         match self.distinguisher {
             Distinguisher::Nothing => "",
-            Distinguisher::User => asked.user,
-            Distinguisher::Namespace => asked.namespace,
+            Distinguisher::User => request.user,
+            Distinguisher::Namespace => request.namespace,
         }
     }
 }
@@ -124,11 +124,11 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: &Asked<'_>) -> bool {
-        self.subjects.iter().any(|subject| subject.is(asked))
-            && match asked.path {
-                Some(path) => self.paths.iter().any(|rule| rule.matches(asked.verb, path)),
-                None => self.resources.iter().any(|rule| rule.matches(asked)),
+    fn matches(&self, request: &FlowRequest<'_>) -> bool {
+        self.subjects.iter().any(|subject| subject.is(request))
+            && match request.path {
+                Some(path) => self.paths.iter().any(|rule| rule.matches(request.verb, path)),
+                None => self.resources.iter().any(|rule| rule.matches(request)),
             }
     }
 }
@@ -147,12 +147,12 @@ impl Subject {
         })
     }
 
-    fn is(&self, asked: &Asked<'_>) -> bool {
+    fn is(&self, request: &FlowRequest<'_>) -> bool {
         match self {
-            Subject::User(name) => name == "*" || name == asked.user,
-            Subject::Group(name) => name == "*" || asked.groups.iter().any(|group| group == name),
+            Subject::User(name) => name == "*" || name == request.user,
+            Subject::Group(name) => name == "*" || request.groups.iter().any(|group| group == name),
             Subject::Account { namespace, name } => {
-                let account = asked.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+                let account = request.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
                 account.is_some_and(|(of, called)| of == namespace && (name == "*" || name == called))
             }
         }
@@ -160,21 +160,21 @@ impl Subject {
 }
 
 impl Resources {
-    fn matches(&self, asked: &Asked<'_>) -> bool {
+    fn matches(&self, request: &FlowRequest<'_>) -> bool {
         let named = |one: &String| match one.split_once('/') {
             _ if one == "*" => true,
-            Some((resource, subresource)) => resource == asked.resource && subresource == asked.subresource,
-            None => one == asked.resource && asked.subresource.is_empty(),
+            Some((resource, subresource)) => resource == request.resource && subresource == request.subresource,
+            None => one == request.resource && request.subresource.is_empty(),
         };
-        has(&self.verbs, asked.verb)
-            && has(&self.groups, asked.group)
+        has(&self.verbs, request.verb)
+            && has(&self.groups, request.group)
             && self.resources.iter().any(named)
-            && if asked.namespace.is_empty() { self.with_cluster } else { has(&self.namespaces, asked.namespace) }
+            && if request.namespace.is_empty() { self.with_cluster } else { has(&self.namespaces, request.namespace) }
     }
 }
 
 impl Paths {
-    /// A rule for a path is one for all that is below it, too.
+    /// A path rule also matches all subpaths.
     fn matches(&self, verb: &str, path: &str) -> bool {
         let covers = |rule: &String| {
             let parent = rule.strip_suffix('*').unwrap_or(rule);

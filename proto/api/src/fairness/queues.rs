@@ -1,11 +1,14 @@
-//! What waits in one level. The requests of a flow are dealt over a few of many queues, so that a busy flow fills its own and hardly ever all of another's. Queues
-//! take turns by virtual time: each is as far as its requests took, so who asks for much, or for what takes long, is behind who asks for little.
+//! Shuffle-sharded fair queues of one API Priority and Fairness priority level.
+//!
+//! Each flow uses a few of many queues, so a busy flow fills its own and rarely all of another flow's. Queues are
+//! served by virtual time, which advances by execution time, so flows with many or slow requests wait behind light
+//! ones.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a request is taken to cost before it is known, as upstream guesses.
-const GUESS: Duration = Duration::from_millis(3);
+/// Initial estimate of a request's execution time, as upstream.
+const ESTIMATED_DURATION: Duration = Duration::from_millis(3);
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
@@ -14,7 +17,7 @@ fn micros(time: Duration) -> u64 {
 #[derive(Debug)]
 pub(super) struct Queues<W> {
     queues: Vec<Queue<W>>,
-    /// The virtual time, in microseconds of seats: where the last that began stood.
+    /// Virtual time in seat-microseconds: the start time of the last dispatched request.
     now: u64,
     waiting: usize,
 }
@@ -22,7 +25,7 @@ pub(super) struct Queues<W> {
 #[derive(Debug)]
 struct Queue<W> {
     requests: VecDeque<(u64, W)>,
-    /// The virtual time at which its next request begins.
+    /// Virtual start time of the queue's next request.
     next: u64,
 }
 
@@ -32,14 +35,15 @@ impl<W> Default for Queues<W> {
     }
 }
 
-/// The queues of a flow: `hand` different ones of `queues`, always the same for the same `flow`. Source: "Shuffle Sharding", in the documentation named above.
+/// Deterministically selects `hand` distinct queues out of `queues` for a flow. Source: "Shuffle Sharding" in the
+/// Kubernetes APF documentation.
 fn hand(flow: u64, queues: u32, hand: u32) -> Vec<usize> {
     let mut rest = flow;
     let mut dealt: Vec<usize> = Vec::with_capacity(hand as usize);
     for left in (1..=u64::from(queues)).rev().take(hand as usize) {
         let mut card = (rest % left) as usize;
         rest /= left;
-        // The card counts among those that are still in the deck.
+        // The index counts only queues that are not selected yet.
         let mut taken = dealt.clone();
         taken.sort_unstable();
         taken.into_iter().for_each(|other| card += usize::from(other <= card));
@@ -53,13 +57,14 @@ impl<W> Queues<W> {
         self.waiting
     }
 
-    /// Puts a request into the shortest queue of its flow, and says into which; gives it back where that is full.
+    /// Adds a request to the shortest queue of its flow and returns the queue's index. Returns the waiter if that queue
+    /// is full.
     pub fn push(
         &mut self,
         flow: u64,
         (queues, dealt, length_max): (u32, u32, u32),
         id: u64,
-        who: W,
+        waiter: W,
     ) -> Result<usize, W> {
         let wanted = queues as usize;
         if self.queues.len() < wanted {
@@ -67,43 +72,43 @@ impl<W> Queues<W> {
         }
         let shortest = hand(flow, queues, dealt).into_iter().min_by_key(|at| self.queues[*at].requests.len());
         let Some(at) = shortest.filter(|at| self.queues[*at].requests.len() < length_max as usize) else {
-            return Err(who);
+            return Err(waiter);
         };
         let queue = &mut self.queues[at];
         if queue.requests.is_empty() {
-            // Who was away has saved nothing, and is not made to pay for it.
+            // An idle queue gains neither credit nor debt.
             queue.next = queue.next.max(self.now);
         }
-        queue.requests.push_back((id, who));
+        queue.requests.push_back((id, waiter));
         self.waiting += 1;
         Ok(at)
     }
 
-    /// Takes out the request whose turn it is, and says from which queue.
+    /// Removes the next request to dispatch and returns it with its queue's index.
     pub fn pop(&mut self) -> Option<(usize, W)> {
         let busy = self.queues.iter_mut().enumerate().filter(|(_, queue)| !queue.requests.is_empty());
         let (at, queue) = busy.min_by_key(|(at, queue)| (queue.next, *at))?;
-        let (_, who) = queue.requests.pop_front()?;
+        let (_, waiter) = queue.requests.pop_front()?;
         self.now = self.now.max(queue.next);
-        queue.next = queue.next.saturating_add(micros(GUESS));
+        queue.next = queue.next.saturating_add(micros(ESTIMATED_DURATION));
         self.waiting -= 1;
-        Some((at, who))
+        Some((at, waiter))
     }
 
-    /// Takes out a request that waits no longer; whether it was still there.
+    /// Removes a cancelled request and returns whether it was still queued.
     pub fn remove(&mut self, at: usize, id: u64) -> bool {
         let Some(queue) = self.queues.get_mut(at) else { return false };
         let before = queue.requests.len();
         queue.requests.retain(|(other, _)| *other != id);
-        let is_gone = queue.requests.len() < before;
-        self.waiting -= usize::from(is_gone);
-        is_gone
+        let was_removed = queue.requests.len() < before;
+        self.waiting -= usize::from(was_removed);
+        was_removed
     }
 
-    /// Has a queue pay for a request what it took, in the place of what was guessed.
+    /// Replaces the estimate for a request with its actual execution time.
     pub fn charge(&mut self, at: usize, took: Duration) {
         if let Some(queue) = self.queues.get_mut(at) {
-            queue.next = queue.next.saturating_add(micros(took)).saturating_sub(micros(GUESS));
+            queue.next = queue.next.saturating_add(micros(took)).saturating_sub(micros(ESTIMATED_DURATION));
         }
     }
 }
@@ -114,7 +119,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_hand_has_different_queues_and_hands_differ() {
+    fn hands_have_distinct_queues_and_vary() {
         for (queues, size) in [(1, 1), (4, 4), (16, 4), (128, 6)] {
             let mut hands = BTreeSet::new();
             for flow in 0..2000u64 {
@@ -131,23 +136,23 @@ mod tests {
     }
 
     #[test]
-    fn queues_take_turns_by_what_their_requests_took() {
+    fn queues_are_served_by_execution_time() {
         let mut queues: Queues<&str> = Queues::default();
-        // One queue a flow: 0 and 1.
+        // One queue per flow: 0 and 1.
         let shape = (2, 1, 3);
-        for (flow, who) in [(0, "a1"), (0, "a2"), (0, "a3"), (1, "b1"), (1, "b2")] {
-            assert!(queues.push(flow, shape, 0, who).is_ok(), "{who}");
+        for (flow, waiter) in [(0, "a1"), (0, "a2"), (0, "a3"), (1, "b1"), (1, "b2")] {
+            assert!(queues.push(flow, shape, 0, waiter).is_ok(), "{waiter}");
         }
         assert_eq!(queues.push(0, shape, 0, "a4"), Err("a4"), "it is full");
         assert_eq!(queues.pop(), Some((0, "a1")));
         queues.charge(0, Duration::from_secs(1));
-        let rest: Vec<&str> = std::iter::from_fn(|| queues.pop().map(|(_, who)| who)).collect();
+        let rest: Vec<&str> = std::iter::from_fn(|| queues.pop().map(|(_, waiter)| waiter)).collect();
         assert_eq!(rest, ["b1", "b2", "a2", "a3"], "a's request took long");
         assert_eq!(queues.waiting(), 0);
     }
 
     #[test]
-    fn who_gives_up_leaves_no_trace() {
+    fn cancelled_request_is_removed() {
         let mut queues: Queues<&str> = Queues::default();
         assert_eq!(queues.push(0, (1, 1, 2), 7, "a"), Ok(0));
         assert_eq!((queues.remove(0, 8), queues.remove(0, 7), queues.remove(0, 7)), (false, true, false));

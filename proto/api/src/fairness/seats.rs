@@ -1,45 +1,48 @@
-//! The seats of a server: a request under way has one. Each level has its part, lends what it does not need, and gets it back as soon as those who borrowed leave.
+//! Concurrency accounting for API Priority and Fairness: each executing request holds one seat.
+//!
+//! Each priority level has a share of the seats, lends unused ones, and gets them back when the borrowing requests
+//! finish.
 
 use super::level::Limits;
 use super::queues::Queues;
 use std::time::Duration;
 
-/// The seats, and who waits for one. `W` is how those are told that they may begin.
+/// Seats and queued requests. `W` is the handle used to wake a queued request.
 #[derive(Debug)]
 pub struct Seats<W> {
-    levels: Vec<Held<W>>,
-    /// Where the levels of the order that counts now are in `levels`.
+    levels: Vec<LevelState<W>>,
+    /// Indices in `levels` of the currently configured levels.
     places: Vec<usize>,
     last_id: u64,
 }
 
-/// A level, with what it has under way. It keeps its place until that is over, whatever is configured meanwhile.
+/// A priority level's runtime state. Its index is stable across reconfiguration until its requests finish.
 #[derive(Debug)]
-struct Held<W> {
+struct LevelState<W> {
     name: String,
     limits: Limits,
     taken: u32,
     queues: Queues<W>,
 }
 
-/// The seat of a request that is under way; it must be given back by [`Seats::leave`].
+/// The seat of an executing request. It must be returned with [`Seats::release`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Seat {
     level: usize,
-    /// Where it waited, if it did.
+    /// The queue that the request waited in, if any.
     queue: Option<usize>,
 }
 
-/// Where a request waits.
+/// Identifies a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct QueuePosition {
     level: usize,
     queue: usize,
     id: u64,
 }
 
-/// Those who waited, each with its seat: they are to be told.
-pub type Begun<W> = Vec<(W, Seat)>;
+/// Dispatched requests with their seats. The caller must wake them.
+pub type Dispatched<W> = Vec<(W, Seat)>;
 
 impl<W> Default for Seats<W> {
     fn default() -> Self {
@@ -48,92 +51,93 @@ impl<W> Default for Seats<W> {
 }
 
 impl<W> Seats<W> {
-    /// From now on these are the levels ([`super::Order::limits`]).
-    pub fn configure(&mut self, levels: Vec<(String, Limits)>) -> Begun<W> {
-        // What is under way in a level that is gone ends by what others lend.
-        self.levels.iter_mut().for_each(|held| held.limits = Limits { most: u32::MAX, ..Limits::default() });
+    /// Replaces the configured levels (see [`super::Classifier::limits`]).
+    pub fn configure(&mut self, levels: Vec<(String, Limits)>) -> Dispatched<W> {
+        // Requests in a removed level drain using borrowed seats.
+        self.levels.iter_mut().for_each(|state| state.limits = Limits { max: u32::MAX, ..Limits::default() });
         self.places.clear();
         for (name, limits) in levels {
-            let is_free = |held: &Held<W>| held.taken == 0 && held.queues.waiting() == 0;
-            let same = self.levels.iter().position(|held| held.name == name);
-            let unused = |(at, held): (usize, &Held<W>)| (is_free(held) && !self.places.contains(&at)).then_some(at);
+            let is_free = |state: &LevelState<W>| state.taken == 0 && state.queues.waiting() == 0;
+            let same = self.levels.iter().position(|state| state.name == name);
+            let unused =
+                |(at, state): (usize, &LevelState<W>)| (is_free(state) && !self.places.contains(&at)).then_some(at);
             let place = match same.or_else(|| self.levels.iter().enumerate().find_map(unused)) {
                 Some(place) => place,
                 None => {
-                    self.levels.push(Held { name: String::new(), limits, taken: 0, queues: Queues::default() });
+                    self.levels.push(LevelState { name: String::new(), limits, taken: 0, queues: Queues::default() });
                     self.levels.len() - 1
                 }
             };
-            let held = &mut self.levels[place];
-            (held.name, held.limits) = (name, limits);
+            let state = &mut self.levels[place];
+            (state.name, state.limits) = (name, limits);
             self.places.push(place);
         }
-        self.begin()
+        self.dispatch()
     }
 
-    /// A seat, if one is free and nobody waits for it.
+    /// Takes a seat if one is free and no request is queued.
     pub fn take(&mut self, level: usize) -> Option<Seat> {
         let level = *self.places.get(level)?;
-        let free = self.levels[level].queues.waiting() == 0 && self.has_room(level);
+        let free = self.levels[level].queues.waiting() == 0 && self.has_capacity(level);
         free.then(|| {
             self.levels[level].taken += 1;
             Seat { level, queue: None }
         })
     }
 
-    /// Puts a request into a queue of its flow; gives `who` back where nothing waits in this level, or too much.
-    pub fn wait(&mut self, level: usize, flow: u64, who: W) -> Result<Place, W> {
-        let Some(level) = self.places.get(level).copied() else { return Err(who) };
+    /// Queues a request. Returns `waiter` if the level does not queue or the queue is full.
+    pub fn enqueue(&mut self, level: usize, flow: u64, waiter: W) -> Result<QueuePosition, W> {
+        let Some(level) = self.places.get(level).copied() else { return Err(waiter) };
         self.last_id += 1;
-        let (id, held) = (self.last_id, &mut self.levels[level]);
-        let Limits { queues, hand, queue_length_max, .. } = held.limits;
-        let queue = held.queues.push(flow, (queues, hand, queue_length_max), id, who)?;
-        Ok(Place { level, queue, id })
+        let (id, state) = (self.last_id, &mut self.levels[level]);
+        let Limits { queues, hand_size: hand, queue_length_max, .. } = state.limits;
+        let queue = state.queues.push(flow, (queues, hand, queue_length_max), id, waiter)?;
+        Ok(QueuePosition { level, queue, id })
     }
 
-    /// Ends the waiting of a request that gave up; false where it has begun already.
-    pub fn withdraw(&mut self, place: Place) -> bool {
+    /// Removes a cancelled request from its queue. Returns false if it was already dispatched.
+    pub fn withdraw(&mut self, place: QueuePosition) -> bool {
         self.levels[place.level].queues.remove(place.queue, place.id)
     }
 
-    /// Gives a seat back after so long; who may begin by that is told.
-    pub fn leave(&mut self, seat: Seat, took: Duration) -> Begun<W> {
-        let held = &mut self.levels[seat.level];
-        held.taken = held.taken.saturating_sub(1);
+    /// Releases a seat that was held for `took` and returns the requests dispatched as a result.
+    pub fn release(&mut self, seat: Seat, took: Duration) -> Dispatched<W> {
+        let state = &mut self.levels[seat.level];
+        state.taken = state.taken.saturating_sub(1);
         if let Some(queue) = seat.queue {
-            held.queues.charge(queue, took);
+            state.queues.charge(queue, took);
         }
-        self.begin()
+        self.dispatch()
     }
 
-    /// Whether one more may be under way in a level: by its own part, or by what others do not need.
-    fn has_room(&self, level: usize) -> bool {
-        let Held { limits, taken, .. } = &self.levels[level];
-        if *taken < limits.kept {
+    /// Whether the level can take another seat, either its own or a borrowed one.
+    fn has_capacity(&self, level: usize) -> bool {
+        let LevelState { limits, taken, .. } = &self.levels[level];
+        if *taken < limits.reserved {
             return true;
         }
-        let all: u64 = self.levels.iter().map(|held| u64::from(held.limits.nominal)).sum();
-        let needed: u64 = self.levels.iter().map(|held| u64::from(held.taken.max(held.limits.kept))).sum();
-        *taken < limits.most && needed < all
+        let all: u64 = self.levels.iter().map(|state| u64::from(state.limits.nominal)).sum();
+        let needed: u64 = self.levels.iter().map(|state| u64::from(state.taken.max(state.limits.reserved))).sum();
+        *taken < limits.max && needed < all
     }
 
-    /// Gives free seats to those who wait: first where the least is under way, measured by the level's part.
-    fn begin(&mut self) -> Begun<W> {
-        let mut begun = Vec::new();
-        while self.levels.iter().any(|held| held.queues.waiting() > 0) {
+    /// Assigns free seats to queued requests, starting with the level that uses the least of its share.
+    fn dispatch(&mut self) -> Dispatched<W> {
+        let mut dispatched = Vec::new();
+        while self.levels.iter().any(|state| state.queues.waiting() > 0) {
             let waiting =
-                (0..self.levels.len()).filter(|at| self.levels[*at].queues.waiting() > 0 && self.has_room(*at));
+                (0..self.levels.len()).filter(|at| self.levels[*at].queues.waiting() > 0 && self.has_capacity(*at));
             let full = |at: &usize| {
-                let held = &self.levels[*at];
-                u64::from(held.taken) * 1000 / u64::from(held.limits.nominal.max(1))
+                let state = &self.levels[*at];
+                u64::from(state.taken) * 1000 / u64::from(state.limits.nominal.max(1))
             };
             let Some(level) = waiting.min_by_key(full) else { break };
-            let held = &mut self.levels[level];
-            let Some((queue, who)) = held.queues.pop() else { break };
-            held.taken += 1;
-            begun.push((who, Seat { level, queue: Some(queue) }));
+            let state = &mut self.levels[level];
+            let Some((queue, waiter)) = state.queues.pop() else { break };
+            state.taken += 1;
+            dispatched.push((waiter, Seat { level, queue: Some(queue) }));
         }
-        begun
+        dispatched
     }
 }
 
@@ -144,7 +148,7 @@ mod tests {
     const MOMENT: Duration = Duration::from_millis(1);
 
     fn limits(nominal: u32, kept: u32, most: u32, queues: u32) -> Limits {
-        Limits { nominal, kept, most, queues, hand: 1, queue_length_max: 2 }
+        Limits { nominal, reserved: kept, max: most, queues, hand_size: 1, queue_length_max: 2 }
     }
 
     fn levels(all: &[(&str, Limits)]) -> Vec<(String, Limits)> {
@@ -152,54 +156,54 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_needed_is_lent_and_comes_back() {
+    fn unused_seats_are_lent_and_reclaimed() {
         let mut seats: Seats<&str> = Seats::default();
         seats.configure(levels(&[("a", limits(2, 1, 9, 1)), ("b", limits(2, 1, 9, 0))]));
         let mut of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
         assert_eq!(of_a.len(), 3, "its own two, and one of b's");
         let of_b = seats.take(1).expect("b keeps one");
         assert_eq!(seats.take(1), None, "a has the other");
-        assert_eq!(seats.wait(1, 0, "b"), Err("b"), "nothing waits in b");
-        let first = seats.wait(0, 0, "a4").expect("it waits");
-        let second = seats.wait(0, 0, "a5").expect("it waits");
-        assert_eq!(seats.wait(0, 0, "a6"), Err("a6"), "the queue is full");
-        let begun = seats.leave(of_a.pop().expect("a seat"), MOMENT);
-        assert_eq!(begun.iter().map(|(who, _)| *who).collect::<Vec<_>>(), ["a4"]);
+        assert_eq!(seats.enqueue(1, 0, "b"), Err("b"), "nothing waits in b");
+        let first = seats.enqueue(0, 0, "a4").expect("it waits");
+        let second = seats.enqueue(0, 0, "a5").expect("it waits");
+        assert_eq!(seats.enqueue(0, 0, "a6"), Err("a6"), "the queue is full");
+        let dispatched = seats.release(of_a.pop().expect("a seat"), MOMENT);
+        assert_eq!(dispatched.iter().map(|(waiter, _)| *waiter).collect::<Vec<_>>(), ["a4"]);
         assert!(!seats.withdraw(first) && seats.withdraw(second));
-        assert!(seats.leave(of_b, MOMENT).is_empty());
+        assert!(seats.release(of_b, MOMENT).is_empty());
     }
 
-    /// A freed seat goes to the level that has less of its part, not to whoever waits longer.
+    /// A freed seat goes to the level furthest below its share, not to the oldest request.
     #[test]
-    fn who_borrowed_gives_back_first() {
+    fn freed_seat_goes_to_level_below_its_share() {
         let mut seats: Seats<&str> = Seats::default();
         seats.configure(levels(&[("a", limits(2, 0, 9, 1)), ("b", limits(2, 0, 9, 1))]));
         let mut of_a: Vec<Seat> = std::iter::from_fn(|| seats.take(0)).collect();
         assert_eq!(of_a.len(), 4);
-        seats.wait(0, 0, "a").expect("it waits");
-        seats.wait(1, 0, "b").expect("it waits");
-        let mut next = || seats.leave(of_a.pop().expect("a seat"), MOMENT).remove(0).0;
+        seats.enqueue(0, 0, "a").expect("it waits");
+        seats.enqueue(1, 0, "b").expect("it waits");
+        let mut next = || seats.release(of_a.pop().expect("a seat"), MOMENT).remove(0).0;
         assert_eq!([next(), next()], ["b", "a"]);
     }
 
     #[test]
-    fn levels_come_and_go_while_requests_are_under_way() {
+    fn reconfigures_levels_with_requests_in_flight() {
         let mut seats: Seats<&str> = Seats::default();
         let one = limits(1, 1, 1, 1);
         seats.configure(levels(&[("a", one), ("b", one)]));
         let (of_a, of_b) = (seats.take(0).expect("a"), seats.take(1).expect("b"));
-        seats.wait(1, 0, "waits in b").expect("it waits");
-        // b is at another place now, and a is gone; c is new.
+        seats.enqueue(1, 0, "waits in b").expect("it waits");
+        // b has moved, a is removed and c is new.
         seats.configure(levels(&[("b", one), ("c", one)]));
         assert_eq!(seats.take(0), None, "b is as full as before");
         let of_c = seats.take(1).expect("c");
-        assert!(seats.leave(of_a, MOMENT).is_empty());
-        assert_eq!(seats.leave(of_b, MOMENT).len(), 1);
-        assert!(seats.leave(of_c, MOMENT).is_empty());
-        // A level without a seat holds everything back until it has one.
+        assert!(seats.release(of_a, MOMENT).is_empty());
+        assert_eq!(seats.release(of_b, MOMENT).len(), 1);
+        assert!(seats.release(of_c, MOMENT).is_empty());
+        // A level with no seats queues everything until it gets one.
         seats.configure(levels(&[("d", limits(0, 0, 0, 1))]));
         assert_eq!(seats.take(0), None);
-        seats.wait(0, 0, "d").expect("it waits");
+        seats.enqueue(0, 0, "d").expect("it waits");
         assert_eq!(seats.configure(levels(&[("d", one)])).len(), 1);
     }
 }

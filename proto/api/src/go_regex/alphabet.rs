@@ -1,8 +1,9 @@
-//! Shrinks Unicode classes to a few characters each.
+//! Shrinks compiled regular expressions by reducing each Unicode character class to a few representative characters.
 //!
-//! The engine matches UTF-8 bytes, so `\p{L}` takes hundreds of states and the common `[\p{L}\p{N}]{0,256}` takes tens of megabytes. But a pattern
-//! distinguishes only a few sets of characters. Each set gets one representative, and both the pattern and the text are rewritten to those.
-//! ASCII represents itself, which keeps anchors and word boundaries as they are.
+//! The engine matches UTF-8 bytes, so `\p{L}` takes hundreds of states and the common `[\p{L}\p{N}]{0,256}` takes tens
+//! of megabytes. But a pattern distinguishes only a few sets of characters. Each set gets one representative, and both
+//! the pattern and the text are rewritten to those. ASCII represents itself, which preserves anchors and word
+//! boundaries.
 
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition};
 use std::collections::{BTreeSet, HashMap};
@@ -10,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 /// Sorted, disjoint ranges of code points, with exclusive ends.
 type Set = Vec<(u32, u32)>;
 
-/// How many sets times intervals are compared. A pattern with more is left as it is.
+/// Limit on sets times intervals. Larger patterns are not compressed.
 const WORK_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
@@ -49,7 +50,8 @@ impl Alphabet {
         after.checked_sub(1).map_or(c, |at| self.intervals[at].1)
     }
 
-    /// The pattern over representatives, without capture groups. A literal is a set of its own, so it represents itself.
+    /// Rewrites the pattern over representatives, without capture groups. A literal is a singleton set, so it
+    /// represents itself.
     pub fn rewrite(&self, pattern: &Hir) -> Hir {
         match pattern.kind() {
             HirKind::Class(Class::Unicode(class)) => {

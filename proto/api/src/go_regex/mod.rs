@@ -1,4 +1,4 @@
-//! Regular expressions as Go's `regexp` package reads them, for CRD patterns and CEL. Matching takes linear time.
+//! Regular expressions with Go `regexp` syntax, for CRD patterns and CEL. Matching takes linear time.
 
 mod alphabet;
 mod syntax;
@@ -35,14 +35,14 @@ impl Parsed {
         Ok(Parsed { hir: alphabet.as_ref().map(|alphabet| alphabet.rewrite(&hir)).unwrap_or(hir), alphabet })
     }
 
-    /// The number of characters and classes, with repetitions written out.
+    /// The number of characters and classes, with repetitions expanded.
     pub fn size(&self) -> u64 {
         size(&self.hir)
     }
 
     pub fn compile(self) -> Result<GoRegex, String> {
         let regex = meta::Builder::new().build_from_hir(&self.hir);
-        let regex = regex.map_err(|_| "the pattern is too large with its repetitions written out")?;
+        let regex = regex.map_err(|_| "the pattern is too large with its repetitions expanded")?;
         Ok(GoRegex { regex, alphabet: self.alphabet })
     }
 }

@@ -1,7 +1,8 @@
 //! Translates Go's regular expression syntax (RE2) to that of `regex-syntax`.
 //!
-//! In Go, `\d`, `\w`, `\s` and `\b` are ASCII only; `[`, `&&`, `--` and `~~` in a class are literal; a brace that starts no repetition is literal;
-//! and there are `\Q...\E`, octal escapes and `\p{^Name}`. Invalid input is passed on, so that the parser reports it.
+//! In Go, `\d`, `\w`, `\s` and `\b` are ASCII only; `[`, `&&`, `--` and `~~` in a class are literal; a brace that
+//! starts no repetition is literal; and there are `\Q...\E`, octal escapes and `\p{^Name}`. Invalid input is passed on,
+//! so that the parser reports it.
 
 use std::fmt::Write as _;
 
@@ -10,7 +11,7 @@ const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
 
 /// One element of a pattern or of a class.
 enum Atom {
-    /// Go also accepts surrogates, which are no `char`.
+    /// Go also accepts surrogates, which are not valid `char`s.
     Code(u32),
     Class(String),
 }
@@ -28,7 +29,7 @@ pub fn translate(pattern: &str) -> String {
         } else if eat(&mut rest, "[") {
             class(&mut rest, &mut out);
         } else if let Some(after) = after_group_name(rest) {
-            // Nobody reads groups here, and Go allows names that start with a digit or repeat.
+            // Group names are unused here, and Go allows names that start with a digit or repeat.
             out.push('(');
             rest = after;
         } else if rest.starts_with('\\') {
@@ -84,7 +85,7 @@ fn is_repetition(text: &str) -> bool {
 fn class(rest: &mut &str, out: &mut String) {
     out.push_str(if eat(rest, "^") { "[^" } else { "[" });
     let mut is_first = true;
-    // A closing bracket is literal in the first place.
+    // A closing bracket in first position is literal.
     while std::mem::take(&mut is_first) || !eat(rest, "]") {
         let after_name =
             rest.strip_prefix("[:").and_then(|name| after_some(name, |c| c.is_ascii_lowercase() || c == '^'));

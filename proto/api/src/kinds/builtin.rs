@@ -1,4 +1,4 @@
-//! The kinds of Kubernetes' own, which every server serves.
+//! Static registry of the built-in Kubernetes kinds, with lookups by resource and by kind.
 
 use super::kind::Kind;
 use super::registry::Registry;
@@ -10,7 +10,7 @@ use super::{
 use std::sync::{Arc, LazyLock};
 
 static BUILTIN: LazyLock<Arc<Registry>> = LazyLock::new(|| {
-    // The group of the most used kinds stands first, as clients that ask for a bare name expect.
+    // The core group comes first, as clients that resolve unqualified names expect.
     let groups = [
         core::kinds(),
         apiregistration::kinds(),
@@ -38,22 +38,23 @@ static BUILTIN: LazyLock<Arc<Registry>> = LazyLock::new(|| {
     Arc::new(Registry::new(groups.into_iter().flatten()))
 });
 
-/// The kinds that every server serves. Whoever answers requests or follows objects takes the registry of its server instead, which may know more.
+/// The built-in kinds. Request handlers and watchers should use the server's registry instead, which includes custom
+/// kinds.
 pub fn builtin() -> &'static Arc<Registry> {
     &BUILTIN
 }
 
-/// A built-in kind by its place in paths: for the control plane's own reads and writes.
+/// Looks up a built-in kind by resource name, for the control plane's own reads and writes.
 pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
     BUILTIN.by_resource(group, version, plural)
 }
 
-/// A built-in kind by its name in objects: for the control plane's own reads and writes.
+/// Looks up a built-in kind by kind name, for the control plane's own reads and writes.
 pub fn by_kind(group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
     BUILTIN.by_kind(group, version, kind)
 }
 
-/// The built-in kind that is stored under a group and plural: for the control plane's own reads and writes.
+/// Looks up a built-in kind by storage group and plural, for the control plane's own reads and writes.
 pub fn stored(group: &str, plural: &str) -> Option<Arc<Kind>> {
     BUILTIN.stored(group, plural)
 }

@@ -1,6 +1,6 @@
-//! What a kind is: its names, the verbs of its paths, its schema and its rules in one value.
+//! The [`Kind`] type: names, verbs, schema and rules of one API kind.
 
-use super::rules::{Facts, Rules};
+use super::rules::{KindFacts, Rules};
 use super::version::{api_version, split_api_version};
 use crate::schema::{self, Document, TypeDef};
 use std::fmt;
@@ -16,7 +16,7 @@ pub struct Kind {
     pub version: String,
     pub kind: String,
     pub list_kind: String,
-    /// The resource name in paths, for example `pods`. Empty for a kind that only subresources speak.
+    /// The resource name in URLs, such as `pods`. Empty for a kind used only by subresources.
     pub plural: String,
     pub singular: String,
     pub short_names: Vec<String>,
@@ -28,34 +28,33 @@ pub struct Kind {
     pub subresources: Vec<Subresource>,
     /// Empty for kinds that are not stored.
     pub storage_version_hash: String,
-    /// Group and plural under which objects are stored, where they differ from this kind's own: `events.k8s.io`
-    /// events live with the core ones.
+    /// The storage group and plural, if they differ from this kind's: `events.k8s.io` events are stored with core
+    /// events.
     pub stored_as: Option<(String, String)>,
-    /// Where its fields are written down.
     pub schema: Schema,
-    /// What is special to it.
+    /// Kind-specific behaviour.
     pub rules: Arc<dyn Rules>,
 }
 
-/// Where the fields of a kind are written down.
+/// The source of a kind's schema.
 #[derive(Clone, Default)]
 pub enum Schema {
-    /// Nowhere: objects are taken as they come.
+    /// No schema: any object is accepted.
     #[default]
     Any,
-    /// In the table of Kubernetes' own types, by which they are published, too. What else is demanded of objects stands in the kind's rules.
+    /// The built-in type table, which is also used for OpenAPI. Further validation is in the kind's rules.
     BuiltIn(Arc<TypeDef>),
-    /// In a schema that came with the kind. It is published as it is, and holds its constraints.
+    /// A CRD schema, which includes its constraints and is published unchanged.
     Document(Arc<Document>),
 }
 
-/// A path below an object, for example `status` or `scale`.
+/// A subresource, such as `status` or `scale`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subresource {
     pub name: String,
-    /// Group of the kind that this path speaks; empty when it is the parent's.
+    /// Group of the subresource's kind. Empty if it is the parent's.
     pub group: String,
-    /// Version of the kind that this path speaks; empty when it is the parent's.
+    /// Version of the subresource's kind. Empty if it is the parent's.
     pub version: String,
     pub kind: String,
     pub verbs: Vec<String>,
@@ -67,7 +66,7 @@ impl Kind {
         api_version(&self.group, &self.version)
     }
 
-    /// Whether `v1` or `apps/v1` is this kind's.
+    /// Whether `api_version` (`v1`, `apps/v1`) is this kind's.
     pub fn is_version(&self, api_version: &str) -> bool {
         split_api_version(api_version) == (self.group.as_str(), self.version.as_str())
     }
@@ -93,22 +92,22 @@ impl Kind {
         self.verbs.iter().any(|v| v == verb)
     }
 
-    /// Whether `status` is a path of its own, so that ordinary writes leave the status alone.
+    /// Whether the kind has a `status` subresource, in which case ordinary writes do not change the status.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }
 
-    /// Whether this is the kind `group`/`kind`, in whichever version.
+    /// Whether this is `group`/`kind`, in any version.
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }
 
-    /// Whether objects are kept (reviews, bindings and the like are answered and forgotten).
+    /// Whether objects are persisted. Reviews, bindings and similar kinds are not.
     pub fn is_stored(&self) -> bool {
         !self.storage_version_hash.is_empty()
     }
 
-    /// Its fields; None where objects are taken as they come.
+    /// The kind's schema, or `None` if it accepts any object.
     pub fn schema(&self) -> Option<&TypeDef> {
         match &self.schema {
             Schema::Any => None,
@@ -117,7 +116,7 @@ impl Kind {
         }
     }
 
-    /// The schema that it came with; None for Kubernetes' own kinds.
+    /// The CRD schema, or `None` for built-in kinds.
     pub fn document(&self) -> Option<&Arc<Document>> {
         match &self.schema {
             Schema::Document(document) => Some(document),
@@ -125,15 +124,16 @@ impl Kind {
         }
     }
 
-    /// What its rules need to know of it.
-    pub(crate) fn facts(&self) -> Facts<'_> {
+    /// The properties of the kind that its rules need.
+    pub(crate) fn facts(&self) -> KindFacts<'_> {
         let document = self.document().map(Arc::as_ref);
-        Facts { is_namespaced: self.namespaced, is_stored: self.is_stored(), document }
+        KindFacts { is_namespaced: self.namespaced, is_stored: self.is_stored(), document }
     }
 
-    /// Whether it is a kind of Kubernetes' own: its lists may be left untyped, and its types say how a strategic merge patch merges.
-    pub fn is_of_kubernetes(&self) -> bool {
-        schema::is_of_kubernetes(&self.group)
+    /// Whether this is a built-in Kubernetes kind. Its lists may be untyped, and its types define strategic merge patch
+    /// behaviour.
+    pub fn is_builtin(&self) -> bool {
+        schema::is_builtin_group(&self.group)
     }
 
     /// The name of its type in OpenAPI documents: `io.k8s.api.core.v1.Pod`, `com.example.boats.v1.Boat`.

@@ -1,10 +1,11 @@
-//! Kinds: what is served, under which names, and by which rules.
+//! API kinds: their names, verbs, schemas and per-kind rules.
 //!
-//! A [`Kind`] is one value that carries all that differs by kind: its names, the verbs of its paths, its schema, and its [`Rules`]. Everything
-//! generic asks the kind and knows no other. The kinds that a server serves are a [`Registry`], a value as well: a kind that a user defines at
-//! run time is the same type as a built-in one, and joins by making a new registry.
+//! A [`Kind`] holds everything that varies by kind, including its [`Rules`], so generic code needs no special cases. A
+//! [`Registry`] is the immutable set of kinds that a server serves. Custom kinds have the same type as built-in ones
+//! and are added by building a new registry.
 //!
-//! A built-in kind is one file, `GROUP/KIND.rs`, from which every rule of it can be seen; `docs/adding-a-kind.md` shows one from nothing.
+//! Each built-in kind is defined in one file, `GROUP/KIND.rs`. See `docs/internals/adding-a-kind.md` for a complete
+//! example.
 
 mod admissionregistration;
 mod apiextensions;
@@ -14,6 +15,7 @@ mod authentication;
 mod authorization;
 mod autoscaling;
 mod batch;
+mod builder;
 mod builtin;
 mod certificates;
 mod coordination;
@@ -23,7 +25,6 @@ mod events;
 mod flowcontrol;
 mod kind;
 mod metrics;
-mod names;
 mod networking;
 mod node;
 mod policy;
@@ -41,5 +42,5 @@ mod version;
 pub use builtin::{builtin, by_kind, by_resource, stored};
 pub use kind::{Kind, Schema, Subresource};
 pub use registry::Registry;
-pub use rules::{Deletion, Facts, Generation, NameRule, NoRules, Rules, Scale, Usage};
+pub use rules::{Deletion, Generation, KindFacts, NameRule, NoRules, Rules, Scale, Usage};
 pub use version::{api_version, split_api_version, storage_version_hash};

@@ -1,7 +1,7 @@
-//! Which kinds there are: a value, made from a list of kinds, that never changes.
+//! Immutable registry of served kinds.
 //!
-//! A kind that comes at run time gives a new registry ([`Registry::with`]); whoever holds the old one goes on with it, so that a request sees one
-//! set of kinds from its beginning to its end. Kinds themselves are shared, never copied.
+//! Adding a kind at run time creates a new registry ([`Registry::with`]). Holders of the old one continue to use it, so
+//! each request sees a consistent set of kinds. Kinds are shared, never copied.
 
 use super::{Kind, split_api_version};
 use serde_json::Value;
@@ -12,26 +12,26 @@ use std::sync::Arc;
 /// Group, version and either plural or kind.
 type Name = (String, String, String);
 
-/// The kinds of a server, found by each of their names.
+/// A server's kinds, indexed by each of their names.
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     served: Vec<Arc<Kind>>,
-    spoken: Vec<Arc<Kind>>,
+    for_subresource: Vec<Arc<Kind>>,
     by_resource: HashMap<Name, Arc<Kind>>,
     by_kind: HashMap<Name, Arc<Kind>>,
     by_store: HashMap<(String, String), Arc<Kind>>,
 }
 
-/// The same kinds by their names, in the same order.
+/// Compares kinds by name and order.
 impl PartialEq for Registry {
     fn eq(&self, other: &Registry) -> bool {
-        self.served == other.served && self.spoken == other.spoken
+        self.served == other.served && self.for_subresource == other.for_subresource
     }
 }
 
 impl Registry {
-    /// Groups stand in the order in which `kinds` first names them, and so do the versions of a group; resources by name. Of two kinds of one
-    /// group, version and name, the later counts.
+    /// Groups and versions are ordered by first appearance in `kinds`, and resources by name. A later kind replaces an
+    /// earlier one with the same group, version and name.
     pub fn new(kinds: impl IntoIterator<Item = Kind>) -> Registry {
         Registry::of(kinds.into_iter().map(Arc::new))
     }
@@ -51,62 +51,62 @@ impl Registry {
                 }
             }
         }
-        let (mut served, spoken): (Vec<_>, Vec<_>) = all.into_iter().partition(|kind| !kind.plural.is_empty());
+        let (mut served, for_subresource): (Vec<_>, Vec<_>) = all.into_iter().partition(|kind| !kind.plural.is_empty());
         served.sort_by_cached_key(|k| (places.get(&(k.group.clone(), k.version.clone())).copied(), k.plural.clone()));
         let name = |k: &Kind, name: &str| (k.group.clone(), k.version.clone(), name.to_string());
         let by_resource = served.iter().map(|k| (name(k, &k.plural), k.clone())).collect();
         let by_kind = served.iter().map(|k| (name(k, &k.kind), k.clone())).collect();
-        // Of several versions the first, so from the last on.
+        // Reversed so that the first of several versions wins.
         let own = served.iter().rev().filter(|k| k.is_stored() && k.stored_as.is_none());
         let by_store = own.map(|k| ((k.group.clone(), k.plural.clone()), k.clone())).collect();
-        Registry { served, spoken, by_resource, by_kind, by_store }
+        Registry { served, for_subresource, by_resource, by_kind, by_store }
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<Kind>> {
-        self.served.iter().chain(&self.spoken)
+        self.served.iter().chain(&self.for_subresource)
     }
 
-    /// With one kind more, or another in the place of the one of its group, version and name.
+    /// Returns a registry with `kind` added, replacing any kind with the same group, version and name.
     #[must_use]
     pub fn with(&self, kind: Kind) -> Registry {
         Registry::of(self.all().cloned().chain([Arc::new(kind)]))
     }
 
-    /// Without the kinds that are `gone`, and with those that `come`.
+    /// Returns a registry without `removed` and with `added`.
     #[must_use]
-    pub fn exchanged(&self, gone: &[Arc<Kind>], come: Vec<Arc<Kind>>) -> Registry {
-        let gone: HashSet<*const Kind> = gone.iter().map(Arc::as_ptr).collect();
-        Registry::of(self.all().filter(|kind| !gone.contains(&Arc::as_ptr(kind))).cloned().chain(come))
+    pub fn replaced(&self, removed: &[Arc<Kind>], added: Vec<Arc<Kind>>) -> Registry {
+        let removed: HashSet<*const Kind> = removed.iter().map(Arc::as_ptr).collect();
+        Registry::of(self.all().filter(|kind| !removed.contains(&Arc::as_ptr(kind))).cloned().chain(added))
     }
 
-    /// Without a kind.
+    /// Returns a registry without the given kind.
     #[must_use]
     pub fn without(&self, group: &str, version: &str, kind: &str) -> Registry {
         let is_it = |k: &&Arc<Kind>| k.group == group && k.version == version && k.kind == kind;
         Registry::of(self.all().filter(|k| !is_it(k)).cloned())
     }
 
-    /// Every kind that has a path, grouped by group and version, resources sorted by name.
+    /// All kinds that have a resource path, grouped by group and version and sorted by resource name.
     pub fn served(&self) -> &[Arc<Kind>] {
         &self.served
     }
 
-    /// Whether any kind of this version of a group has a path.
+    /// Whether any kind is served in this group version.
     pub fn has_group(&self, group: &str, version: &str) -> bool {
         self.served.iter().any(|kind| kind.group == group && kind.version == version)
     }
 
-    /// By its place in paths.
+    /// Looks up a kind by resource name.
     pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
         self.by_resource.get(&(group.into(), version.into(), plural.into())).cloned()
     }
 
-    /// By its name in objects.
+    /// Looks up a kind by kind name.
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
         self.by_kind.get(&(group.into(), version.into(), kind.into())).cloned()
     }
 
-    /// The kind whose objects are stored under a group and plural, in whichever version is served (the first, where there are several).
+    /// The kind stored under a group and plural. If several versions are served, returns the first.
     pub fn stored(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
         self.by_store.get(&(group.into(), plural.into())).cloned()
     }
@@ -117,9 +117,9 @@ impl Registry {
         self.by_kind(group, version, object.get("kind")?.as_str()?)
     }
 
-    /// The kind that a subresource speaks, which may have no path of its own (`autoscaling/v1` Scale).
-    pub fn spoken(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
+    /// Looks up a subresource's kind, which may have no resource path (`autoscaling/v1` Scale).
+    pub fn for_subresource(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
         let same = |k: &&Arc<Kind>| k.group == group && k.version == version && k.kind == kind;
-        self.by_kind(group, version, kind).or_else(|| self.spoken.iter().find(same).cloned())
+        self.by_kind(group, version, kind).or_else(|| self.for_subresource.iter().find(same).cloned())
     }
 }

@@ -1,77 +1,80 @@
-//! What can be special to a kind: a method each, with what holds for most kinds as its default.
+//! The [`Rules`] trait: the API server's per-kind hooks, such as defaulting and validation, with default
+//! implementations that suit most kinds.
 //!
-//! A kind without special rules writes nothing. The words are those of the Kubernetes API conventions. Every method is a function of its
-//! arguments: no clock, no store. Objects are decoded and of the right types where a schema says so, but a rule holds for any value: what is
-//! missing or odd is the next rule's to refuse, never a panic.
+//! Terms follow the Kubernetes API conventions. Every method is pure and uses neither the clock nor the store. Objects
+//! are normally decoded and match their schema's types, but a rule must never panic: it leaves missing or malformed
+//! values for a later rule to reject.
 
 use crate::custom::Conversion;
 use crate::meta;
 use crate::quantity::Quantity;
 use crate::schema::Document;
-use crate::selector::places;
-use crate::table::{Column, cells, heads};
+use crate::selector::field_paths;
+use crate::table::{Column, cells, columns_from_specs};
 pub use crate::validate::metadata::NameRule;
 use crate::validate::{FieldError, metadata};
-use crate::warnings::{idle, template};
+use crate::warnings::{no_effect, template};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// What an object uses of its namespace's quotas, by the name that a ResourceQuota has for it.
+/// An object's quota usage, keyed by ResourceQuota resource name.
 pub type Usage = BTreeMap<String, Quantity>;
 
-/// What rules need to know of their kind.
+/// The properties of a kind that its rules need.
 #[derive(Clone, Copy)]
-pub struct Facts<'a> {
+pub struct KindFacts<'a> {
     pub is_namespaced: bool,
-    /// Whether objects are kept; reviews and the like are answered and forgotten.
+    /// Whether objects are persisted. Reviews and similar kinds are not.
     pub is_stored: bool,
-    /// The schema that the kind came with; None for Kubernetes' own kinds.
+    /// The CRD schema, or `None` for built-in kinds.
     pub document: Option<&'a Document>,
 }
 
-impl Facts<'_> {
-    /// Appends what of an object does not conform to the schema that the kind came with. What is as it was in `old` may stay.
-    pub(crate) fn conforms(&self, errs: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
+impl KindFacts<'_> {
+    /// Appends violations of the CRD schema. Values that are unchanged from `old` are allowed.
+    pub(crate) fn check_schema(&self, errs: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
         if let Some(document) = self.document {
             document.constraints().check(object, old, errs);
         }
     }
 }
 
-/// Which changes count in `metadata.generation`.
+/// The changes that increment `metadata.generation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Generation {
-    /// None: the field stays absent.
+    /// None: the field is never set.
     Uncounted,
-    /// Changes at these places (`spec`, `metadata.labels`).
+    /// Changes at these paths (`spec`, `metadata.labels`).
     Of(&'static [&'static str]),
-    /// All but metadata and status.
+    /// Everything except metadata and status.
     Intent,
-    /// All but metadata: the status has no path of its own.
+    /// Everything except metadata, for kinds with no status subresource.
     Content,
 }
 
-/// How an object of the kind goes, once nothing holds it by a finalizer.
+/// How an object is deleted once it has no finalizers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deletion {
-    /// At once.
-    AtOnce,
-    /// It is marked first and given time ([`Rules::grace_period`]); whoever runs it ends it.
+    /// Immediately.
+    Immediate,
+    /// The object is marked and given a grace period ([`Rules::grace_period`]). The component that runs it completes
+    /// the deletion.
     Graceful,
-    /// It is marked ([`Rules::begin_end`]), and goes when its content is gone, which its finalizers say (of a namespace, those in its spec).
-    Emptied,
+    /// The object is marked ([`Rules::mark_terminating`]) and removed once finalizers confirm that its contents are
+    /// deleted. A namespace uses `spec.finalizers`.
+    AfterContents,
 }
 
-/// Where the parts of a Scale are in an object: paths with dots, as `subresources.scale` of a custom resource definition has them.
+/// Dotted paths of the Scale fields in an object, as in a CRD's `subresources.scale`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scale {
-    /// The replicas that are wanted.
+    /// The desired replica count.
     pub replicas: Cow<'static, str>,
-    /// The replicas that there are.
+    /// The observed replica count.
     pub status_replicas: Cow<'static, str>,
-    /// What selects the replicas: a selector, or one as text.
+    /// The label selector, structured or as a string.
     pub selector: Cow<'static, str>,
 }
 
@@ -85,53 +88,54 @@ impl Default for Scale {
     }
 }
 
-/// What is special to a kind.
+/// Kind-specific behaviour.
 pub trait Rules: Send + Sync + 'static {
-    // What a write makes of an object.
+    // Defaulting and preparation for writes.
 
-    /// Fills in what is absent. Applying it twice changes nothing.
+    /// Sets defaults for unset fields. Must be idempotent.
     fn defaults(&self, _object: &mut Map<String, Value>) {}
 
-    /// Makes a new object ready for validation: what the server sets itself.
+    /// Sets server-managed fields of a new object before validation.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Keeps what an ordinary write may not change.
+    /// Restores fields that an ordinary update must not change.
     fn prepare_update(&self, _new: &mut Value, _old: &Value) {}
 
-    /// Keeps what of metadata and status a writer of the status may not change. The rest of the object is kept anyway.
+    /// Restores the metadata and status fields that a status update must not change. All other fields are restored
+    /// anyway.
     fn prepare_status_update(&self, _new: &mut Value, _old: &Value) {}
 
-    /// Whether a new object brings its status along, although that has a path of its own.
-    fn brings_status(&self) -> bool {
+    /// Whether a create may set the status even though the kind has a status subresource.
+    fn allows_status_on_create(&self) -> bool {
         false
     }
 
-    /// Which changes count in `metadata.generation`.
+    /// The changes that increment `metadata.generation`.
     fn generation(&self) -> Generation {
         Generation::Uncounted
     }
 
-    /// The field that is judged only when it changes: what was taken once holds up no other change, whatever is asked of it since.
+    /// A field that is validated only when it changes, so that a previously accepted value cannot block other updates.
     fn ratcheted(&self) -> Option<&'static str> {
         None
     }
 
-    /// Fields of metadata that a writer of the status does not come to own.
+    /// Metadata fields that a status update does not take ownership of.
     fn status_resets(&self) -> &'static [&'static str] {
         &[]
     }
 
     /// Whether a PUT may create an object (`AllowCreateOnUpdate` upstream).
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         false
     }
 
-    /// Whether a PUT must name the version that it replaces (`AllowUnconditionalUpdate` upstream, turned round).
-    fn must_name_version(&self) -> bool {
+    /// Whether a PUT must specify `resourceVersion` (the inverse of upstream `AllowUnconditionalUpdate`).
+    fn requires_resource_version(&self) -> bool {
         false
     }
 
-    // What is wrong with an object. Errors stand in the order in which clients show them.
+    // Validation. Errors are listed in the order in which clients show them.
 
     /// The rule for names: by default a DNS subdomain.
     fn name_rule(&self) -> NameRule {
@@ -143,43 +147,44 @@ pub trait Rules: Send + Sync + 'static {
         true
     }
 
-    /// What is wrong with the fields of an object, metadata aside.
+    /// Validates an object's fields, except metadata.
     fn validate(&self, _errs: &mut Vec<FieldError>, _object: &Value) {}
 
-    /// What is wrong with the fields of a new object, where more is asked of it. `errs` has what is wrong with its metadata.
+    /// Validates a new object's fields, for kinds with stricter rules on create. `errs` already contains the metadata
+    /// errors.
     fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
         self.validate(errs, object);
     }
 
-    /// What may not change, where it is told before what is wrong with the new object.
+    /// Update checks that are reported before the new object's errors.
     fn validate_change(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
-    /// What may not change, where it is told after that.
+    /// Update checks that are reported after the new object's errors.
     fn validate_change_last(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
-    /// What is wrong with a new status.
+    /// Validates a new status.
     fn validate_status(&self, _errs: &mut Vec<FieldError>, _new: &Value, _old: &Value) {}
 
-    /// All that is wrong with a new object.
-    fn validate_create(&self, errs: &mut Vec<FieldError>, kind: Facts<'_>, object: &Value) {
+    /// Runs all validation for a create.
+    fn validate_create(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, object: &Value) {
         if kind.is_stored {
             metadata::create(errs, kind.is_namespaced, object, self.name_rule());
         }
-        kind.conforms(errs, object, None);
+        kind.check_schema(errs, object, None);
         self.validate_new(errs, object);
     }
 
-    /// All that is wrong with a change.
-    fn validate_update(&self, errs: &mut Vec<FieldError>, kind: Facts<'_>, new: &Value, old: &Value) {
+    /// Runs all validation for an update.
+    fn validate_update(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
         metadata::update(errs, new, old);
         if self.revalidates_metadata() && kind.document.is_none() {
             metadata::revalidate(errs, new, self.name_rule());
         }
-        kind.conforms(errs, new, Some(old));
+        kind.check_schema(errs, new, Some(old));
         self.validate_change(errs, new, old);
         let is_as_it_was = self.ratcheted().is_some_and(|field| {
             let mut old = old.clone();
-            // It may lack what is filled in since.
+            // The old object may lack defaults that were added later.
             old.as_object_mut().into_iter().for_each(|old| self.defaults(old));
             new.get(field) == old.get(field)
         });
@@ -189,70 +194,71 @@ pub trait Rules: Send + Sync + 'static {
         self.validate_change_last(errs, new, old);
     }
 
-    /// All that is wrong with a change through the `status` path.
-    fn validate_status_update(&self, errs: &mut Vec<FieldError>, kind: Facts<'_>, new: &Value, old: &Value) {
+    /// Runs all validation for a `status` update.
+    fn validate_status_update(&self, errs: &mut Vec<FieldError>, kind: KindFacts<'_>, new: &Value, old: &Value) {
         metadata::update(errs, new, old);
-        kind.conforms(errs, new, Some(old));
+        kind.check_schema(errs, new, Some(old));
         self.validate_status(errs, new, old);
     }
 
-    // How an object goes.
+    // Deletion.
 
     fn deletion(&self) -> Deletion {
-        Deletion::AtOnce
+        Deletion::Immediate
     }
 
-    /// Seconds an object is given to end; 0 means it is removed at once. `asked` is the request's wish.
-    fn grace_period(&self, _object: &Value, _asked: Option<i64>) -> i64 {
+    /// The grace period in seconds. 0 deletes immediately. `requested` is the value in the request.
+    fn grace_period(&self, _object: &Value, _requested: Option<i64>) -> i64 {
         0
     }
 
-    /// Whether a deletion answers with the object instead of a Status.
+    /// Whether a delete returns the object instead of a Status.
     fn is_returned_by_deletion(&self) -> bool {
         false
     }
 
-    /// What an object with content says of itself when its deletion begins ([`Deletion::Emptied`]).
-    fn begin_end(&self, _object: &mut Value, _now: Timestamp) {}
+    /// Updates an object when its deletion starts ([`Deletion::AfterContents`]).
+    fn mark_terminating(&self, _object: &mut Value, _now: Timestamp) {}
 
-    // How objects are found and shown.
+    // Field selectors and table output.
 
-    /// The fields by which objects are found, beside name and namespace; None for a kind without any (clients are told in other words).
+    /// Selectable fields other than name and namespace. `None` if there are none, which produces a different error
+    /// message.
     fn selectable(&self) -> Option<Vec<&str>> {
         None
     }
 
-    /// The fields by which a stored object is found, whichever of its kinds is asked for: all kinds of one place in the store say the same here.
+    /// Selectable fields of the stored object. All kinds that share storage must return the same list.
     fn stored_fields(&self) -> Vec<&str> {
         self.selectable().unwrap_or_default()
     }
 
-    /// Whether an object is found by a field as it is stored. Otherwise it has to be converted first.
-    fn is_found_as_stored(&self, _field: &str) -> bool {
+    /// Whether a field can be matched on the stored object without conversion.
+    fn matches_without_conversion(&self, _field: &str) -> bool {
         true
     }
 
-    /// The places that the values of those fields are made of (see [`Rules::field`]): nothing else is read of an object that is looked for.
+    /// The paths that those fields are computed from (see [`Rules::field`]). Selector matching reads nothing else.
     fn field_paths(&self) -> Vec<Vec<&str>> {
-        self.stored_fields().into_iter().map(places::path).collect()
+        self.stored_fields().into_iter().map(field_paths::path).collect()
     }
 
     /// The value of a selectable field, as text.
     fn field(&self, object: &Value, field: &str) -> String {
-        places::text(object, field)
+        field_paths::text(object, field)
     }
 
     /// The columns that `kubectl get` prints, after the name.
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Created At", "date", 0, "When the object was made")])
+        columns_from_specs(&[("Created At", "date", 0, "Time at which the object was created")])
     }
 
-    /// The cells of an object, one a column; ages are counted to `now`.
+    /// One cell per column. Ages are relative to `now`.
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         vec![cells::created(object)]
     }
 
-    /// The cell of the name; None where it is no column of its own.
+    /// The name cell, or `None` if there is no name column.
     fn name_cell(&self, object: &Value) -> Option<String> {
         Some(meta::name(object).to_string())
     }
@@ -262,97 +268,97 @@ pub trait Rules: Send + Sync + 'static {
         None
     }
 
-    // What is inside.
+    // Object structure.
 
-    /// Where objects have the template of the pods that are made for them.
+    /// The path of the pod template, for workload kinds.
     fn pod_template(&self) -> Option<&'static [&'static str]> {
         None
     }
 
-    /// Where the replicas are, for kinds with the subresource `scale`.
+    /// The replica field paths, for kinds with a `scale` subresource.
     fn scale(&self) -> Scale {
         Scale::default()
     }
 
-    /// Whether its dependents stay when it is deleted and nobody says what becomes of them.
-    fn orphans(&self) -> bool {
+    /// Whether dependents are orphaned when a delete has no propagation policy.
+    fn orphans_by_default(&self) -> bool {
         false
     }
 
-    // What the writer hears.
+    // Warnings.
 
-    /// Told to who deletes one and does not say what becomes of its dependents.
-    fn told_of_orphans(&self) -> Option<&'static str> {
+    /// The warning for a delete that has no propagation policy.
+    fn orphan_warning(&self) -> Option<&'static str> {
         None
     }
 
-    /// Told with every answer about the kind, reads included.
+    /// The warning sent with every response for this kind, including reads.
     fn deprecation(&self) -> Option<&str> {
         None
     }
 
-    /// What the writer of a valid object should hear.
+    /// Appends warnings for a valid object.
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {
         if let Some(path) = self.pod_template() {
             template(out, object, path);
         }
     }
 
-    /// What is accepted, and on which nothing acts yet. `subresource` is the path that was written, empty for the object's own.
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    /// Appends warnings for fields that are accepted but not implemented. `subresource` is empty for the main resource.
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if let Some(path) = self.pod_template().filter(|_| subresource.is_empty()) {
             let path = [path, &["spec"]].concat();
-            idle::pod(out, meta::at(object, &path), &path.join("."));
+            no_effect::pod(out, meta::at(object, &path), &path.join("."));
         }
     }
 
-    // What it costs.
+    // Quota.
 
-    /// What an object uses of its namespace's quota, beside its count.
+    /// Adds an object's quota usage, other than its object count.
     fn usage(&self, _object: &Value, _used: &mut Usage) {}
 
-    /// Whether an update may use more than before.
+    /// Whether an update can increase usage.
     fn usage_grows(&self) -> bool {
         false
     }
 
-    /// Whether a scope of quotas takes the object in.
+    /// Whether the object matches a quota scope.
     fn is_in_scope(&self, _object: &Value, _scope: &str, _operator: &str, _values: &[Value]) -> bool {
         false
     }
 
-    /// Whether it runs containers, of which a quota of compute demands that each says what it needs.
+    /// Whether the kind runs containers, which must declare their resources under a compute quota.
     fn runs_containers(&self) -> bool {
         false
     }
 
-    // In which form it is stored.
+    // Storage versions and conversion.
 
-    /// Whether objects may be stored in another form (`apiVersion`) than this kind's.
-    fn has_forms(&self) -> bool {
+    /// Whether objects may be stored in a different `apiVersion`.
+    fn has_other_versions(&self) -> bool {
         false
     }
 
-    /// Brings an object from another form that it is stored in into this kind's. Type and version are set by the caller.
+    /// Converts an object from another stored version to this kind's. The caller sets `kind` and `apiVersion`.
     fn convert(&self, _object: &mut Value) {}
 
-    /// The version (`example.com/v1`) in which objects are written; None: in that of the kind by which they are.
+    /// The storage version (`example.com/v1`). `None` means the version of the write request.
     fn stored_as(&self) -> Option<&str> {
         None
     }
 
-    /// The schema of another version in which objects may be stored, where each has one of its own.
+    /// The schema of another stored version, for kinds with one schema per version.
     fn schema_of(&self, _api_version: &str) -> Option<&Document> {
         None
     }
 
-    /// Who has to be asked for another form of an object; None where [`Rules::convert`] knows.
+    /// The conversion webhook, or `None` if [`Rules::convert`] handles conversion.
     fn conversion(&self) -> Option<&Conversion> {
         None
     }
 }
 
-/// Nothing is special.
+/// Rules for a kind with no special behaviour.
 pub struct NoRules;
 
 impl Rules for NoRules {}

@@ -1,8 +1,9 @@
-//! The facts of every built-in kind, as a table, and that each is found by all its names.
+//! Tests of the built-in kinds against a reference table, and of registry lookups.
 
 use super::*;
 
-/// A line a kind: version and kind, plural and singular, scope, short names, categories, verbs, hash, where it is stored, subresources.
+/// One line per kind: version and kind, plural and singular, scope, short names, categories, verbs, hash, storage
+/// location, subresources.
 const FACTS: &str = include_str!("builtin.txt");
 
 fn list(names: &[String]) -> String {
@@ -42,7 +43,7 @@ fn facts(kind: &Kind) -> String {
 }
 
 #[test]
-fn the_facts_of_every_kind() {
+fn builtin_kinds_match_reference_table() {
     let expect: Vec<&str> = FACTS.lines().filter(|line| !line.starts_with('#')).collect();
     let found: Vec<String> = builtin().served().iter().map(|kind| facts(kind)).collect();
     for (found, expect) in found.iter().zip(&expect) {
@@ -77,8 +78,8 @@ fn every_kind_is_found_by_its_names() {
     for (group, version, kind) in
         [("autoscaling", "v1", "Scale"), ("policy", "v1", "Eviction"), ("authentication.k8s.io", "v1", "TokenRequest")]
     {
-        assert!(all.by_kind(group, version, kind).is_none(), "{kind} has no path of its own");
-        assert!(all.spoken(group, version, kind).is_some_and(|k| k.schema().is_some()), "{kind}");
+        assert!(all.by_kind(group, version, kind).is_none(), "{kind} must not have an API path");
+        assert!(all.for_subresource(group, version, kind).is_some_and(|k| k.schema().is_some()), "{kind}");
     }
 }
 
@@ -89,7 +90,7 @@ fn a_registry_grows_and_shrinks() {
     assert_eq!(more.served().len(), builtin().served().len() + 2);
     assert!(builtin().by_kind("boats.example.com", "v1", "Boat").is_none(), "the old one stays as it is");
     assert_eq!(more.stored("boats.example.com", "boats").map(|k| k.version.clone()), Some("v1".into()));
-    // The same kind again takes the place of the first.
+    // Adding the same kind again replaces it.
     let other = more.with(boat("v1").short("bt"));
     assert_eq!(other.served().len(), more.served().len());
     let found = other.by_resource("boats.example.com", "v1", "boats").expect("boats");
@@ -99,12 +100,15 @@ fn a_registry_grows_and_shrinks() {
     assert_eq!(fewer.stored("boats.example.com", "boats").map(|k| k.version.clone()), Some("v1beta1".into()));
 }
 
-/// What is called as a built-in kind, in another group, has nothing of it.
+/// A kind in another group does not inherit the rules of a built-in kind with the same name.
 #[test]
-fn a_name_alone_gives_no_rules() {
+fn same_name_in_other_group_gets_no_rules() {
     for (group, name) in [("apps.example.com", "Deployment"), ("example.com", "Event"), ("core.example.com", "Pod")] {
         let kind = Kind::new(group, "v1", name);
-        assert!(kind.schema().is_none() && !kind.rules.has_forms() && kind.rules.pod_template().is_none(), "{kind:?}");
+        assert!(
+            kind.schema().is_none() && !kind.rules.has_other_versions() && kind.rules.pod_template().is_none(),
+            "{kind:?}"
+        );
         assert!(crate::schema::Schema::builtin(group, "v1", name).is_none(), "{kind:?}");
         assert!(!kind.openapi_name().starts_with("io.k8s."), "{kind:?}");
         let mut object = serde_json::json!({"metadata": {"name": "x"}, "spec": {"template": {}}});
@@ -113,9 +117,9 @@ fn a_name_alone_gives_no_rules() {
     }
 }
 
-/// What differs by kind is a method of its rules, so nothing outside asks which kind it has.
+/// Kind-specific behaviour belongs in `Rules`, so no other code may branch on the kind.
 #[test]
-fn nobody_outside_asks_which_kind_it_is() {
+fn generic_code_does_not_branch_on_kind() {
     fn files(folder: &std::path::Path, found: &mut Vec<std::path::PathBuf>) {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             match entry.path() {
@@ -131,7 +135,7 @@ fn nobody_outside_asks_which_kind_it_is() {
     for path in all {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         for question in ["kind.is(\"", "kind.kind.as_str()", "kind.kind ==", "kind.kind !="] {
-            assert!(!text.contains(question), "{} asks {question}: make it a method of Rules", path.display());
+            assert!(!text.contains(question), "{} tests {question}: make it a method of Rules", path.display());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How a group and a version are written: `apps/v1`.
+//! Formatting and parsing of `apiVersion` strings, and storage version hashes.
 
 use base64::Engine;
 use sha2::{Digest, Sha256};
@@ -13,7 +13,7 @@ pub fn split_api_version(api_version: &str) -> (&str, &str) {
     api_version.split_once('/').unwrap_or(("", api_version))
 }
 
-/// The hash that discovery shows for the version objects are stored in: stable for group, version and kind.
+/// The storage version hash shown in discovery. It is stable for a group, version and kind.
 pub fn storage_version_hash(group: &str, version: &str, kind: &str) -> String {
     let digest = Sha256::digest(format!("{group}/{version}/{kind}"));
     base64::engine::general_purpose::STANDARD.encode(&digest[..8])

@@ -1,7 +1,9 @@
-//! What a NetworkPolicy means, as values: which pods it isolates, and which connections these may have then.
+//! NetworkPolicy model: the pods that a policy isolates and the connections that it allows.
 //!
-//! The fleet tells a node which policies concern its pods, and the addresses behind their selectors; the node makes rules of both. Here is what the two have in common,
-//! and, in [`trace`], which rule decides about a connection.
+//! The fleet sends each node the policies that select its pods and the addresses behind their selectors, and the node
+//! compiles them to rules. This module holds the types that both sides share. [`trace`] finds the rule that decides a
+//! connection.
+//!
 //! Source: Kubernetes documentation, "Network Policies", and the API reference of NetworkPolicy v1.
 
 mod rule;
@@ -16,19 +18,19 @@ use rule::selector;
 pub use rule::{Labels, Namespaces, Number, Peer, Port, Rule, Selection, matches};
 use serde::Deserialize;
 use serde_json::Value;
-use sha2::Digest as _;
 
-/// A policy. In JSON it is the object of the API.
+/// A parsed policy. It deserializes from the API object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Value")]
 pub struct NetworkPolicy {
-    /// Those that it isolates, of its own namespace.
+    /// Selects the pods to isolate in the policy's namespace.
     pub pods: LabelSelector,
-    /// What may come to them; None where they are not isolated in this direction.
+    /// Allowed ingress, or `None` if ingress is not isolated.
     pub ingress: Option<Vec<Rule>>,
-    /// Where they may go; None as above.
+    /// Allowed egress, or `None` if egress is not isolated.
     pub egress: Option<Vec<Rule>>,
-    /// The cost of the rules as they were written. Over [`Size::POLICY_MAX`] the lists above are empty: the policy isolates its pods and allows nothing.
+    /// The cost of the rules as they were written. Over [`Size::POLICY_MAX`] the lists above are empty: the policy
+    /// isolates its pods and allows nothing.
     pub size: Size,
 }
 
@@ -39,7 +41,7 @@ impl From<Value> for NetworkPolicy {
 }
 
 impl NetworkPolicy {
-    /// The policy of a namespace that has this spec. What cannot be read allows nothing.
+    /// Parses a policy spec in a namespace. Malformed parts allow nothing.
     pub fn new(namespace: &str, spec: &Value) -> NetworkPolicy {
         let types = meta::list_at(spec, &["policyTypes"]);
         let rules = |direction: &str, peers: &str| {
@@ -58,7 +60,7 @@ impl NetworkPolicy {
         NetworkPolicy { pods, ingress, egress, size }
     }
 
-    /// Why the policy is too large to enforce, and what to do about it.
+    /// Returns an error message with advice if the policy is too large to enforce.
     pub fn excess(&self) -> Option<String> {
         let (size, limit) = (self.size, Size::POLICY_MAX);
         size.exceeds(limit).then(|| {
@@ -66,12 +68,12 @@ impl NetworkPolicy {
         })
     }
 
-    /// Whether it isolates a pod of its namespace with these labels. Pods in their node's own network are isolated by none.
+    /// Whether the policy isolates a pod in its namespace with these labels. Host-network pods are never isolated.
     pub fn selects(&self, labels: &Labels) -> bool {
         matches(&self.pods, labels)
     }
 
-    /// The pods whose addresses a node must know to enforce it.
+    /// The pod selections whose addresses a node needs to enforce the policy.
     pub fn selections(&self) -> Vec<Selection> {
         let ingress = self.ingress.iter().flatten().flat_map(Rule::sources);
         ingress.chain(self.egress.iter().flatten().flat_map(Rule::destinations)).collect()
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_isolates_in_the_directions_that_it_names() {
+    fn isolates_only_listed_policy_types() {
         let check = |spec: Value, ingress: Option<usize>, egress: Option<usize>| {
             let policy = policy(spec.clone());
             let rules = |rules: &Option<Vec<Rule>>| rules.as_ref().map(Vec::len);
@@ -137,9 +139,9 @@ mod tests {
         check(json!({"policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}, {}]}), Some(1), Some(2));
     }
 
-    /// An empty list is everybody, a list of what cannot be read is nobody.
+    /// An empty list allows everything. A list of malformed entries allows nothing.
     #[test]
-    fn what_cannot_be_read_allows_nothing() {
+    fn malformed_rules_allow_nothing() {
         let check = |rule: Value, peers: Option<usize>, ports: Option<usize>| {
             let policy = policy(json!({"policyTypes": ["Ingress"], "ingress": [rule]}));
             let rule = &policy.ingress.unwrap()[0];
@@ -152,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn selections_say_whose_pods_are_meant() {
+    fn selections_match_namespaces() {
         let meant = |peer: Value, namespace: &str, label: &str| {
             let policy = policy(json!({"policyTypes": ["Egress"], "egress": [{"to": [peer]}]}));
             let labels = Labels::from([("team".to_owned(), label.to_owned())]);
             let all = policy.selections();
-            all.iter().any(|pods| pods.means(namespace, &labels) && matches(&pods.pods, &labels))
+            all.iter().any(|pods| pods.matches_namespace(namespace, &labels) && matches(&pods.pods, &labels))
         };
         let (own, other) = (json!({"podSelector": {}}), json!({"namespaceSelector": {"matchLabels": {"team": "a"}}}));
         assert!(meant(own.clone(), "d", "a") && !meant(own, "e", "a"));
@@ -167,9 +169,9 @@ mod tests {
         assert!(!meant(json!({"ipBlock": {"cidr": "0.0.0.0/0"}}), "d", "a"));
     }
 
-    /// Who asks for a port by its name must know who calls it so.
+    /// A named egress port requires the pods that define that name.
     #[test]
-    fn ports_by_name_are_looked_up_at_their_destination() {
+    fn named_ports_resolve_at_destination() {
         let count = |egress: Value| policy(json!({"policyTypes": ["Egress"], "egress": [egress]})).selections().len();
         let ports = json!([{"port": "http"}, {"port": 80}, {"port": "dns", "protocol": "UDP"}]);
         assert_eq!(count(json!({"ports": ports})), 2);
@@ -177,9 +179,9 @@ mod tests {
         assert_eq!(count(json!({"to": [{"ipBlock": {"cidr": "10.0.0.0/8"}}], "ports": ports})), 2);
     }
 
-    /// Servers and agents of different versions call a group by the same name.
+    /// Servers and agents of different versions must compute the same ID.
     #[test]
-    fn names_of_selections_never_change() {
+    fn selection_ids_are_stable() {
         let pods = LabelSelector::parse("app=web,tier in (a,b)").unwrap();
         let selection = Selection::new(Namespaces::One("d".into()), pods, Some(("TCP".into(), "http".into())));
         assert_eq!(selection.id(), "46334c219478599feed1041158e03d17");

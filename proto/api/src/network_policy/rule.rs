@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 pub type Labels = BTreeMap<String, String>;
 
-/// Connections with one of these peers, to one of these ports.
+/// Allows connections with any of these peers on any of these ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// None: with anybody.
+    /// `None` allows all peers.
     pub peers: Option<Vec<Peer>>,
-    /// None: to every port, and what has no ports.
+    /// `None` allows all ports, and protocols without ports.
     pub ports: Option<Vec<Port>>,
 }
 
@@ -36,18 +36,18 @@ pub struct Port {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Number {
     Every,
-    /// First and last.
+    /// Inclusive range.
     Range(u16, u16),
-    /// As the pod calls it to which the connection goes.
+    /// A named port of the destination pod.
     Named(String),
 }
 
-/// Pods that are peers, by their labels.
+/// A set of peer pods selected by labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
     pub namespaces: Namespaces,
     pub pods: LabelSelector,
-    /// Protocol and name of a port: it is of interest where those pods have it, and no other.
+    /// The protocol and name of a named port. If set, only that port of the pods is selected.
     pub port: Option<(String, String)>,
     pub(super) id: String,
 }
@@ -72,11 +72,11 @@ impl Rule {
             Number::Named(name) => Some((port.protocol.as_str(), name.as_str())),
             _ => None,
         });
-        let anybody = [None];
+        let any_peer = [None];
         let mut all = self.sources();
         for (protocol, name) in by_name {
             match &self.peers {
-                None => all.extend(anybody.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
+                None => all.extend(any_peer.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
                 Some(peers) => {
                     all.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
                 }
@@ -87,8 +87,8 @@ impl Rule {
 }
 
 impl Selection {
-    /// The pods among a rule's peers (None: among all there are) that have a port of this name. For a block these are all pods, of which its own are to be picked by
-    /// their addresses.
+    /// The pods of a peer (`None` for all pods) that have this named port. For an ipBlock it selects all pods, which
+    /// the caller filters by address.
     pub fn with_port(peer: Option<&Peer>, protocol: &str, name: &str) -> Selection {
         let (namespaces, pods) = match peer {
             Some(Peer::Pods(pods)) => (pods.namespaces.clone(), pods.pods.clone()),
@@ -110,21 +110,22 @@ impl Selection {
         Selection { namespaces, pods, port, id }
     }
 
-    /// Whether it means pods of a namespace with these labels.
-    pub fn means(&self, namespace: &str, labels: &Labels) -> bool {
+    /// Whether the selection covers a namespace with these labels.
+    pub fn matches_namespace(&self, namespace: &str, labels: &Labels) -> bool {
         match &self.namespaces {
             Namespaces::One(name) => name == namespace,
             Namespaces::Labelled(selector) => matches(selector, labels),
         }
     }
 
-    /// Its name between servers and agents, equal for selections that mean the same by the same words. They may be of different versions, so it must stay as it is.
+    /// The ID shared by servers and agents, equal for identical selections. It must remain stable because they may run
+    /// different versions.
     pub fn id(&self) -> &str {
         &self.id
     }
 }
 
-/// Whether labels are as a selector wants them.
+/// Whether labels match a selector.
 pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
     selector.matches_with(|key| labels.get(key).map(String::as_str))
 }

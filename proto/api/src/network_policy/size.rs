@@ -1,6 +1,7 @@
-//! The cost of a NetworkPolicy in a node's nftables table, and its limit.
+//! Size of a NetworkPolicy in a node's nftables table, and its limits.
 //!
-//! All ipBlocks of a rule share one set and so do its port numbers, so these lists add up. Pod selectors and named egress ports need an nftables rule each, so they multiply.
+//! All ipBlocks of a rule share one set, as do its port numbers, so those costs add. Pod selectors and named egress
+//! ports need one nftables rule each, so those costs multiply.
 
 use super::{Number, Peer, Rule};
 use std::collections::BTreeSet;
@@ -13,7 +14,8 @@ pub struct Size {
 }
 
 impl Size {
-    /// The limit for one policy. A rule needs up to two sets, and the kernel's time to load a table grows with the square of their number.
+    /// The limit for one policy. A rule needs up to two sets, and the kernel's time to load a table grows with the
+    /// square of their number.
     pub const POLICY_MAX: Size = Size { rules: 1024, elements: 100_000 };
     /// The limit for all pods of one namespace on one node. Pods with identical rules count once.
     pub const NAMESPACE_MAX: Size = Size { rules: 2048, elements: 400_000 };
@@ -30,7 +32,7 @@ impl Size {
                 Peer::Block { except, .. } => blocks += 1 + except.len(),
             }
         }
-        // A named ingress port is a number of the isolated pod.
+        // A named ingress port resolves to a port number of the isolated pod.
         let ports = rule.ports.iter().flatten();
         let (named, numbered): (Vec<_>, Vec<_>) =
             ports.partition(|port| is_egress && matches!(port.number, Number::Named(_)));

@@ -1,27 +1,27 @@
-//! Why a connection passes, or does not: which policy decides at the pod of either end.
+//! NetworkPolicy tracing: finds the policy that allows or denies a connection at each endpoint.
 
 use crate::network_policy::{Labels, NetworkPolicy, Number, Peer, Port, Rule, matches};
 use std::net::IpAddr;
 
-/// An end of a connection: a pod, or an address where none is.
+/// A connection endpoint: a pod or a plain address.
 #[derive(Clone, Debug, Default)]
-pub struct End {
-    /// None for a pod that has not got one yet.
+pub struct TraceEndpoint {
+    /// `None` for a pod with no IP yet.
     pub ip: Option<IpAddr>,
     pub pod: Option<Pod>,
 }
 
-/// What policies go by of a pod. One in its node's network is none to them.
+/// The pod attributes that policies match on. Host-network pods are treated as plain addresses.
 #[derive(Clone, Debug, Default)]
 pub struct Pod {
     pub namespace: String,
     pub namespace_labels: Labels,
     pub labels: Labels,
-    /// The ports that it calls by a name: protocol, name and number.
+    /// Named ports: protocol, name and number.
     pub ports: Vec<(String, String, u16)>,
 }
 
-/// Where a connection goes.
+/// The destination port of a connection.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub port: u16,
@@ -35,23 +35,23 @@ pub enum Direction {
     Egress,
 }
 
-/// What the policies of a pod's namespace say of a connection.
+/// The decision of a namespace's policies for a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// None isolates the pod in this direction.
+    /// No policy isolates the pod in this direction.
     Open,
-    /// The first policy that allows it, and which of its rules does, from 0.
+    /// The first allowing policy and the zero-based index of its rule.
     Allowed(String, usize),
-    /// Those that isolate the pod. None of their rules allows it.
+    /// The policies that isolate the pod. None of their rules allows the connection.
     Denied(Vec<String>),
 }
 
-/// What policies, given by name, say of a connection at the end to which they apply: in `Ingress` that is `to`.
+/// Evaluates named policies at one endpoint of a connection: `to` for `Ingress`, `from` for `Egress`.
 pub fn verdict<'p>(
     policies: impl IntoIterator<Item = (&'p str, &'p NetworkPolicy)>,
     direction: Direction,
-    from: &End,
-    to: &End,
+    from: &TraceEndpoint,
+    to: &TraceEndpoint,
     target: &Target,
 ) -> Verdict {
     let (own, other) = if direction == Direction::Ingress { (to, from) } else { (from, to) };
@@ -68,12 +68,11 @@ pub fn verdict<'p>(
     if isolating.is_empty() { Verdict::Open } else { Verdict::Denied(isolating) }
 }
 
-fn allows(rule: &Rule, other: &End, to: &End, target: &Target) -> bool {
+fn allows(rule: &Rule, other: &TraceEndpoint, to: &TraceEndpoint, target: &Target) -> bool {
     let is_peer = |peer: &Peer| match peer {
-        Peer::Pods(pods) => other
-            .pod
-            .as_ref()
-            .is_some_and(|pod| pods.means(&pod.namespace, &pod.namespace_labels) && matches(&pods.pods, &pod.labels)),
+        Peer::Pods(pods) => other.pod.as_ref().is_some_and(|pod| {
+            pods.matches_namespace(&pod.namespace, &pod.namespace_labels) && matches(&pods.pods, &pod.labels)
+        }),
         Peer::Block { cidr, except } => other.ip.is_some_and(|ip| {
             let holds = |block: &String| is_within(ip, block);
             holds(cidr) && !except.iter().any(holds)
@@ -83,7 +82,7 @@ fn allows(rule: &Rule, other: &End, to: &End, target: &Target) -> bool {
         && rule.ports.as_ref().is_none_or(|ports| ports.iter().any(|port| is_port(port, to, target)))
 }
 
-fn is_port(port: &Port, to: &End, target: &Target) -> bool {
+fn is_port(port: &Port, to: &TraceEndpoint, target: &Target) -> bool {
     let called = |name: &String| {
         let mut ports = to.pod.iter().flat_map(|pod| &pod.ports);
         ports.any(|(protocol, its, number)| *protocol == port.protocol && its == name && *number == target.port)
@@ -106,8 +105,8 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn the_policy_that_decides_is_named() {
-        let pod = |app: &str, last: u8| End {
+    fn reports_deciding_policy() {
+        let pod = |app: &str, last: u8| TraceEndpoint {
             ip: Some(IpAddr::from([10, 42, 0, last])),
             pod: Some(Pod {
                 namespace: "d".into(),
@@ -116,8 +115,8 @@ mod tests {
                 ..Pod::default()
             }),
         };
-        let outside = End { ip: Some(IpAddr::from([192, 0, 2, 1])), pod: None };
-        let check = |specs: &[Value], from: &End, port: u16, expect: Verdict| {
+        let outside = TraceEndpoint { ip: Some(IpAddr::from([192, 0, 2, 1])), pod: None };
+        let check = |specs: &[Value], from: &TraceEndpoint, port: u16, expect: Verdict| {
             let policies: Vec<_> = specs.iter().map(|spec| NetworkPolicy::new("d", spec)).collect();
             let named = ["p0", "p1"].into_iter().zip(&policies);
             let target = Target { port, protocol: "TCP".into() };

@@ -1,27 +1,29 @@
-//! JSON patch (RFC 6902), with the latitude that the API's clients rely on: `replace` of a member that is not there
-//! adds it, a path is read from its first slash on, `""` is the whole document.
+//! JSON Patch (RFC 6902), with the leniency that Kubernetes clients rely on.
+//!
+//! `replace` of a missing member adds it, text before the first slash of a path is ignored, and `""` is the root.
 
-use super::{cannot_be_carried_out, kind_of, undecodable_body};
+use super::{does_not_apply, kind_of, undecodable_body};
 use crate::size::{DEPTH_MAX, Size, TooLarge};
 use crate::status::Status;
 use serde_json::{Map, Value};
 
-/// The most operations one patch may hold.
+/// Maximum operations per patch.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// How much copies may add, all together; as upstream.
+/// Maximum total bytes added by copies, as upstream.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// How many list items and object members the insertions and removals of one patch may shift.
 const SHIFTS_MAX: usize = 20_000_000;
 
-/// Carries out `patch` (the request's body) on `doc`.
+/// Applies the request body `patch` to `doc`.
 pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, Status> {
-    json_patch_told(doc, patch)?.map_err(|_| cannot_be_carried_out())
+    json_patch_detailed(doc, patch)?.map_err(|_| does_not_apply())
 }
 
-/// The same; an operation that does not fit the document is told in upstream's words, which the authors of webhooks look for.
-pub fn json_patch_told(doc: &Value, patch: &[u8]) -> Result<Result<Value, String>, Status> {
+/// Like [`json_patch`], but returns the upstream message for an operation that does not apply. Webhook authors search
+/// for those messages.
+pub fn json_patch_detailed(doc: &Value, patch: &[u8]) -> Result<Result<Value, String>, Status> {
     let parsed: Value = serde_json::from_slice(patch).map_err(|e| undecodable_body(&e))?;
     let operations = match parsed {
         Value::Array(operations) => operations,
@@ -41,15 +43,15 @@ pub fn json_patch_told(doc: &Value, patch: &[u8]) -> Result<Result<Value, String
     let mut cost = Cost::default();
     for operation in &operations {
         cost.charge(&doc, operation)?;
-        if carry_out(&mut doc, operation).is_none() {
-            return Ok(Err(misfit(&doc, operation)));
+        if apply_operation(&mut doc, operation).is_none() {
+            return Ok(Err(failure_message(&doc, operation)));
         }
     }
     Ok(Ok(doc))
 }
 
-/// Why an operation was not carried out.
-fn misfit(doc: &Value, operation: &Value) -> String {
+/// The error message for an operation that does not apply.
+fn failure_message(doc: &Value, operation: &Value) -> String {
     let text = |key: &str| operation.get(key).and_then(Value::as_str).unwrap_or_default();
     let (op, path, from) = (text("op"), text("path"), text("from"));
     let has_parent = parent(doc, path).is_some();
@@ -75,8 +77,8 @@ fn misfit(doc: &Value, operation: &Value) -> String {
     }
 }
 
-/// What the operations so far have cost. It is charged before each operation, because a check of the result comes too late: copies of copies
-/// double the document, and moves nest it until dropping it overflows the stack.
+/// The accumulated cost of a patch. It is charged before each operation, because checking the result is too late:
+/// repeated copies double the document, and moves can nest it until dropping it overflows the stack.
 #[derive(Default)]
 struct Cost {
     copied_bytes: usize,
@@ -90,7 +92,7 @@ impl Cost {
         let levels = |pointer: &str| pointer.matches('/').count();
         let placed = match op {
             "add" | "replace" => operation.get("value").map(Size::of),
-            // A move to a deeper place has to be measured, which takes as long as a copy.
+            // A move to a deeper path must be measured, which takes as long as a copy.
             "copy" | "move" if op == "copy" || levels(path) > levels(from) => {
                 find(doc, from).map(Size::of).inspect(|size| self.copied_bytes += size.bytes)
             }
@@ -100,8 +102,7 @@ impl Cost {
             return Err(TooLarge::Depth.into());
         }
         if self.copied_bytes > COPIED_BYTES_MAX {
-            let detail =
-                format!("the copies of a JSON patch may add up to {COPIED_BYTES_MAX} bytes, and these add more");
+            let detail = format!("the copy operations of a JSON patch must not add more than {COPIED_BYTES_MAX} bytes");
             return Err(Status::too_large(&detail));
         }
         let shifted = |pointer: &str, removes: bool| match parent(doc, pointer) {
@@ -116,14 +117,16 @@ impl Cost {
             _ => 0,
         };
         if self.shifts > SHIFTS_MAX {
-            return Err(Status::too_large("the JSON patch edits large lists or maps too often; replace them whole"));
+            return Err(Status::too_large(
+                "the JSON patch edits large lists or maps too often; replace them entirely instead",
+            ));
         }
         Ok(())
     }
 }
 
-/// None when the operation does not fit the document.
-fn carry_out(doc: &mut Value, operation: &Value) -> Option<()> {
+/// Returns `None` if the operation does not apply.
+fn apply_operation(doc: &mut Value, operation: &Value) -> Option<()> {
     let text = |key: &str| operation.get(key).and_then(Value::as_str);
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     let path = text("path")?;
@@ -143,7 +146,7 @@ fn carry_out(doc: &mut Value, operation: &Value) -> Option<()> {
             let want = value();
             let same = match find(doc, path) {
                 Some(found) => same_value(found, &want),
-                // A member that is not there tests equal to null, if its parent is there.
+                // A missing member equals null if its parent exists.
                 None => want.is_null() && parent(doc, path).is_some(),
             };
             same.then_some(())
@@ -168,7 +171,7 @@ fn decode_token(token: &str) -> String {
     token.replace("~1", "/").replace("~0", "~")
 }
 
-/// The parents' tokens and the last one. What stands before the first slash does not count.
+/// Splits a path into its parent tokens and last token. Text before the first slash is ignored.
 fn split(path: &str) -> Option<(Vec<String>, String)> {
     let (_, tail) = path.split_once('/')?;
     let mut tokens: Vec<String> = tail.split('/').map(decode_token).collect();
@@ -270,7 +273,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn copies_of_copies_end() {
+    fn limits_repeated_copies() {
         let doc = json!({"data": {"a": "x".repeat(1000)}});
         let double: Vec<Value> =
             (0..40).map(|n| json!({"op": "copy", "from": "/data", "path": format!("/data/c{n}")})).collect();
@@ -311,11 +314,11 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_told() {
+    fn reports_inapplicable_operations() {
         let doc = json!({"a": {"b": 1}, "l": [1]});
         let check = |op: &str, path: &str, expect: &str| {
             let patch = json!([{"op": op, "path": path, "value": 2}]).to_string();
-            assert_eq!(json_patch_told(&doc, patch.as_bytes()), Ok(Err(expect.to_string())), "{patch}");
+            assert_eq!(json_patch_detailed(&doc, patch.as_bytes()), Ok(Err(expect.to_string())), "{patch}");
         };
         check("add", "/x/y", "add operation does not apply: doc is missing path: \"/x/y\": missing value");
         check("replace", "/x/y", "replace operation does not apply: doc is missing path: /x/y: missing value");
@@ -327,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn table() {
+    fn applies_operations() {
         let doc = json!({"a": {"b": 1}, "l": [1, 2], "x/y": 3});
         let check = |patch: Value, expect: Option<Value>| {
             let found = json_patch(&doc, patch.to_string().as_bytes());

@@ -1,17 +1,16 @@
-//! The three patches that are documents: JSON patch, JSON merge patch, strategic merge patch.
+//! JSON Patch, JSON merge patch and strategic merge patch.
 //!
-//! Each takes the current document and yields the next; decoding, defaulting and validation of the outcome follow
-//! elsewhere. Server-side apply, the fourth kind, is in [`crate::apply`].
+//! Each returns the patched document. The caller then decodes, defaults and validates it. Server-side apply is in
+//! [`crate::apply`].
 
 mod json;
 mod strategic;
 
 use crate::schema::TypeDef;
 use crate::status::{Details, Status};
-use crate::validate::FieldError;
 use serde_json::{Map, Value};
 
-pub use json::{json_patch, json_patch_told};
+pub use json::{json_patch, json_patch_detailed};
 use strategic::remove_nulled;
 
 /// RFC 7386. Null removes, objects merge, everything else replaces.
@@ -42,8 +41,8 @@ fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-/// Kubernetes' strategic merge patch: lists of objects merge by key, and directives (`$patch`, `$retainKeys`,
-/// `$setElementOrder/x`, `$deleteFromPrimitiveList/x`) say what merging cannot.
+/// Kubernetes strategic merge patch: lists of objects merge by key, and directives (`$patch`, `$retainKeys`,
+/// `$setElementOrder/x`, `$deleteFromPrimitiveList/x`) control deletion and order.
 pub fn strategic(schema: &TypeDef, doc: &Value, patch: &Value) -> Result<Value, Status> {
     let empty = Map::new();
     let members = match patch {
@@ -56,18 +55,13 @@ pub fn strategic(schema: &TypeDef, doc: &Value, patch: &Value) -> Result<Value, 
     Ok(Value::Object(out))
 }
 
-/// The body of a merge or strategic merge patch.
+/// Parses the body of a merge or strategic merge patch.
 pub fn decode(body: &[u8]) -> Result<Value, Status> {
     serde_json::from_slice(body).map_err(|e| undecodable_body(&e))
 }
 
-/// The patched document does not fit its types (`problem`, from the decoder).
-pub fn does_not_decode(doc: &Value, problem: &str) -> Status {
-    Status::invalid("", "", "", &[FieldError::invalid("patch", doc.to_string(), problem)])
-}
-
-/// The patch cannot be carried out on this document: no such path, a test that failed.
-fn cannot_be_carried_out() -> Status {
+/// The error for a patch that does not apply, such as a missing path or a failed test.
+fn does_not_apply() -> Status {
     let message = "the server rejected our request due to an error in our request";
     Status::failure(422, "Invalid", message).with_details(Details::default())
 }

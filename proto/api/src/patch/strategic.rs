@@ -1,7 +1,7 @@
-//! Strategic merge patch, by the rules of the Kubernetes documentation on it (and, for order, of its design notes).
+//! Strategic merge patch, following the Kubernetes documentation and, for ordering, its design notes.
 //!
-//! The order of a merged list: items that the patch names keep the patch's order, items only the server has keep the
-//! server's, and the two sequences are merged by where the server had them, patch items first in doubt.
+//! In a merged list, items in the patch follow the patch's order and all others follow the server's order. The two
+//! sequences are interleaved by server position, with patch items first on ties.
 
 use crate::schema::{ListMerge, Shape, TypeDef};
 use crate::status::Status;
@@ -9,7 +9,7 @@ use crate::validate::error::go_quote;
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
-/// Removes what a patch sets to null, all at once: each removal by itself moves the members behind it.
+/// Removes all members that the patch sets to null in one pass, because each single removal shifts the later members.
 pub(super) fn remove_nulled(map: &mut Map<String, Value>, patch: &Map<String, Value>) {
     if patch.values().any(Value::is_null) {
         map.retain(|key, _| !patch.get(key).is_some_and(Value::is_null));
@@ -24,34 +24,34 @@ const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
 /// How often one list of a patch may repeat a merge key. Each repetition merges the lists inside that item again.
 const REPEATS_MAX: usize = 32;
 
-/// What is known about the members of a map: a type's fields, one shape for all, or nothing.
+/// The schema of a map's members: a type's fields, one shape for all members, or unknown.
 #[derive(Clone, Copy)]
-enum Known<'a> {
+enum MemberSchema<'a> {
     Type(&'a TypeDef),
     Members(&'a Shape),
-    Nothing,
+    Unknown,
 }
 
-impl<'a> Known<'a> {
+impl<'a> MemberSchema<'a> {
     fn of(shape: Option<&'a Shape>) -> Self {
         match shape {
-            Some(Shape::Object(def)) => Known::Type(def.get()),
-            Some(Shape::Map(map)) => Known::Members(&map.value),
-            _ => Known::Nothing,
+            Some(Shape::Object(def)) => MemberSchema::Type(def.get()),
+            Some(Shape::Map(map)) => MemberSchema::Members(&map.value),
+            _ => MemberSchema::Unknown,
         }
     }
 
     fn member(self, key: &str) -> Option<&'a Shape> {
         match self {
-            Known::Type(def) => def.field(key).map(|f| &f.shape),
-            Known::Members(shape) => Some(shape),
-            Known::Nothing => None,
+            MemberSchema::Type(def) => def.field(key).map(|f| &f.shape),
+            MemberSchema::Members(shape) => Some(shape),
+            MemberSchema::Unknown => None,
         }
     }
 
-    /// Whether a member's new value takes the place of the old one.
+    /// Whether a member is replaced instead of merged.
     fn replaces(self, key: &str) -> bool {
-        matches!(self, Known::Type(def) if def.field(key).is_some_and(|f| f.replaces))
+        matches!(self, MemberSchema::Type(def) if def.field(key).is_some_and(|f| f.replaces))
     }
 }
 
@@ -61,10 +61,14 @@ pub(super) fn merge_map(
     patch: &Map<String, Value>,
     def: Option<&TypeDef>,
 ) -> Result<(), Status> {
-    merge_known(map, patch, def.map_or(Known::Nothing, Known::Type))
+    merge_with_schema(map, patch, def.map_or(MemberSchema::Unknown, MemberSchema::Type))
 }
 
-fn merge_known(map: &mut Map<String, Value>, patch: &Map<String, Value>, known: Known) -> Result<(), Status> {
+fn merge_with_schema(
+    map: &mut Map<String, Value>,
+    patch: &Map<String, Value>,
+    schema: MemberSchema,
+) -> Result<(), Status> {
     match patch.get(DIRECTIVE) {
         Some(Value::String(s)) if s == "replace" => {
             *map = patch.clone();
@@ -89,28 +93,28 @@ fn merge_known(map: &mut Map<String, Value>, patch: &Map<String, Value>, known: 
             delete_from(map, list, value)?;
             continue;
         }
-        // A list that has an order of its own is merged with it, below.
+        // Lists with `$setElementOrder` are merged below.
         if patch.contains_key(&format!("{SET_ORDER}{key}")) {
             continue;
         }
-        merge_member(map, key, value, known)?;
+        merge_member(map, key, value, schema)?;
     }
     for (key, order) in patch {
         if let Some(list) = key.strip_prefix(SET_ORDER) {
-            merge_ordered(map, list, patch.get(list), order, known)?;
+            merge_ordered(map, list, patch.get(list), order, schema)?;
         }
     }
     Ok(())
 }
 
-fn merge_member(map: &mut Map<String, Value>, key: &str, value: &Value, known: Known) -> Result<(), Status> {
+fn merge_member(map: &mut Map<String, Value>, key: &str, value: &Value, schema: MemberSchema) -> Result<(), Status> {
     if value.is_null() {
         return Ok(());
     }
-    let shape = known.member(key);
+    let shape = schema.member(key);
     match (map.get_mut(key), value) {
-        (Some(Value::Object(have)), Value::Object(want)) if !known.replaces(key) => {
-            merge_known(have, want, Known::of(shape))
+        (Some(Value::Object(have)), Value::Object(want)) if !schema.replaces(key) => {
+            merge_with_schema(have, want, MemberSchema::of(shape))
         }
         (Some(Value::Array(have)), Value::Array(want)) => {
             let merged = merge_list(have, want, shape)?;
@@ -128,7 +132,7 @@ fn merge_member(map: &mut Map<String, Value>, key: &str, value: &Value, known: K
     }
 }
 
-/// A value that the server did not have: nulls and directives have nothing to act on.
+/// Strips nulls and directives from a value that is new to the object.
 fn without_directives(value: &Value) -> Option<Value> {
     match value {
         Value::Object(members) => {
@@ -171,18 +175,18 @@ fn retain_keys(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Resu
     Ok(())
 }
 
-fn delete_from(map: &mut Map<String, Value>, list: &str, gone: &Value) -> Result<(), Status> {
-    let Some(gone) = gone.as_array() else {
+fn delete_from(map: &mut Map<String, Value>, list: &str, deleted: &Value) -> Result<(), Status> {
+    let Some(deleted) = deleted.as_array() else {
         return Err(Status::bad_request("invalid patch format of primitive list"));
     };
     if let Some(Value::Array(have)) = map.get_mut(list) {
-        let gone: HashSet<&Value> = gone.iter().collect();
-        have.retain(|item| !gone.contains(item));
+        let deleted: HashSet<&Value> = deleted.iter().collect();
+        have.retain(|item| !deleted.contains(item));
     }
     Ok(())
 }
 
-/// How a list merges, when it does.
+/// The merge strategy of a list, or `None` if it is replaced.
 fn strategy(shape: Option<&Shape>) -> Option<(&ListMerge, &Shape)> {
     match shape {
         Some(Shape::List(list)) if list.merge != ListMerge::Replace => Some((&list.merge, &list.item)),
@@ -211,7 +215,7 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
                     return Err(Status::too_large(&detail));
                 }
                 match merged.get_mut(at) {
-                    Some(Value::Object(found)) => merge_known(found, part_map, Known::of(Some(item)))?,
+                    Some(Value::Object(found)) => merge_with_schema(found, part_map, MemberSchema::of(Some(item)))?,
                     _ => merged.extend(without_directives(part)),
                 }
             }
@@ -225,17 +229,17 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
     }
 }
 
-/// Merges a list whose order the patch gives.
+/// Merges a list that has a `$setElementOrder` directive.
 fn merge_ordered(
     map: &mut Map<String, Value>,
     list: &str,
     want: Option<&Value>,
     order: &Value,
-    known: Known,
+    schema: MemberSchema,
 ) -> Result<(), Status> {
     let bad = || Status::bad_request("invalid patch format of setElementOrder list");
     let order = order.as_array().ok_or_else(bad)?;
-    let shape = known.member(list);
+    let shape = schema.member(list);
     let want = want.and_then(Value::as_array);
     let have = map.get(list).and_then(Value::as_array).cloned();
     let merged = match (&have, want) {
@@ -248,7 +252,7 @@ fn merge_ordered(
     let ordered = match strategy(shape) {
         Some((ListMerge::Key(key), _)) => {
             let named: Vec<Value> = order.iter().map(|o| key_of(o, key)).collect::<Result<_, _>>()?;
-            let places = places_of(&named);
+            let places = positions_of(&named);
             let fits = |item: &Value| {
                 item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| places.contains_key(id))
             };
@@ -282,15 +286,15 @@ fn keys_of(items: &[Value], key: &str) -> Vec<Value> {
     items.iter().filter_map(|i| i.get(key).cloned()).collect()
 }
 
-/// What is left of `have` after the items `$patch: delete` names; None when a `$patch: replace` item drops it all.
+/// Removes the items marked `$patch: delete` from `have`. Returns `None` if there is a `$patch: replace` item.
 fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Option<Vec<Value>>, Status> {
-    let mut gone = HashSet::new();
+    let mut deleted = HashSet::new();
     for item in want {
         match item.get(DIRECTIVE) {
             None => {}
             Some(Value::String(s)) if s == "replace" => return Ok(None),
             Some(Value::String(s)) if s == "delete" => {
-                gone.insert(key_of(item, key)?);
+                deleted.insert(key_of(item, key)?);
             }
             Some(Value::String(s)) if s == "merge" => {
                 return Err(Status::generic("merging list cannot yet be specified in the patch"));
@@ -298,27 +302,27 @@ fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Op
             Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
         }
     }
-    Ok(Some(have.iter().filter(|item| item.get(key).is_none_or(|id| !gone.contains(id))).cloned().collect()))
+    Ok(Some(have.iter().filter(|item| item.get(key).is_none_or(|id| !deleted.contains(id))).cloned().collect()))
 }
 
-/// The items of a list that replaces the server's.
+/// The items of a replacement list, without directives.
 fn plain_items(want: &[Value]) -> Vec<Value> {
     want.iter().filter(|i| i.get(DIRECTIVE).is_none()).filter_map(without_directives).collect()
 }
 
-/// Where each value stands first.
-fn places_of(order: &[Value]) -> HashMap<&Value, usize> {
+/// The first index of each value.
+fn positions_of(order: &[Value]) -> HashMap<&Value, usize> {
     order.iter().enumerate().rev().map(|(at, value)| (value, at)).collect()
 }
 
-/// Merges the items that the patch names (in its order) with those it does not (in the server's order).
+/// Interleaves the patch's items (in patch order) with the others (in server order).
 fn in_order(
     items: Vec<Value>,
     patch_order: &[Value],
     server_order: &[Value],
     id: impl Fn(&Value) -> Option<&Value>,
 ) -> Vec<Value> {
-    let (patch_order, server_order) = (&places_of(patch_order), &places_of(server_order));
+    let (patch_order, server_order) = (&positions_of(patch_order), &positions_of(server_order));
     let position = |order: &HashMap<&Value, usize>, item: &Value| order.get(id(item)?).copied();
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         items.into_iter().partition(|item| position(patch_order, item).is_some());

@@ -1,4 +1,4 @@
-//! What a strict reading of a document finds: fields nobody knows, values of the wrong type.
+//! Strict decoding checks: unknown fields and values of the wrong type.
 
 use super::{Shape, TypeDef};
 use crate::meta;
@@ -6,7 +6,7 @@ use crate::quantity::Quantity;
 use serde_json::Value;
 use std::fmt;
 
-/// A field that the schema does not know.
+/// A field that is not in the schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownField {
     /// `spec.containers[0].imagePulPolicy`
@@ -27,7 +27,7 @@ impl TypeDef {
         found
     }
 
-    /// Removes unknown fields and tells which they were.
+    /// Removes unknown fields and returns them.
     pub fn prune(&self, obj: &mut Value) -> Vec<UnknownField> {
         let found = self.unknown_fields(obj);
         if !found.is_empty() {
@@ -36,23 +36,23 @@ impl TypeDef {
         found
     }
 
-    /// The first value of a wrong type, in the words of the decoder that clients know: `json: cannot unmarshal ...`.
+    /// The first type mismatch, as the Go decoder's message: `json: cannot unmarshal ...`.
     pub fn type_error(&self, obj: &Value) -> Option<String> {
-        self.type_error_at(obj).map(|(_, why)| why)
+        self.type_error_at(obj).map(|(_, message)| message)
     }
 
-    /// The same, with the path of the field (no indices, no keys of maps), which not all of the words name.
+    /// Also returns the field's path (without indices or map keys), which some messages omit.
     pub fn type_error_at(&self, obj: &Value) -> Option<(String, String)> {
-        let mut at = Place { owner: short(&self.name), path: String::new() };
-        let why = object_error(self, obj, &mut at)?;
-        Some((at.path, why))
+        let mut at = DecodePosition { owner: short(&self.name), path: String::new() };
+        let message = object_error(self, obj, &mut at)?;
+        Some((at.path, message))
     }
 }
 
-/// The most problems that are told of one document, as upstream. What is left out was not looked for any further.
+/// Maximum errors reported per document, as upstream. Checking stops at the limit.
 pub const PROBLEMS_MAX: usize = 100;
 
-/// A place in a document: a chain back to its root. The text is made only for a place that is told.
+/// A path in a document, linked back to the root. It is formatted only when it is reported.
 #[derive(Clone, Copy)]
 pub struct Trail<'t> {
     pub parent: Option<&'t Trail<'t>>,
@@ -62,7 +62,7 @@ pub struct Trail<'t> {
 #[derive(Clone, Copy)]
 pub enum Step<'t> {
     Key(&'t str),
-    /// A key of a map, where it is told apart from the field of an object: `map[key]`.
+    /// A map key, formatted as `map[key]` to distinguish it from a field.
     Entry(&'t str),
     Index(usize),
 }
@@ -115,7 +115,7 @@ fn find_in_shape(shape: &Shape, value: &Value, here: &Trail<'_>, found: &mut Vec
     }
 }
 
-/// Whether there may be named fields below. Most values are scalars; no path is made for them.
+/// Whether a value may contain named fields. Most values are scalars, for which no path is built.
 fn has_fields(shape: &Shape) -> bool {
     matches!(shape, Shape::Object(_) | Shape::List(_) | Shape::Map(_))
 }
@@ -141,8 +141,8 @@ fn remove_in_shape(shape: &Shape, value: &mut Value) {
     }
 }
 
-/// Where the decoder is: the innermost struct and the path of field names without indices.
-struct Place<'a> {
+/// The decoder's position: the innermost struct and the field path without indices.
+struct DecodePosition<'a> {
     owner: &'a str,
     path: String,
 }
@@ -151,7 +151,7 @@ fn short(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or(name)
 }
 
-fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut Place<'a>) -> Option<String> {
+fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut DecodePosition<'a>) -> Option<String> {
     let map = match value {
         Value::Null => return None,
         Value::Object(map) => map,
@@ -159,8 +159,8 @@ fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut Place<'a>) -> Opti
     };
     let (owner, len) = (at.owner, at.path.len());
     for (key, inner) in map {
-        // What was given as a schema has its constraints instead.
-        let Some(field) = def.field(key).filter(|field| !field.is_kept()) else { continue };
+        // CRD fields are checked by their constraints instead.
+        let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { continue };
         at.owner = short(&def.name);
         if !at.path.is_empty() {
             at.path.push('.');
@@ -175,8 +175,8 @@ fn object_error<'a>(def: &'a TypeDef, value: &Value, at: &mut Place<'a>) -> Opti
     None
 }
 
-fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut Place<'a>) -> Option<String> {
-    // Types that decode themselves do not know whose field they are.
+fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut DecodePosition<'a>) -> Option<String> {
+    // Types with custom decoders do not report the enclosing field.
     let alone = |wanted: &str| format!("json: cannot unmarshal {} into Go value of type {wanted}", described(value));
     match (shape, value) {
         (_, Value::Null) => None,
@@ -193,7 +193,7 @@ fn shape_error<'a>(shape: &'a Shape, value: &Value, at: &mut Place<'a>) -> Optio
     }
 }
 
-/// Whether a value is of a type that is told by the kind of value alone.
+/// Whether the value is a valid scalar of this shape.
 fn is_scalar(shape: &Shape, value: &Value) -> bool {
     let is_int32 = || value.as_i64().is_some_and(|n| i32::try_from(n).is_ok());
     match shape {
@@ -208,7 +208,7 @@ fn is_scalar(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-fn mismatch(value: &Value, wanted: &str, at: &Place) -> String {
+fn mismatch(value: &Value, wanted: &str, at: &DecodePosition) -> String {
     let found = described(value);
     if at.path.is_empty() {
         return format!("json: cannot unmarshal {found} into Go value of type {wanted}");
@@ -266,7 +266,7 @@ fn base64_error(text: &str) -> Option<String> {
 }
 
 fn time_error(text: &str, micro: bool) -> Option<String> {
-    // The date may be followed by nothing but a T, whatever others take.
+    // Only `T` may follow the date, although other parsers are more lenient.
     let after_date =
         text.get(10..).filter(|rest| !rest.starts_with(['T', 't']) && text.as_bytes().get(4) == Some(&b'-'));
     let digits = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());

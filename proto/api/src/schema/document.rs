@@ -1,9 +1,10 @@
-//! A schema that comes with its kind, as a custom resource definition brings it: packed until somebody needs what it says.
+//! CRD schemas, stored compressed and parsed lazily.
 //!
-//! A cloud provider's operator defines a thousand kinds, of which a cluster uses ten. So a schema is kept as its compressed text; its fields and
-//! constraints are read when the first object of the kind is, and the text again for who asks for OpenAPI documents.
+//! A cloud provider's operator may define a thousand kinds, of which a cluster uses ten. Fields and constraints are
+//! therefore parsed when the first object of a kind is handled, and the text is decompressed again for OpenAPI
+//! requests.
 
-use super::lacking::Defaulted;
+use super::missing_defaults::Defaulted;
 use super::{Constraints, NotStructural, TypeDef};
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
@@ -11,7 +12,7 @@ use serde_json::Value;
 use std::io::Read;
 use std::sync::OnceLock;
 
-/// An OpenAPI v3 schema of a whole object.
+/// The OpenAPI v3 schema of an object.
 pub struct Document {
     packed: Box<[u8]>,
     read: OnceLock<Parts>,
@@ -20,7 +21,7 @@ pub struct Document {
 struct Parts {
     fields: TypeDef,
     constraints: Constraints,
-    /// None where nothing has a default.
+    /// `None` if no field has a default.
     defaulted: Option<Defaulted>,
 }
 
@@ -31,24 +32,24 @@ impl Parts {
 }
 
 impl Document {
-    /// Keeps a schema without looking into it.
+    /// Stores a schema without parsing it.
     pub fn packed(text: &[u8]) -> Document {
         let mut packed = Vec::new();
-        // Reading from memory does not fail.
+        // Reading from memory cannot fail.
         let _ = DeflateEncoder::new(text, Compression::fast()).read_to_end(&mut packed);
         Document { packed: packed.into(), read: OnceLock::new() }
     }
 
-    /// Keeps a schema that can be used.
+    /// Parses and stores a schema.
     ///
     /// # Errors
-    /// As [`TypeDef::from_openapi`].
+    /// See [`TypeDef::from_openapi`].
     pub fn new(schema: &Value) -> Result<Document, NotStructural> {
         let parts = Parts::of(TypeDef::from_openapi(schema)?, schema);
         Ok(Document { read: OnceLock::from(parts), ..Document::packed(schema.to_string().as_bytes()) })
     }
 
-    /// The schema as it was given, with its descriptions and all that is only told.
+    /// The original schema, including descriptions and other documentation-only fields.
     pub fn schema(&self) -> Value {
         let mut text = Vec::new();
         let _ = DeflateDecoder::new(&*self.packed).read_to_end(&mut text);
@@ -63,7 +64,7 @@ impl Document {
         &self.parts().constraints
     }
 
-    /// Whether an object, given as JSON, lacks a value for which there is a default.
+    /// Whether a JSON object is missing a field that has a default.
     pub fn lacks_defaults(&self, json: &[u8]) -> bool {
         self.parts().defaulted.as_ref().is_some_and(|defaulted| defaulted.lacks(json))
     }
@@ -71,8 +72,8 @@ impl Document {
     fn parts(&self) -> &Parts {
         self.read.get_or_init(|| {
             let schema = self.schema();
-            // A definition is refused where its schema cannot be used; one that is there all the same bounds nothing.
-            let fields = TypeDef::from_openapi(&schema).unwrap_or_else(|_| TypeDef::of_anything());
+            // CRDs with unusable schemas are rejected on write. If one exists anyway, it accepts any fields.
+            let fields = TypeDef::from_openapi(&schema).unwrap_or_else(|_| TypeDef::any());
             Parts::of(fields, &schema)
         })
     }

@@ -1,13 +1,13 @@
-//! The one schema engine: which fields a kind has, of which type, and how lists and maps merge.
+//! Schemas of API types: their fields, field types and list and map merge behaviour.
 //!
-//! Built-in types come from `schema/types.txt` (facts distilled from the published OpenAPI documents; the file's head
-//! describes its lines). It is parsed once, on first use, into borrowed names: a few hundred kilobytes, no copies.
-//! A type that a user defines at run time is the same [`TypeDef`], held inline.
+//! Built-in types come from `schema/types.txt`, which is derived from the published OpenAPI documents and describes its
+//! format in its header. It is parsed on first use into a few hundred kilobytes that borrow its names. CRD types use
+//! the same [`TypeDef`], stored inline.
 
 mod check;
 pub(crate) mod constraints;
 mod document;
-mod lacking;
+mod missing_defaults;
 mod normalize;
 mod parse;
 mod structural;
@@ -30,9 +30,9 @@ pub struct TypeDef {
     /// `core.v1.Pod`; empty for an inline type.
     pub name: Name,
     pub fields: Vec<Field>,
-    /// One owner for the whole object in server-side apply.
+    /// Server-side apply treats the object as atomic, with a single owner.
     pub atomic: bool,
-    /// Unknown fields are kept (`x-kubernetes-preserve-unknown-fields`).
+    /// Unknown fields are preserved (`x-kubernetes-preserve-unknown-fields`).
     pub open: bool,
 }
 
@@ -42,38 +42,38 @@ pub struct Field {
     pub name: Name,
     pub shape: Shape,
     pub required: bool,
-    /// What the field is when it is absent.
+    /// How the field is serialized when it is unset.
     pub absent: Absent,
-    /// A strategic merge patch keeps only the keys it lists in `$retainKeys`.
+    /// A strategic merge patch retains only the keys listed in `$retainKeys`.
     pub retain_keys: bool,
-    /// A strategic merge patch puts its value in the place of the old one.
+    /// A strategic merge patch replaces the value instead of merging it.
     pub replaces: bool,
 }
 
 impl Field {
-    /// Whether its value stays as it was written: it is of a type that was given as a schema.
-    pub(crate) fn is_kept(&self) -> bool {
-        matches!(self.absent, Absent::Kept { .. })
+    /// Whether the value is exempt from normalization, because it belongs to a CRD schema.
+    pub(crate) fn is_preserved(&self) -> bool {
+        matches!(self.absent, Absent::Preserved { .. })
     }
 }
 
-/// What a typed round trip makes of a field that is absent, null or empty.
+/// The result of a typed round trip for a field that is absent, null or empty.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Absent {
     /// Absent; a zero value (`""`, `0`, `false`) is dropped too.
     Omitted,
-    /// Absent; a zero value that was set is kept.
+    /// Absent, but an explicit zero value is preserved.
     Optional,
     /// The zero value of its type is sent.
     Zero,
     /// `null` is sent.
     Null,
-    /// Absent, and `default` in a list's key.
+    /// Absent, but this default applies when the field is a list key.
     Default(serde_json::Value),
-    /// Whatever is there stays as it was written; a default is put where nothing is. For types that are given as a schema.
-    Kept {
+    /// For CRD schemas: the value is preserved as written, and the default applies if it is missing.
+    Preserved {
         default: Option<serde_json::Value>,
-        /// `null` is a value; otherwise it is nothing.
+        /// Whether `null` is a value. Otherwise it counts as missing.
         nullable: bool,
     },
 }
@@ -104,7 +104,7 @@ pub enum Shape {
 pub struct MapShape {
     pub value: Shape,
     pub atomic: bool,
-    /// A member that is null is nothing, and goes. Elsewhere it is the zero value of its type.
+    /// Null members are removed. Otherwise they become the zero value of their type.
     pub drops_null: bool,
 }
 
@@ -112,7 +112,7 @@ pub struct MapShape {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListShape {
     pub item: Shape,
-    /// How server-side apply owns it.
+    /// The list type for server-side apply.
     pub ownership: ListOwnership,
     /// How a strategic merge patch treats it.
     pub merge: ListMerge,
@@ -122,7 +122,7 @@ pub struct ListShape {
 pub enum ListOwnership {
     Atomic,
     Set,
-    /// Items are known by these keys.
+    /// Items are identified by these keys.
     Map(Vec<Name>),
 }
 
@@ -131,11 +131,11 @@ pub enum ListMerge {
     Replace,
     /// Scalars: the union.
     Union,
-    /// Objects, known by this key.
+    /// Objects, identified by this key.
     Key(Name),
 }
 
-/// Where a type is: in the built-in table, or here.
+/// A reference to a built-in or inline type.
 #[derive(Clone, PartialEq)]
 pub enum TypeRef {
     Builtin(u16),
@@ -151,7 +151,7 @@ impl TypeRef {
     }
 }
 
-// Types refer to each other in circles, so a derived Debug would not end.
+// Types are recursive, so a derived Debug would not terminate.
 impl std::fmt::Debug for TypeRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "TypeRef({})", self.get().name)
@@ -159,8 +159,8 @@ impl std::fmt::Debug for TypeRef {
 }
 
 impl TypeDef {
-    /// Whatever is sent is taken.
-    pub fn of_anything() -> TypeDef {
+    /// A type that accepts any object.
+    pub fn any() -> TypeDef {
         TypeDef { open: true, ..TypeDef::default() }
     }
 
@@ -205,13 +205,13 @@ impl Shape {
     }
 }
 
-/// Entry to the built-in types.
+/// Lookup functions for built-in types.
 pub struct Schema;
 
 static TABLE: LazyLock<parse::Table> = LazyLock::new(|| parse::parse(include_str!("../../schema/types.txt")));
 
 impl Schema {
-    /// The type of a kind of Kubernetes' own, by its full group.
+    /// The type of a built-in kind, by its full group name.
     pub fn builtin(group: &str, version: &str, kind: &str) -> Option<Arc<TypeDef>> {
         let index = *TABLE.by_name.get(type_name(group, version, kind)?.as_str())?;
         Some(TABLE.types[usize::from(index)].clone())
@@ -229,7 +229,7 @@ impl Schema {
     }
 }
 
-/// The first part of the names of a group's types. Only these groups have types in the table, whatever others are called.
+/// The type name prefix of each built-in group. No other group has types in the table, whatever its name.
 const FAMILIES: [(&str, &str); 23] = [
     ("", "core"),
     ("meta.k8s.io", "meta"),
@@ -256,18 +256,18 @@ const FAMILIES: [(&str, &str); 23] = [
     ("storage.k8s.io", "storage"),
 ];
 
-/// Whether a group is one of Kubernetes' own, whose types are in the table.
-pub fn is_of_kubernetes(group: &str) -> bool {
+/// Whether a group is built in, with its types in the table.
+pub fn is_builtin_group(group: &str) -> bool {
     FAMILIES.iter().any(|(known, _)| *known == group)
 }
 
-/// `core.v1.Pod`, `rbac.v1.Role`; None for a group that is not Kubernetes' own.
+/// The table name of a type (`core.v1.Pod`, `rbac.v1.Role`), or `None` if the group is not built in.
 fn type_name(group: &str, version: &str, kind: &str) -> Option<String> {
     let (_, family) = FAMILIES.iter().find(|(known, _)| *known == group)?;
     Some(format!("{family}.{version}.{kind}"))
 }
 
-/// The name clients know a built-in type by: `io.k8s.api.core.v1.Pod`.
+/// The OpenAPI name of a built-in type: `io.k8s.api.core.v1.Pod`.
 pub(crate) fn full_name(short: &str) -> String {
     let prefix = match short.split('.').next().unwrap_or_default() {
         "meta" => "io.k8s.apimachinery.pkg.apis.",
@@ -279,8 +279,8 @@ pub(crate) fn full_name(short: &str) -> String {
     format!("{prefix}{short}")
 }
 
-/// The name by which clients know the type of a kind: `io.k8s.api.core.v1.Pod`; of a group that is not Kubernetes' own its labels in reverse,
-/// `com.example.boats.v1.Boat`, as upstream publishes custom resources.
+/// The OpenAPI name of a kind: `io.k8s.api.core.v1.Pod`. Custom resources use the reversed group, as upstream:
+/// `com.example.boats.v1.Boat`.
 pub fn openapi_name(group: &str, version: &str, kind: &str) -> String {
     match type_name(group, version, kind) {
         Some(name) => full_name(&name),

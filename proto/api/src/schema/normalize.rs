@@ -1,8 +1,8 @@
-//! The typed round trip: what an object looks like after it was read into its types and written again.
+//! Normalization that emulates a round trip through the Go API types.
 //!
-//! Nulls and empty optional values vanish, values that a type always carries appear, quantities and times take their
-//! canonical form. Clients see the outcome of this in every answer, so a server that keeps objects as documents has to
-//! do it by rule.
+//! Nulls and empty optional values are removed, non-optional fields get their zero values, and quantities and times
+//! become canonical. Clients see these effects in every upstream response, so a server that stores untyped documents
+//! must reproduce them.
 
 use super::{Absent, Field, Shape, TypeDef};
 use crate::quantity::Quantity;
@@ -10,8 +10,7 @@ use crate::{base64, meta};
 use serde_json::{Map, Value};
 
 impl TypeDef {
-    /// Brings `obj` into the form a typed reader and writer leaves. Applying it twice changes nothing. Values of a
-    /// wrong type stay as they are: [`TypeDef::type_error`] tells about them.
+    /// Normalizes `obj`. Idempotent. Values of the wrong type are left for [`TypeDef::type_error`] to report.
     pub fn normalize(&self, obj: &mut Value) {
         if let Some(map) = obj.as_object_mut() {
             normalize_object(self, map);
@@ -19,13 +18,13 @@ impl TypeDef {
     }
 }
 
-/// Goes by the members that are there: a type has many more fields than an object uses.
+/// Iterates over the object's members, because a type has many more fields than an object uses.
 fn normalize_object(def: &TypeDef, map: &mut Map<String, Value>) {
-    if def.fields.iter().all(Field::is_kept) {
+    if def.fields.iter().all(Field::is_preserved) {
         return;
     }
     map.retain(|key, value| {
-        let Some(field) = def.field(key).filter(|field| !field.is_kept()) else { return true };
+        let Some(field) = def.field(key).filter(|field| !field.is_preserved()) else { return true };
         if !value.is_null() {
             normalize_value(&field.shape, value);
             if !counts_as_absent(field, value) {
@@ -43,21 +42,21 @@ fn normalize_object(def: &TypeDef, map: &mut Map<String, Value>) {
 
 fn counts_as_absent(field: &Field, value: &Value) -> bool {
     let is_absent = match &field.absent {
-        Absent::Zero | Absent::Kept { .. } => false,
+        Absent::Zero | Absent::Preserved { .. } => false,
         Absent::Optional => is_empty_collection(value) && !matches!(field.shape, Shape::Object(_) | Shape::Any),
         Absent::Null => is_empty_collection(value) && matches!(field.shape, Shape::List(_) | Shape::Map(_)),
         Absent::Omitted | Absent::Default(_) => is_dropped(&field.shape, value),
     };
-    // An empty list of managers is a request to forget them all, so it stays until that was read.
+    // An empty `managedFields` list is a request to reset all managers, so it must survive until it is handled.
     is_absent && field.name != "managedFields"
 }
 
-/// What stands for an absent field, if anything does.
+/// The serialized value of an absent field, if any.
 fn absent(field: &Field) -> Option<Value> {
     match &field.absent {
         Absent::Zero => Some(zero(&field.shape)),
         Absent::Null => Some(Value::Null),
-        Absent::Omitted | Absent::Optional | Absent::Default(_) | Absent::Kept { .. } => None,
+        Absent::Omitted | Absent::Optional | Absent::Default(_) | Absent::Preserved { .. } => None,
     }
 }
 
@@ -80,7 +79,7 @@ fn zero(shape: &Shape) -> Value {
 /// Whether an optional value that is not behind a pointer counts as not set.
 fn is_dropped(shape: &Shape, value: &Value) -> bool {
     match shape {
-        // Optional objects are behind pointers, so an empty one is still something.
+        // Optional objects are pointers in Go, so an empty one is still set.
         Shape::Object(_) | Shape::Any | Shape::Quantity | Shape::IntOrString => false,
         _ => match value {
             Value::String(text) => text.is_empty(),
@@ -106,7 +105,7 @@ fn normalize_value(shape: &Shape, value: &mut Value) {
         (Shape::Map(map), Value::Object(members)) => {
             members.values_mut().for_each(|member| normalize_item(&map.value, member));
         }
-        // Base64 is often wrapped, or ends in odd bits; readers get it so that every one of them can decode it.
+        // Base64 may be line-wrapped or have non-zero trailing bits. The canonical form works with every decoder.
         (Shape::Bytes, Value::String(text)) => base64::normalize(text),
         (Shape::Quantity, _) => {
             if let Some(quantity) = Quantity::from_value(value) {
@@ -127,7 +126,7 @@ fn normalize_value(shape: &Shape, value: &mut Value) {
     }
 }
 
-/// An item of a list or a map is held by value: null is its zero value.
+/// List items and map values are not pointers, so null becomes the zero value.
 fn normalize_item(shape: &Shape, item: &mut Value) {
     if item.is_null() {
         *item = zero(shape);

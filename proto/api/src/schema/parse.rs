@@ -1,4 +1,4 @@
-//! Reads `schema/types.txt` into types that borrow its text.
+//! Parser for `schema/types.txt`. The types borrow its text.
 
 use super::{Absent, Field, ListMerge, ListOwnership, ListShape, MapShape, Shape, TypeDef, TypeRef};
 use std::collections::HashMap;
@@ -9,7 +9,7 @@ pub(super) struct Table {
     pub by_name: HashMap<&'static str, u16>,
 }
 
-/// The text is part of the program: a line that cannot be read is a mistake of ours, so it panics (a test reads it all).
+/// Panics on a malformed line, because the text is compiled in. A test parses all of it.
 pub(super) fn parse(text: &'static str) -> Table {
     let mut by_name = HashMap::new();
     for line in text.lines() {
@@ -59,7 +59,7 @@ fn field(line: &'static str, by_name: &HashMap<&'static str, u16>) -> Field {
             _ => set_merge(&mut out.shape, key, value),
         }
     }
-    // Required and not held by value: what is absent is sent as null.
+    // A required pointer field is serialized as null when absent.
     if out.required && out.absent == Absent::Omitted {
         out.absent = Absent::Null;
     }
@@ -74,7 +74,7 @@ fn set_merge(shape: &mut Shape, key: &str, value: &'static str) {
         (Shape::List(list), "merge") if value.is_empty() => list.merge = ListMerge::Union,
         (Shape::List(list), "merge") => list.merge = ListMerge::Key(value.into()),
         (Shape::Map(map), "atomic") => map.atomic = true,
-        // An object's own merge mode stands on its type; a merge without a list is the rule for objects anyway.
+        // An object's atomicity is recorded on its type, and objects merge by default.
         _ => {}
     }
 }

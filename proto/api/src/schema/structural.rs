@@ -1,57 +1,58 @@
-//! A type that is given as a schema: what a kind of a user's own says of its fields, in the words of OpenAPI v3.
+//! Builds types from CRD structural schemas (OpenAPI v3) and applies their defaults.
 //!
-//! Unlike built-in types, which make a typed round trip, such objects are kept as they were written: an empty list stays an empty list. What the
-//! schema does not name is pruned, and a `default` is put where nothing is.
+//! Unlike built-in types, custom resources are not normalized: an empty list remains an empty list. Fields that are not
+//! in the schema are pruned, and missing fields get their `default`.
 //!
-//! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions", on structural schemas, pruning and defaulting.
+//! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions", on structural schemas,
+//! pruning and defaulting.
 
 use super::{Absent, Field, ListMerge, ListOwnership, ListShape, MapShape, Schema, Shape, TypeDef, TypeRef};
 use crate::size::Size;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// How deep schemas may lie in each other.
+/// Maximum schema nesting depth.
 pub(super) const DEPTH_MAX: usize = 64;
 
-/// Why a schema cannot be used.
+/// Error for a schema that is not structural.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the schema at {path} cannot be used: {why}")]
 pub struct NotStructural {
-    /// `properties.spec.properties.crew`, or `.` for the whole.
+    /// Such as `properties.spec.properties.crew`, or `.` for the root.
     pub path: String,
     pub why: String,
 }
 
 impl TypeDef {
-    /// Reads the schema of a whole object (`{"type": "object", "properties": {"spec": ...}}`). `apiVersion`, `kind` and `metadata` are
-    /// what they are in every object, whatever it says of them.
+    /// Parses the root schema of an object (`{"type": "object", "properties": {"spec": ...}}`). `apiVersion`, `kind`
+    /// and `metadata` always get their standard types.
     ///
     /// # Errors
-    /// A part of it has no type, or one that is not known.
+    /// Fails if any part has a missing or unknown type.
     pub fn from_openapi(schema: &Value) -> Result<TypeDef, NotStructural> {
         let mut def = object(schema, "", 0)?;
-        identify(&mut def);
+        add_standard_fields(&mut def);
         if let Some(metadata) = def.fields.iter_mut().find(|field| field.name == "metadata") {
             metadata.absent = Absent::Zero;
         }
         Ok(def)
     }
 
-    /// The value at a path of members, or the default that would be there.
+    /// The value at a field path, or its default.
     pub fn value_at<'v>(&'v self, object: &'v Value, path: &[&str]) -> Option<&'v Value> {
         let (name, rest) = path.split_first()?;
         let field = self.field(name)?;
         let default = match &field.absent {
-            Absent::Kept { default, .. } => default.as_ref(),
+            Absent::Preserved { default, .. } => default.as_ref(),
             _ => None,
         };
         let found = object.get(*name).filter(|value| !value.is_null()).or(default)?;
         if rest.is_empty() { Some(found) } else { field.shape.object()?.value_at(found, rest) }
     }
 
-    /// Puts the defaults of a schema where nothing is. Where null is no value, it counts as nothing. Applying it twice changes nothing.
+    /// Applies schema defaults to missing fields. Null counts as missing unless the field is nullable. Idempotent.
     ///
-    /// It stops once the defaults alone make the object [too large](crate::size) to be written.
+    /// Stops once the defaults alone make the object [too large](crate::size) to write.
     pub fn fill(&self, object: &mut Value) {
         if let Some(map) = object.as_object_mut() {
             fill_object(self, map, &mut Size::default());
@@ -59,18 +60,18 @@ impl TypeDef {
     }
 }
 
-/// Gives a type what every object has.
-fn identify(def: &mut TypeDef) {
+/// Adds `apiVersion`, `kind` and `metadata` to a type.
+fn add_standard_fields(def: &mut TypeDef) {
     def.fields.retain(|field| !matches!(field.name.as_ref(), "apiVersion" | "kind" | "metadata"));
     let metadata = Schema::reference("meta.v1.ObjectMeta").map_or(Shape::Any, Shape::Object);
     let own = [("apiVersion", Shape::String), ("kind", Shape::String), ("metadata", metadata)];
-    let absent = || Absent::Kept { default: None, nullable: false };
+    let absent = || Absent::Preserved { default: None, nullable: false };
     def.fields.splice(0..0, own.map(|(name, shape)| field(name.to_string(), shape, absent())));
 }
 
 fn fill_object(def: &TypeDef, map: &mut Map<String, Value>, added: &mut Size) {
     for field in &def.fields {
-        let Absent::Kept { default, nullable } = &field.absent else { continue };
+        let Absent::Preserved { default, nullable } = &field.absent else { continue };
         let name = field.name.as_ref();
         match (map.get(name), default) {
             (Some(Value::Null), _) if *nullable => {}
@@ -91,7 +92,7 @@ fn fill_object(def: &TypeDef, map: &mut Map<String, Value>, added: &mut Size) {
 
 fn fill_value(shape: &Shape, value: &mut Value, added: &mut Size) {
     match (shape, value) {
-        // Types with names are built in, and have rules in the place of defaults.
+        // Named types are built in and are defaulted by their kind's rules.
         (Shape::Object(TypeRef::Inline(def)), Value::Object(map)) => fill_object(def, map, added),
         (Shape::List(list), Value::Array(items)) => {
             items.iter_mut().for_each(|item| fill_value(&list.item, item, added))
@@ -100,11 +101,11 @@ fn fill_value(shape: &Shape, value: &mut Value, added: &mut Size) {
             members.retain(|_, member| !(map.drops_null && member.is_null()));
             members.values_mut().for_each(|v| fill_value(&map.value, v, added));
         }
-        // A number is told as short as it can be: 2.0 is 2.
+        // Integral floats become integers: 2.0 becomes 2.
         (Shape::Int32 | Shape::Int64 | Shape::Number, number @ Value::Number(_)) => {
-            #[expect(clippy::cast_possible_truncation, reason = "it is whole and small")]
-            if let Some(whole) = number.as_f64().filter(|n| number.is_f64() && n.fract() == 0.0 && n.abs() < 1e15) {
-                *number = (whole as i64).into();
+            #[expect(clippy::cast_possible_truncation, reason = "the value is a small integer")]
+            if let Some(integer) = number.as_f64().filter(|n| number.is_f64() && n.fract() == 0.0 && n.abs() < 1e15) {
+                *number = (integer as i64).into();
             }
         }
         _ => {}
@@ -115,7 +116,7 @@ fn field(name: String, shape: Shape, absent: Absent) -> Field {
     Field { name: name.into(), shape, required: false, absent, retain_keys: false, replaces: false }
 }
 
-fn refuse(path: &str, why: impl Into<String>) -> NotStructural {
+fn not_structural(path: &str, why: impl Into<String>) -> NotStructural {
     let path = if path.is_empty() { "." } else { path };
     NotStructural { path: path.trim_start_matches('.').to_string(), why: why.into() }
 }
@@ -129,20 +130,20 @@ fn object(schema: &Value, path: &str, depth: usize) -> Result<TypeDef, NotStruct
     };
     for (name, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
         let shape = shape(inner, &format!("{path}.properties.{name}"), depth + 1)?;
-        let absent = Absent::Kept { default: inner.get("default").cloned(), nullable: flag(inner, "nullable") };
+        let absent = Absent::Preserved { default: inner.get("default").cloned(), nullable: flag(inner, "nullable") };
         let mut field = field(name.clone(), shape, absent);
         field.required = required.contains(&name.as_str());
         def.fields.push(field);
     }
     if flag(schema, "x-kubernetes-embedded-resource") {
-        identify(&mut def);
+        add_standard_fields(&mut def);
     }
     Ok(def)
 }
 
 fn shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructural> {
     if depth > DEPTH_MAX {
-        return Err(refuse(path, format!("schemas lie more than {DEPTH_MAX} deep in each other")));
+        return Err(not_structural(path, format!("schemas are nested more than {DEPTH_MAX} levels deep")));
     }
     if flag(schema, "x-kubernetes-int-or-string") {
         return Ok(Shape::IntOrString);
@@ -156,8 +157,13 @@ fn shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructura
         "array" => list_shape(schema, path, depth)?,
         "object" => object_shape(schema, path, depth)?,
         "" if flag(schema, "x-kubernetes-preserve-unknown-fields") => Shape::Any,
-        "" => return Err(refuse(path, "it has no type; say which, or x-kubernetes-preserve-unknown-fields: true")),
-        other => return Err(refuse(path, format!("{other:?} is no type that is known"))),
+        "" => {
+            return Err(not_structural(
+                path,
+                "it has no type; set type, or x-kubernetes-preserve-unknown-fields: true",
+            ));
+        }
+        other => return Err(not_structural(path, format!("unknown type {other:?}"))),
     })
 }
 
@@ -176,14 +182,14 @@ fn object_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotSt
 }
 
 fn list_shape(schema: &Value, path: &str, depth: usize) -> Result<Shape, NotStructural> {
-    let items = schema.get("items").ok_or_else(|| refuse(path, "an array without items"))?;
+    let items = schema.get("items").ok_or_else(|| not_structural(path, "an array without items"))?;
     let item = shape(items, &format!("{path}.items"), depth + 1)?;
     let ownership = match text(schema, "x-kubernetes-list-type") {
         "set" => ListOwnership::Set,
         "map" => {
             let keys: Vec<_> = list(schema, "x-kubernetes-list-map-keys").filter_map(Value::as_str).collect();
             if keys.is_empty() {
-                return Err(refuse(path, "a list of type map without x-kubernetes-list-map-keys"));
+                return Err(not_structural(path, "a list of type map without x-kubernetes-list-map-keys"));
             }
             ListOwnership::Map(keys.into_iter().map(|key| key.to_string().into()).collect())
         }
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_is_kept_as_it_is() {
+    fn preserves_declared_fields_and_prunes_others() {
         let check = |given: Value, unknown: &[&str], expect: Value| {
             let mut object = given;
             let found: Vec<String> = boats().prune(&mut object).into_iter().map(|field| field.path).collect();
@@ -251,15 +257,15 @@ mod tests {
             &["spec.crew[0].x"],
             json!({"length": 1, "crew": [{"name": "a", "role": "hand"}, {"name": "b", "role": "cook"}], "cargo": {"y": [1]}}),
         );
-        assert_eq!(boats().type_error(&json!({"spec": {"length": "x"}})), None, "its constraints tell of that");
+        assert_eq!(boats().type_error(&json!({"spec": {"length": "x"}})), None, "left to constraint validation");
         assert!(
             boats().type_error(&json!({"metadata": {"labels": {"a": 1}}})).is_some(),
-            "metadata is what it always is"
+            "metadata always has the standard schema"
         );
     }
 
     #[test]
-    fn a_value_is_its_default_where_nothing_is() {
+    fn missing_value_falls_back_to_default() {
         let check = |object: Value, path: &[&str], expect: Option<Value>| {
             assert_eq!(boats().value_at(&object, path).cloned(), expect, "{object} {path:?}");
         };
@@ -272,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_a_value_where_the_schema_says_so() {
+    fn preserves_null_in_nullable_fields() {
         let schema = json!({"type": "object", "properties": {
             "a": {"type": "string", "default": "d"}, "b": {"type": "string"}, "c": {"type": "string", "nullable": true, "default": "d"},
             "m": {"type": "object", "additionalProperties": {"type": "string"}}, "l": {"type": "array", "items": {"type": "string"}}}});
@@ -281,7 +287,7 @@ mod tests {
         assert_eq!(object, json!({"a": "d", "c": null, "m": {"y": ""}, "l": [null]}));
     }
 
-    /// An object in an object has its type, version and metadata, whatever its schema says.
+    /// An embedded resource has `apiVersion`, `kind` and `metadata` regardless of its schema.
     #[test]
     fn embedded_objects_have_metadata() {
         let inner = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
@@ -293,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schema_is_refused() {
+    fn rejects_non_structural_schemas() {
         let check = |schema: Value, path: &str, why: &str| {
             let error = TypeDef::from_openapi(&schema).expect_err(path);
             assert_eq!(error.path, path);
@@ -301,7 +307,7 @@ mod tests {
         };
         let of = |spec: Value| json!({"type": "object", "properties": {"spec": spec}});
         check(of(json!({})), "properties.spec", "no type");
-        check(of(json!({"type": "text"})), "properties.spec", "no type that is known");
+        check(of(json!({"type": "text"})), "properties.spec", "unknown type");
         check(of(json!({"type": "array"})), "properties.spec", "without items");
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "items": {"type": "object"}});
         check(of(list), "properties.spec", "list-map-keys");
@@ -311,7 +317,7 @@ mod tests {
         ] {
             let deep = (0..100).fold(json!({"type": "string"}), |inner, _| wrap(inner));
             let error = TypeDef::from_openapi(&of(deep)).expect_err("too deep");
-            assert!(error.why.contains("deep in each other"), "{error}");
+            assert!(error.why.contains("levels deep"), "{error}");
         }
     }
 }

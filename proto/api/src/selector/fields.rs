@@ -1,14 +1,14 @@
 //! Field selectors: `metadata.name=a,status.phase!=Running`.
 //!
-//! Only some fields of some kinds can be selected by; the rest is refused, in two wordings, as upstream does: kinds
-//! with fields of their own say that the label is not supported, the others name the two that all kinds have.
+//! Only some fields of each kind are selectable. Others are rejected with one of two upstream messages: kinds with
+//! extra selectable fields report an unsupported label, and the rest list the two fields that all kinds support.
 
 use crate::kinds::Kind;
 use crate::meta;
 use crate::status::Status;
 use serde_json::Value;
 
-/// All terms must hold.
+/// All terms must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSelector {
     terms: Vec<Term>,
@@ -22,7 +22,7 @@ pub struct Term {
 }
 
 impl FieldSelector {
-    /// Parses `text` and checks that the kind has each field.
+    /// Parses `text` and checks that each field is selectable for the kind.
     pub fn parse(kind: &Kind, text: &str) -> Result<Self, Status> {
         let mut terms = Vec::new();
         for part in split(text) {
@@ -35,7 +35,7 @@ impl FieldSelector {
         Ok(FieldSelector { terms })
     }
 
-    /// The terms alone, where the kind is not known yet; None when the text cannot be read.
+    /// Parses `text` without checking fields against a kind. Returns `None` on a syntax error.
     pub fn read(text: &str) -> Option<Self> {
         let read = |part: String| {
             let (field, value, negated) = term(&part)?;
@@ -44,7 +44,7 @@ impl FieldSelector {
         Some(FieldSelector { terms: split(text).into_iter().map(read).collect::<Option<_>>()? })
     }
 
-    /// Demands one value more.
+    /// Adds an equality term.
     pub fn and(mut self, field: &str, value: &str) -> Self {
         self.terms.push(Term { field: field.into(), value: value.into(), negated: false });
         self
@@ -58,7 +58,7 @@ impl FieldSelector {
         &self.terms
     }
 
-    /// The value that `field` must have, if the selector demands one.
+    /// The value that `field` must equal, if any.
     pub fn required(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| t.field == field && !t.negated).map(|t| t.value.as_str())
     }
@@ -68,7 +68,7 @@ impl FieldSelector {
     }
 }
 
-/// Splits at commas that no backslash escapes.
+/// Splits at unescaped commas.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut escaped = false;
@@ -86,7 +86,7 @@ fn split(text: &str) -> Vec<String> {
     parts
 }
 
-/// Field, value and whether it must differ.
+/// Parses a term into field, value and negation flag.
 fn term(part: &str) -> Option<(&str, &str, bool)> {
     for (at, _) in part.char_indices() {
         let rest = &part[at..];
@@ -132,18 +132,18 @@ fn check(kind: &Kind, field: &str) -> Result<(), Status> {
     }
 }
 
-/// Whether an object's key answers for a field.
+/// Whether a field can be read from the object's storage key.
 pub fn is_in_key(field: &str) -> bool {
     matches!(field, "metadata.name" | "metadata.namespace")
 }
 
-/// The selectable fields of a kind that are answered by the object itself, not by its key. One stored object may be asked for as several kinds: an Event has the
-/// names of both of its groups.
+/// The selectable fields that are read from the object instead of its key. One stored object may be served as several
+/// kinds, so an Event has the field names of both its groups.
 pub fn of_kind(kind: &Kind) -> Vec<&str> {
     kind.rules.stored_fields()
 }
 
-/// The paths in an object that its selectable fields are made of (see [`field_of`]).
+/// The object paths that the selectable fields are computed from (see [`field_of`]).
 pub fn read_from(kind: &Kind) -> Vec<Vec<&str>> {
     kind.rules.field_paths()
 }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn rejects_invalid_selectors() {
         for (plural, text, expect) in [
             ("pods", "metadata.name", "invalid selector: 'metadata.name'; can't understand 'metadata.name'"),
             ("pods", "spec.x=1", "field label not supported: spec.x"),

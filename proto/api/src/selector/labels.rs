@@ -1,12 +1,12 @@
-//! Label selectors: the query form `a in (b,c),!d,e!=f` and the object form of a spec.
+//! Label selectors, in query form (`a in (b,c),!d,e!=f`) and object form.
 //!
-//! Both become the same list of requirements. Source: the Kubernetes documentation on labels and selectors.
+//! Both parse to the same list of requirements. Source: the Kubernetes documentation on labels and selectors.
 
 use crate::meta::names;
 use crate::validate::error::go_quote;
 use serde_json::{Map, Value};
 
-/// All requirements must hold. No requirement matches everything.
+/// All requirements must match. An empty selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -34,7 +34,7 @@ enum Operator {
     LessThan,
 }
 
-/// The text or the object is not a selector. The message is the one clients know.
+/// An invalid selector, with the upstream error message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub String);
@@ -86,7 +86,7 @@ impl LabelSelector {
         Ok(LabelSelector { requirements, nothing: false })
     }
 
-    /// Reads a plain map, as Services and ReplicationControllers select.
+    /// Reads a plain label map, as used by Services and ReplicationControllers.
     pub fn from_map(map: &Map<String, Value>) -> Self {
         let requirement = |(key, value): (&String, &Value)| Requirement {
             key: key.clone(),
@@ -104,7 +104,7 @@ impl LabelSelector {
         self.matches_with(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
     }
 
-    /// As [`matches`](Self::matches), for labels that are kept in another form.
+    /// Like [`matches`](Self::matches), with a lookup function for the labels.
     pub fn matches_with<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing && self.requirements.iter().all(|r| r.holds(lookup(&r.key)))
     }
@@ -294,7 +294,7 @@ impl Parser {
                     values.push(word);
                     match self.next() {
                         Token::Symbol(",") => {
-                            // A comma at the end stands for an empty value.
+                            // A trailing comma adds an empty value.
                             if self.eat(")") {
                                 values.push(String::new());
                                 return Ok(values);
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn rejects_invalid_selectors() {
         let check = |text: &str, expect: &str| {
             let error = LabelSelector::parse(text).expect_err(text).to_string();
             assert_eq!(error, expect, "{text}");

@@ -1,8 +1,8 @@
 //! Label selectors and field selectors.
 
+pub(crate) mod field_paths;
 pub mod fields;
 pub mod labels;
-pub(crate) mod places;
 
 pub use fields::FieldSelector;
 pub use labels::LabelSelector;

@@ -1,5 +1,6 @@
-//! CertificateSigningRequests: what is asked for never changes, and each path writes its own part of the answer: `approval` says whether, `status` gives the
-//! certificate.
+//! CertificateSigningRequest update strategy.
+//!
+//! The spec is immutable. The `approval` subresource approves or denies, and `status` sets the certificate.
 //!
 //! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
@@ -7,9 +8,9 @@ use crate::meta;
 use serde_json::{Value, json};
 
 /// Conditions that only `approval` writes.
-pub const VERDICTS: [&str; 2] = ["Approved", "Denied"];
+pub const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 
-/// Of an approval only the conditions count.
+/// An approval update changes only the conditions.
 pub(crate) fn approval(new: &mut Value, old: &Value) {
     let conditions = meta::at(new, &["status", "conditions"]).cloned();
     super::set_or_remove(new, "spec", old.get("spec").cloned());
@@ -19,12 +20,12 @@ pub(crate) fn approval(new: &mut Value, old: &Value) {
     }
 }
 
-/// Who writes the status gives no verdict and takes none away.
+/// A status update cannot add or remove approval conditions.
 pub(crate) fn status(new: &mut Value, old: &Value) {
-    let is_verdict = |condition: &Value| VERDICTS.contains(&meta::str_at(condition, &["type"]));
+    let is_verdict = |condition: &Value| APPROVAL_CONDITIONS.contains(&meta::str_at(condition, &["type"]));
     let mut verdicts = meta::list_at(old, &["status", "conditions"]).iter().filter(|c| is_verdict(c));
     let sent = meta::list_at(new, &["status", "conditions"]).iter();
-    // In their places, where they were sent along.
+    // Approval conditions stay at the positions where the client sent them.
     let mut kept: Vec<Value> = sent
         .filter_map(|condition| if is_verdict(condition) { verdicts.next() } else { Some(condition) })
         .cloned()

@@ -1,8 +1,8 @@
-//! What a write may change, and what the server sets itself.
+//! Create and update strategies: server-set fields and the fields that each kind of write may change.
 //!
-//! A strategy runs after decoding and defaulting and before validation. It makes an object that a client sent into the
-//! object the client may have: the status stays out of ordinary writes and the spec out of status writes, identity
-//! stays, `generation` counts changes of intent. Allocation (addresses, ports, names, uids) is the server's.
+//! A strategy runs after decoding and defaulting, and before validation. It excludes the status from ordinary writes
+//! and the spec from status writes, preserves identity, and increments `generation` when the desired state changes. The
+//! API server allocates addresses, ports, names and UIDs.
 
 pub(crate) mod certificates;
 mod fields;
@@ -16,11 +16,11 @@ use serde_json::Value;
 pub(crate) use fields::{set_member, set_or_remove};
 pub use pod::qos_class;
 
-/// The members of an object that say nothing of what is wanted.
-const NO_INTENT: &[&str] = &["apiVersion", "kind", "metadata", "status"];
+/// Top-level fields that are not part of the desired state.
+const NON_SPEC_FIELDS: &[&str] = &["apiVersion", "kind", "metadata", "status"];
 
-/// Makes a new object ready for validation. `metadata.uid` and a generated name must be there already (a Job's selector
-/// is made of them).
+/// Prepares a new object for validation. `metadata.uid` and any generated name must already be set, because a Job's
+/// selector uses them.
 pub fn prepare_for_create(kind: &Kind, obj: &mut Value) {
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         meta::unset(obj, field);
@@ -28,14 +28,14 @@ pub fn prepare_for_create(kind: &Kind, obj: &mut Value) {
     if kind.rules.generation() != Generation::Uncounted {
         meta::set(obj, "generation", 1);
     }
-    if kind.has_status() && !kind.rules.brings_status() {
+    if kind.has_status() && !kind.rules.allows_status_on_create() {
         set_or_remove(obj, "status", None);
     }
     kind.rules.prepare_create(obj);
     normalize(kind, obj);
 }
 
-/// Keeps what an ordinary write may not change.
+/// Restores the fields that an ordinary update must not change.
 pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     if kind.has_status() {
@@ -43,18 +43,18 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     }
     kind.rules.prepare_update(new, old);
     normalize(kind, new);
-    if changes_intent(kind.rules.generation(), new, old) {
+    if bumps_generation(kind.rules.generation(), new, old) {
         meta::set(new, "generation", meta::generation(old).saturating_add(1));
     }
 }
 
-/// Keeps all but the status, and what of the metadata a status writer may not change.
+/// Restores everything except the status and the metadata that a status update may change.
 pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     kind.rules.prepare_status_update(new, old);
     if let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) {
-        new.retain(|key, _| NO_INTENT.contains(&key.as_str()) || old.contains_key(key));
-        for (key, value) in old.iter().filter(|(key, _)| !NO_INTENT.contains(&key.as_str())) {
+        new.retain(|key, _| NON_SPEC_FIELDS.contains(&key.as_str()) || old.contains_key(key));
+        for (key, value) in old.iter().filter(|(key, _)| !NON_SPEC_FIELDS.contains(&key.as_str())) {
             if !new.get(key).is_some_and(|sent| meta::equal(sent, value)) {
                 new.insert(key.clone(), value.clone());
             }
@@ -63,20 +63,20 @@ pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     normalize(kind, new);
 }
 
-/// Keeps all of a CertificateSigningRequest but the verdict on it.
+/// Restores everything in a CertificateSigningRequest except its conditions.
 pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     certificates::approval(new, old);
     normalize(kind, new);
 }
 
-/// Keeps all of a pod but its resources and those of its containers (`resize`).
+/// Restores everything in a pod except pod and container resources (`resize`).
 pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
     let sent = std::mem::replace(new, old.clone());
     set_member(new, "spec", "resources", meta::at(&sent, &["spec", "resources"]).cloned());
     for list in ["containers", "initContainers"] {
         let wanted = meta::list_at(&sent, &["spec", list]);
-        // Validation rejects other containers, so it has to see them.
+        // Validation rejects a changed container list, so it must see the change.
         if wanted.len() != meta::list_at(old, &["spec", list]).len() {
             set_or_remove(new, "spec", sent.get("spec").cloned());
             break;
@@ -91,14 +91,15 @@ pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
     finish_pod_part(kind, new, &sent, old);
 }
 
-/// Keeps all of a pod but its ephemeral containers.
+/// Restores everything in a pod except its ephemeral containers.
 pub fn prepare_for_ephemeral_containers(kind: &Kind, new: &mut Value, old: &Value) {
     let sent = std::mem::replace(new, old.clone());
     set_member(new, "spec", "ephemeralContainers", meta::at(&sent, &["spec", "ephemeralContainers"]).cloned());
     finish_pod_part(kind, new, &sent, old);
 }
 
-/// A write of a part of a pod: what the writer said of versions and managers counts, and a change counts in `generation`.
+/// Completes a pod subresource write: copies the request's version and managers, and increments `generation` if the
+/// spec changed.
 fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
     for key in ["uid", "generateName", "deletionGracePeriodSeconds"] {
         if let Some(value) = meta::at(sent, &["metadata", key]) {
@@ -117,21 +118,21 @@ fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
     }
 }
 
-/// Seconds an object is given to end; 0 means it is removed at once. `asked` is the request's wish.
-pub fn grace_period(kind: &Kind, obj: &Value, asked: Option<i64>) -> i64 {
-    kind.rules.grace_period(obj, asked)
+/// The deletion grace period in seconds. 0 deletes immediately. `requested` is the value in the request.
+pub fn grace_period(kind: &Kind, obj: &Value, requested: Option<i64>) -> i64 {
+    kind.rules.grace_period(obj, requested)
 }
 
-/// Whether a change counts in `generation`.
-fn changes_intent(counted: Generation, new: &Value, old: &Value) -> bool {
+/// Whether a change increments `generation`.
+fn bumps_generation(counted: Generation, new: &Value, old: &Value) -> bool {
     match counted {
         Generation::Uncounted => false,
         Generation::Of(places) => places.iter().any(|path| match (part(new, path), part(old, path)) {
             (Some(new), Some(old)) => !meta::equal(new, old),
             (new, old) => new != old,
         }),
-        Generation::Intent => !meta::equal_but(new, old, NO_INTENT),
-        Generation::Content => !meta::equal_but(new, old, &["apiVersion", "kind", "metadata"]),
+        Generation::Intent => !meta::equal_except(new, old, NON_SPEC_FIELDS),
+        Generation::Content => !meta::equal_except(new, old, &["apiVersion", "kind", "metadata"]),
     }
 }
 
@@ -139,7 +140,7 @@ fn part<'a>(obj: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(obj, |v, key| v.get(key))
 }
 
-/// Who an object is does not change: uid, times, generation.
+/// Preserves the UID, timestamps and generation.
 fn keep_identity(new: &mut Value, old: &Value) {
     if meta::uid(new).is_empty() {
         keep_metadata(new, old, &["uid"]);
@@ -154,7 +155,7 @@ fn keep_identity(new: &mut Value, old: &Value) {
     meta::unset(new, "selfLink");
 }
 
-/// For kinds whose status writers may not change the metadata that users set.
+/// For kinds whose status updates must not change user-set metadata.
 pub(crate) fn keep_user_metadata(new: &mut Value, old: &Value) {
     keep_metadata(new, old, &["labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"]);
 }
@@ -189,7 +190,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn generation_counts_intent() {
+    fn generation_counts_spec_changes() {
         let kind = kinds::by_resource("apps", "v1", "deployments").expect("deployments");
         let mut old =
             json!({"metadata": {"name": "d", "uid": "u"}, "spec": {"replicas": 1}, "status": {"replicas": 9}});
@@ -210,7 +211,8 @@ mod tests {
     #[test]
     fn grace_periods() {
         let kind = kinds::by_resource("", "v1", "pods").expect("pods");
-        let check = |pod: Value, asked: Option<i64>, expect: i64| assert_eq!(grace_period(&kind, &pod, asked), expect);
+        let check =
+            |pod: Value, requested: Option<i64>, expect: i64| assert_eq!(grace_period(&kind, &pod, requested), expect);
         check(json!({"spec": {}}), None, 0);
         let running =
             || json!({"spec": {"nodeName": "n", "terminationGracePeriodSeconds": 5}, "status": {"phase": "Running"}});

@@ -1,4 +1,5 @@
-//! What the server sets on pods: phase, quality of service, the mark of scheduling gates.
+//! Pod create and update strategy (server-set fields): initial phase, QoS class, scheduling gate condition and grace
+//! period.
 
 use super::set_or_remove;
 use crate::meta;
@@ -29,7 +30,7 @@ pub(crate) fn create(obj: &mut Value) {
 /// The key of a container's AppArmor annotation, without the container's name.
 pub(crate) const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// The field that a seccomp or AppArmor annotation stands for.
+/// The field value equivalent to a seccomp or AppArmor annotation.
 pub(crate) fn profile_of_annotation(annotation: &str) -> Option<Value> {
     match annotation {
         "unconfined" => Some(json!({"type": "Unconfined"})),
@@ -64,7 +65,8 @@ fn copy_app_armor_annotations(obj: &mut Value) {
     }
 }
 
-/// `matchLabelKeys` of pod affinity terms and spread constraints become requirements of their selectors, with the pod's own labels.
+/// Adds the `matchLabelKeys` of pod affinity terms and spread constraints to their selectors, using the pod's label
+/// values.
 fn merge_label_keys(obj: &mut Value) {
     let labels = meta::labels(obj).cloned().unwrap_or_default();
     for constraint in
@@ -106,21 +108,22 @@ fn merge_term(term: &mut Value, labels: &Map<String, Value>) {
     }
 }
 
-/// Seconds a pod is given to end: what was asked for, else its own. A pod that no node runs ends at once.
-pub(crate) fn grace_period(pod: &Value, asked: Option<i64>) -> i64 {
+/// The grace period in seconds: the requested one, or else the pod's. Unscheduled and terminated pods are deleted
+/// immediately.
+pub(crate) fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     let unscheduled = meta::str_at(pod, &["spec", "nodeName"]).is_empty();
-    let ended = matches!(meta::str_at(pod, &["status", "phase"]), "Failed" | "Succeeded");
-    if unscheduled || ended {
+    let terminated = matches!(meta::str_at(pod, &["status", "phase"]), "Failed" | "Succeeded");
+    if unscheduled || terminated {
         return 0;
     }
     let own = || meta::i64_at(pod, &["spec", "terminationGracePeriodSeconds"]);
-    let period = asked.or_else(own).unwrap_or(30);
-    // A negative period means "at once, but let it say goodbye".
+    let period = requested.or_else(own).unwrap_or(30);
+    // A negative period means the shortest graceful deletion.
     if period < 0 { 1 } else { period }
 }
 
-/// `Guaranteed` when every container has limits of cpu and memory and requests as much; `BestEffort` when none asks for
-/// anything; `Burstable` otherwise. Resources of the pod as a whole, where given, decide alone.
+/// `Guaranteed` if every container has CPU and memory limits equal to its requests, `BestEffort` if none has requests
+/// or limits, and `Burstable` otherwise. Pod-level resources, if set, are used instead of the containers'.
 pub fn qos_class(pod: &Value) -> &'static str {
     let amounts = |holder: &Value, list: &str| -> Vec<(String, Quantity)> {
         let found = meta::map_at(holder, &["resources", list]).into_iter().flatten();

@@ -1,6 +1,8 @@
-//! What the server keeps and drops on Services: values it allocated, and fields that only some types have.
+//! Service create and update strategy: preserves allocated IPs and ports, and drops fields that do not apply to the
+//! Service type.
 //!
-//! Families, addresses and ports depend on the cluster, and are the server's: it fills them where they are still empty after this.
+//! IP families, addresses and ports depend on the cluster, so the API server fills in those that are still empty
+//! afterwards.
 
 use super::{set_member, set_or_remove};
 use crate::meta;
@@ -14,7 +16,7 @@ pub(crate) fn create(obj: &mut Value) {
 
 pub(crate) fn update(new: &mut Value, old: &Value) {
     keep_allocated(new, old);
-    drop_what_the_type_lacks(new, old);
+    drop_fields_of_old_type(new, old);
     pair_cluster_ips(new, Some(old));
 }
 
@@ -38,7 +40,7 @@ fn needs_health_port(obj: &Value) -> bool {
     kind(obj) == "LoadBalancer" && spec_text(obj, "externalTrafficPolicy") == "Local"
 }
 
-/// A writer that leaves allocated values out keeps them: that is how a PUT of a plain manifest works.
+/// Preserves allocated values that the client omitted, so that a PUT of a plain manifest works.
 fn keep_allocated(new: &mut Value, old: &Value) {
     if has_cluster_ip(old) && has_cluster_ip(new) {
         if spec_text(new, "clusterIP").is_empty() {
@@ -55,7 +57,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         let known: HashMap<&str, &Value> = known.collect();
         for port in new.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
             let unset = port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) == 0;
-            // By name: the writer may have changed everything else of the port.
+            // Match by name, because any other field of the port may have changed.
             let found = known.get(meta::str_at(port, &["name"])).and_then(|k| k.get("nodePort")).cloned();
             if let (true, Some(number), Some(map)) = (unset, found, port.as_object_mut()) {
                 map.insert("nodePort".into(), number);
@@ -70,8 +72,8 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// Fields of the old type that the writer did not touch go when the type changes.
-fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
+/// When the type changes, drops unmodified fields that only the old type supports.
+fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     let untouched = |new: &Value, key: &str| meta::at(new, &["spec", key]) == meta::at(old, &["spec", key]);
     let needs_external_policy = |obj: &Value| {
         has_node_ports(obj) || kind(obj) == "ClusterIP" && !meta::list_at(obj, &["spec", "externalIPs"]).is_empty()
@@ -108,7 +110,7 @@ fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
     if kind(new) == "ExternalName" && kind(old) != "ExternalName" && untouched(new, "internalTrafficPolicy") {
         set_member(new, "spec", "internalTrafficPolicy", None);
     }
-    // A load balancer's addresses go with it.
+    // Only a LoadBalancer Service has a load balancer status.
     if kind(new) != "LoadBalancer" && new.get("status").is_some() {
         set_member(new, "status", "loadBalancer", Some(json!({})));
         if let Some(conditions) = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut) {
@@ -117,7 +119,7 @@ fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
     }
 }
 
-/// `clusterIP` is the first of `clusterIPs`; a writer may give or clear either.
+/// `clusterIP` is the first of `clusterIPs`. A client may set or clear either.
 fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
     let first = |obj: &Value| {
         meta::list_at(obj, &["spec", "clusterIPs"]).first().and_then(Value::as_str).unwrap_or("").to_string()
@@ -134,7 +136,7 @@ fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
     }
     let same_list = meta::at(new, &["spec", "clusterIPs"]) == meta::at(old, &["spec", "clusterIPs"]);
     if single != spec_text(old, "clusterIP") && same_list {
-        // Only the one was changed: the list follows.
+        // Only `clusterIP` changed, so update the list to match.
         let list = if single.is_empty() { None } else { Some(json!([single])) };
         set_member(new, "spec", "clusterIPs", list);
     }

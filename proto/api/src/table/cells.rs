@@ -1,22 +1,22 @@
-//! The small forms that cells share: ages, lists, containers of a template.
+//! Formatting of `kubectl get` table cells: ages, lists and template containers.
 
 use crate::meta;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// What stands for an empty list.
+/// Placeholder for an empty list.
 pub const NONE: &str = "<none>";
-/// What stands for a field that nobody set.
+/// Placeholder for an unset field.
 pub const UNSET: &str = "<unset>";
 const UNKNOWN: &str = "<unknown>";
 
-/// A span in the two largest units that say enough: `5s`, `3m20s`, `4h`, `12d`, `2y10d`.
+/// Formats a duration with at most two units: `5s`, `3m20s`, `4h`, `12d`, `2y10d`.
 pub fn human_duration(seconds: i64) -> String {
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let two = |a: i64, x: &str, b: i64, y: &str| if b == 0 { format!("{a}{x}") } else { format!("{a}{x}{b}{y}") };
     match seconds {
-        // Clocks differ a little between machines.
+        // Tolerate slight clock skew between machines.
         s if s < -1 => "<invalid>".into(),
         s if s < 0 => "0s".into(),
         s if s < 120 => format!("{s}s"),
@@ -31,7 +31,7 @@ pub fn human_duration(seconds: i64) -> String {
     }
 }
 
-/// Time since the time at `path`, `<unknown>` when there is none.
+/// Time since the timestamp at `path`, or `<unknown>` if it is missing.
 pub fn since(obj: &Value, path: &[&str], now: Timestamp) -> String {
     match meta::time_at(obj, path) {
         Some(at) => human_duration(now.duration_since(at).as_secs()),
@@ -39,28 +39,28 @@ pub fn since(obj: &Value, path: &[&str], now: Timestamp) -> String {
     }
 }
 
-/// How long ago the object was made.
+/// Time since the object was created.
 pub fn age(obj: &Value, now: Timestamp) -> Value {
     since(obj, &["metadata", "creationTimestamp"], now).into()
 }
 
-/// When the object was made, as it is written there; null where it is not.
+/// The raw creation timestamp, or null if it is missing.
 pub fn created(obj: &Value) -> Value {
     meta::at(obj, &["metadata", "creationTimestamp"]).cloned().unwrap_or(Value::Null)
 }
 
-/// The text at `path`, empty where there is none.
+/// The string at `path`, or empty if it is missing.
 pub fn text(obj: &Value, path: &[&str]) -> Value {
     meta::str_at(obj, path).into()
 }
 
-/// The text at `path`, `other` where there is none.
+/// The string at `path`, or `other` if it is missing.
 pub fn text_or(obj: &Value, path: &[&str], other: &str) -> Value {
     let found = meta::str_at(obj, path);
     if found.is_empty() { other.into() } else { found.into() }
 }
 
-/// The integer at `path`, 0 where there is none.
+/// The integer at `path`, or 0 if it is missing.
 pub fn number(obj: &Value, path: &[&str]) -> i64 {
     meta::i64_at(obj, path).unwrap_or(0)
 }
@@ -80,7 +80,7 @@ pub fn joined(items: impl Iterator<Item = String>) -> String {
     if all.is_empty() { NONE.into() } else { all.join(",") }
 }
 
-/// At most three items, then how many more.
+/// The first three items, followed by the number of others.
 pub fn first_three(items: &[String], none: &str) -> String {
     if items.is_empty() {
         return none.into();
@@ -110,12 +110,12 @@ pub fn selector(obj: &Value, path: &[&str]) -> Value {
     }
 }
 
-/// How many entries a map has.
+/// The number of entries in a map.
 pub fn entries(obj: &Value, key: &str) -> usize {
     meta::map_at(obj, &[key]).map_or(0, |m| m.len())
 }
 
-/// An address of a load balancer, as services and ingresses have them.
+/// The IP or hostname of a load balancer ingress entry.
 pub fn balancer(ingress: &Value) -> String {
     let ip = meta::str_at(ingress, &["ip"]);
     if ip.is_empty() { meta::str_at(ingress, &["hostname"]).into() } else { ip.into() }

@@ -1,8 +1,8 @@
-//! What `kubectl get` prints: columns and cells of each kind.
+//! Table output for `kubectl get`: columns and cells.
 //!
-//! The names, types and priorities of columns are an interface: scripts cut them, clients sort by them. A kind without
-//! columns of its own shows its name and when it was made. Cells are plain values; ages are counted to `now`. The columns of a kind stand in its
-//! file; here is what several share.
+//! Column names, types and priorities are an API: scripts parse them and clients sort by them. A kind with no custom
+//! columns shows its name and creation time. Cells are plain values, and ages are relative to `now`. Each kind defines
+//! its columns in its own file, and this module holds the shared parts.
 
 pub mod cells;
 mod column;
@@ -16,14 +16,14 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub use cells::human_duration;
-pub use column::{AGE, Column, Spec, heads};
+pub use column::{AGE, Column, Spec, columns_from_specs};
 pub(crate) use column::{CONTAINERS, IMAGES, SELECTOR};
 
-/// The columns of a kind, the name first where it has a column of its own.
+/// The columns of a kind, starting with the name column if it has one.
 pub fn columns(kind: &Kind) -> Vec<Column> {
     let mut columns = kind.rules.columns();
     if kind.rules.name_cell(&Value::Null).is_some() {
-        columns.splice(0..0, heads(&[("Name", "string", 0, "Name of the object")]));
+        columns.splice(0..0, columns_from_specs(&[("Name", "string", 0, "Name of the object")]));
     }
     if let Some(name) = columns.iter_mut().find(|c| c.name == "Name") {
         name.format = "name".into();
@@ -31,7 +31,7 @@ pub fn columns(kind: &Kind) -> Vec<Column> {
     columns
 }
 
-/// The cells of one object, one a column.
+/// The cells of an object, one per column.
 pub fn row(kind: &Kind, object: &Value, now: Timestamp) -> Vec<Value> {
     let name = kind.rules.name_cell(object).map(Value::from);
     name.into_iter().chain(kind.rules.cells(object, now)).collect()

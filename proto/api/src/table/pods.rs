@@ -1,4 +1,4 @@
-//! The row of a pod: one word for the state of all its containers.
+//! The `kubectl get` table row for pods, including the status summary of their containers.
 
 use super::cells::{NONE, age, human_duration, number, text_or};
 use super::{AGE, Spec};
@@ -7,14 +7,14 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub(crate) const COLUMNS: [Spec; 8] = [
-    ("Ready", "string", 0, "Containers that are ready, of all"),
-    ("Status", "string", 0, "State of the pod in a word"),
-    ("Restarts", "string", 0, "Restarts of its containers, and when the last one was"),
+    ("Ready", "string", 0, "Ready containers out of all containers"),
+    ("Status", "string", 0, "Summary status of the pod"),
+    ("Restarts", "string", 0, "Number of container restarts and time since the last one"),
     AGE,
-    ("IP", "string", 1, "Address of the pod"),
+    ("IP", "string", 1, "IP address of the pod"),
     ("Node", "string", 1, "Node that runs the pod"),
-    ("Nominated Node", "string", 1, "Node that makes room for the pod"),
-    ("Readiness Gates", "string", 1, "Conditions that hold beside readiness, of those required"),
+    ("Nominated Node", "string", 1, "Node on which pods are being preempted for this pod"),
+    ("Readiness Gates", "string", 1, "Satisfied readiness gates out of all readiness gates"),
 ];
 
 pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
@@ -25,7 +25,7 @@ pub(crate) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     }
     vec![
         format!("{}/{}", state.ready, state.total).into(),
-        state.word.into(),
+        state.summary.into(),
         restarts.into(),
         age(pod, now),
         text_or(&Value::Object(first_ip(pod)), &["ip"], NONE),
@@ -70,7 +70,7 @@ impl Restarts {
 }
 
 struct State {
-    word: String,
+    summary: String,
     ready: usize,
     total: usize,
     restarts: Restarts,
@@ -80,12 +80,12 @@ impl State {
     fn of(pod: &Value) -> State {
         let phase = meta::str_at(pod, &["status", "phase"]);
         let reason = meta::str_at(pod, &["status", "reason"]);
-        let mut word = if reason.is_empty() { phase } else { reason }.to_string();
+        let mut summary = if reason.is_empty() { phase } else { reason }.to_string();
         let gated = |c: &Value| {
             meta::str_at(c, &["type"]) == "PodScheduled" && meta::str_at(c, &["reason"]) == "SchedulingGated"
         };
         if meta::list_at(pod, &["status", "conditions"]).iter().any(gated) {
-            word = "SchedulingGated".into();
+            summary = "SchedulingGated".into();
         }
         let init_specs = meta::list_at(pod, &["spec", "initContainers"]);
         let sidecar = |name: &str| {
@@ -94,7 +94,7 @@ impl State {
         };
         let sidecars = init_specs.iter().filter(|c| meta::str_at(c, &["restartPolicy"]) == "Always").count();
         let mut state = State {
-            word,
+            summary,
             ready: 0,
             total: meta::list_at(pod, &["spec", "containers"]).len() + sidecars,
             restarts: Restarts::default(),
@@ -107,15 +107,15 @@ impl State {
         }
         if meta::is_being_deleted(pod) {
             if reason == "NodeLost" {
-                state.word = "Unknown".into();
+                state.summary = "Unknown".into();
             } else if !matches!(phase, "Succeeded" | "Failed") {
-                state.word = "Terminating".into();
+                state.summary = "Terminating".into();
             }
         }
         state
     }
 
-    /// Looks at the init containers; true when one of them is what the pod waits for.
+    /// Processes the init containers. Returns true if the pod is waiting for one of them.
     fn initialize(
         &mut self,
         pod: &Value,
@@ -138,8 +138,8 @@ impl State {
                 self.ready += usize::from(meta::bool_at(status, &["ready"]));
                 continue;
             }
-            self.word = match terminated {
-                Some(t) => format!("Init:{}", ended(t)),
+            self.summary = match terminated {
+                Some(t) => format!("Init:{}", termination_reason(t)),
                 None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
                 None => format!("Init:{i}/{count}"),
             };
@@ -148,29 +148,29 @@ impl State {
         false
     }
 
-    /// Looks at the containers; the first in order that has something to say wins.
+    /// Processes the containers. The first one that is waiting or terminated determines the status.
     fn run(&mut self, pod: &Value) {
         let mut running = false;
         for status in meta::list_at(pod, &["status", "containerStatuses"]).iter().rev() {
             self.restarts.add(status);
             let waiting = meta::str_at(status, &["state", "waiting", "reason"]);
             if !waiting.is_empty() {
-                self.word = waiting.to_string();
+                self.summary = waiting.to_string();
             } else if let Some(terminated) = meta::at(status, &["state", "terminated"]) {
-                self.word = ended(terminated);
+                self.summary = termination_reason(terminated);
             } else if meta::bool_at(status, &["ready"]) && meta::at(status, &["state", "running"]).is_some() {
                 running = true;
                 self.ready += 1;
             }
         }
-        if self.word == "Completed" && running {
-            self.word = if condition_is_true(pod, "Ready") { "Running" } else { "NotReady" }.into();
+        if self.summary == "Completed" && running {
+            self.summary = if condition_is_true(pod, "Ready") { "Running" } else { "NotReady" }.into();
         }
     }
 }
 
-/// Why a container ended, in a word.
-fn ended(terminated: &Value) -> String {
+/// A one-word reason for a container's termination.
+fn termination_reason(terminated: &Value) -> String {
     let (reason, signal) = (meta::str_at(terminated, &["reason"]), number(terminated, &["signal"]));
     match (reason, signal) {
         ("", 0) => format!("ExitCode:{}", number(terminated, &["exitCode"])),
@@ -185,11 +185,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn words() {
+    fn summarizes_pod_status() {
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().expect("a time");
-        let check = |pod: Value, ready: &str, word: &str, restarts: &str| {
+        let check = |pod: Value, ready: &str, summary: &str, restarts: &str| {
             let cells = cells(&pod, now);
-            assert_eq!((&cells[0], &cells[1], &cells[2]), (&json!(ready), &json!(word), &json!(restarts)), "{pod}");
+            assert_eq!((&cells[0], &cells[1], &cells[2]), (&json!(ready), &json!(summary), &json!(restarts)), "{pod}");
         };
         let spec = || json!({"containers": [{"name": "c"}]});
         check(json!({"spec": spec(), "status": {"phase": "Pending"}}), "0/1", "Pending", "0");

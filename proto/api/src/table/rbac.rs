@@ -1,4 +1,4 @@
-//! Rows of role bindings.
+//! `kubectl get` table rows for RoleBindings and ClusterRoleBindings.
 
 use super::cells::age;
 use super::{AGE, Spec};
@@ -7,11 +7,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub(crate) const BINDING: &[Spec] = &[
-    ("Role", "string", 0, "Rights that are given"),
+    ("Role", "string", 0, "Role that is granted"),
     AGE,
-    ("Users", "string", 1, "Users who get them"),
-    ("Groups", "string", 1, "Groups that get them"),
-    ("ServiceAccounts", "string", 1, "Service accounts that get them"),
+    ("Users", "string", 1, "Users in the binding"),
+    ("Groups", "string", 1, "Groups in the binding"),
+    ("ServiceAccounts", "string", 1, "Service accounts in the binding"),
 ];
 
 pub(crate) fn binding(obj: &Value, now: Timestamp) -> Vec<Value> {

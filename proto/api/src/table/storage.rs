@@ -1,4 +1,4 @@
-//! Cells of volumes and claims.
+//! `kubectl get` table cells for PVs and PVCs.
 
 use super::cells::text;
 use crate::meta;

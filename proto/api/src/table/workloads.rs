@@ -1,4 +1,4 @@
-//! Rows of the kinds that keep so many pods.
+//! `kubectl get` table rows for replicated workloads.
 
 use super::cells::{age, number, template_containers};
 use super::{AGE, CONTAINERS, IMAGES, SELECTOR, Spec};
@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub(crate) const REPLICAS: &[Spec] = &[
-    ("Desired", "integer", 0, "Pods wanted"),
-    ("Current", "integer", 0, "Pods there are"),
-    ("Ready", "integer", 0, "Pods that are ready"),
+    ("Desired", "integer", 0, "Desired number of pods"),
+    ("Current", "integer", 0, "Current number of pods"),
+    ("Ready", "integer", 0, "Number of ready pods"),
     AGE,
     CONTAINERS,
     IMAGES,
@@ -28,6 +28,6 @@ pub(crate) fn replicas(obj: &Value, now: Timestamp, selector: Value) -> Vec<Valu
     ]
 }
 
-pub(crate) fn ready_of_wanted(obj: &Value) -> Value {
+pub(crate) fn ready_of_desired(obj: &Value) -> Value {
     format!("{}/{}", number(obj, &["status", "readyReplicas"]), number(obj, &["spec", "replicas"])).into()
 }

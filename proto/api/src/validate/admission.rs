@@ -1,6 +1,7 @@
-//! Admission policies and their bindings: what is wrong with one, its expressions included.
+//! Validation of admission policies and their bindings, including their CEL expressions.
 //!
-//! Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`, `MutatingAdmissionPolicySpec` and their bindings; the words are the reference server's.
+//! Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`, `MutatingAdmissionPolicySpec` and their bindings.
+//! Messages match the reference server.
 
 use super::check::{
     Errors, Path, field, indexed, invalid_all, list, one_of, one_of_if_set, required, required_formatted,
@@ -8,7 +9,7 @@ use super::check::{
 };
 use super::error::FieldError;
 use super::selectors::label_selector;
-use crate::cel::{Form, Names, Type, add_variable, of_write, problem};
+use crate::cel::{Declarations, ExpectedType, Type, add_variable, compile_error, policy_declarations};
 use crate::meta::names;
 use serde_json::Value;
 use std::collections::HashSet;
@@ -18,13 +19,13 @@ const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 const CONDITIONS_MAX: usize = 64;
 const ANNOTATIONS_MAX: usize = 20;
-/// Of the expression for an annotation's value, in bytes.
+/// Maximum size of an audit annotation's value expression, in bytes.
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 
-/// What both kinds of policies have. Returns the names that expressions may use.
-fn policy(errs: &mut Errors, spec: &Value, at: &Path) -> Names<'static> {
+/// Validates the fields common to both policy kinds and returns the variables available to expressions.
+fn policy(errs: &mut Errors, spec: &Value, at: &Path) -> Declarations<'static> {
     required_one_of(errs, spec, "failurePolicy", at, &["Fail", "Ignore"]);
-    let mut names = of_write();
+    let mut names = policy_declarations();
     if let Some(kind) = some(spec, "paramKind") {
         names.push(("params".into(), Type::Dyn));
         param_kind(errs, kind, &at.child("paramKind"));
@@ -72,7 +73,7 @@ pub(crate) fn validating(errs: &mut Errors, object: &Value) {
             let detail = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
             errs.push(FieldError::required(at_value, detail));
         } else {
-            expression(errs, value, &names, Form::TextOrNull, &at_value);
+            expression(errs, value, &names, ExpectedType::TextOrNull, &at_value);
         }
         if !keys.insert(key) {
             errs.push(FieldError::duplicate(at.child("key"), key));
@@ -92,8 +93,8 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
     for (i, mutation) in mutations.iter().enumerate() {
         let at = at.child("mutations").index(i);
         let (own, other, form) = match text(mutation, "patchType") {
-            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Form::Object),
-            "JSONPatch" => ("jsonPatch", "applyConfiguration", Form::Steps),
+            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ExpectedType::Object),
+            "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpectedType::JsonPatch),
             _ => {
                 required_one_of(errs, mutation, "patchType", &at, &["ApplyConfiguration", "JSONPatch"]);
                 continue;
@@ -178,7 +179,7 @@ fn resources(errs: &mut Errors, resources: &Value, at: &Path) {
     }
 }
 
-/// Which writes of which resources are meant, as webhooks and policies name them.
+/// Validates a resource rule of a webhook or policy.
 pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
     let mut seen = HashSet::new();
     for (i, name) in list(rule, "resourceNames").iter().enumerate() {
@@ -222,7 +223,7 @@ pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
     one_of_if_set(errs, rule, "scope", at, &["*", "Cluster", "Namespaced"]);
 }
 
-/// A resource that another one of the list covers says nothing.
+/// Rejects resources that a wildcard in the same list already covers.
 fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
     let given: Vec<&str> = resources.iter().map(|one| one.as_str().unwrap_or_default()).collect();
     let mut seen = HashSet::new();
@@ -240,7 +241,7 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
         let detail = "if '*/*' is present, must not specify other resources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
-    // Upstream looks only at the last resource without a subresource.
+    // Upstream checks only the last resource without a subresource.
     let last = given.iter().rfind(|one| !one.is_empty() && !one.contains('/'));
     if given.contains(&"*") && last.is_some_and(|one| *one != "*") {
         let detail = "if '*' is present, must not specify other resources without subresources";
@@ -248,8 +249,8 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
     }
 }
 
-/// Match conditions of a policy or a webhook, over the names that their expressions have.
-pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Names<'_>, at: &Path) {
+/// Validates the match conditions of a policy or webhook against the given variables.
+pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Declarations<'_>, at: &Path) {
     if conditions.len() > CONDITIONS_MAX {
         errs.push(FieldError::too_many(at, conditions.len(), CONDITIONS_MAX));
     }
@@ -258,7 +259,7 @@ pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Names<
         let (at, name) = (at.index(i), text(condition, "name"));
         match text(condition, "expression").trim() {
             "" => errs.push(FieldError::required(at.child("expression"), "")),
-            given => expression(errs, given, names, Form::Bool, &at.child("expression")),
+            given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
         }
         if required(errs, condition, "name", &at) {
             invalid_all(errs, &at.child("name"), name, names::qualified_name(name));
@@ -269,7 +270,7 @@ pub(crate) fn conditions(errs: &mut Errors, conditions: &[Value], names: &Names<
     }
 }
 
-fn variables(errs: &mut Errors, variables: &[Value], names: &mut Names<'_>, at: &Path) {
+fn variables(errs: &mut Errors, variables: &[Value], names: &mut Declarations<'_>, at: &Path) {
     let mut seen = HashSet::new();
     for (i, variable) in variables.iter().enumerate() {
         let (at, name) = (at.index(i), text(variable, "name"));
@@ -287,20 +288,20 @@ fn variables(errs: &mut Errors, variables: &[Value], names: &mut Names<'_>, at: 
                 errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
             }
             given => {
-                if let Some(why) = add_variable(names, name, given) {
-                    errs.push(FieldError::invalid(at.child("expression"), given, why));
+                if let Some(error) = add_variable(names, name, given) {
+                    errs.push(FieldError::invalid(at.child("expression"), given, error));
                 }
             }
         }
     }
 }
 
-fn validation(errs: &mut Errors, validation: &Value, names: &Names<'_>, at: &Path) {
+fn validation(errs: &mut Errors, validation: &Value, names: &Declarations<'_>, at: &Path) {
     match text(validation, "expression") {
         empty if empty.trim().is_empty() => {
             errs.push(FieldError::required(at.child("expression"), "expression is not specified"));
         }
-        given => expression(errs, given, names, Form::Bool, &at.child("expression")),
+        given => expression(errs, given, names, ExpectedType::Bool, &at.child("expression")),
     }
     match text(validation, "messageExpression") {
         "" => {}
@@ -310,7 +311,7 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Names<'_>, at: &Pat
         }
         given => {
             let names = names.iter().filter(|(name, _)| !name.starts_with("authorizer")).cloned().collect();
-            expression(errs, given, &names, Form::Text, &at.child("messageExpression"));
+            expression(errs, given, &names, ExpectedType::Text, &at.child("messageExpression"));
         }
     }
     let message = text(validation, "message");
@@ -322,13 +323,13 @@ fn validation(errs: &mut Errors, validation: &Value, names: &Names<'_>, at: &Pat
     one_of_if_set(errs, validation, "reason", at, &REASONS);
 }
 
-fn expression(errs: &mut Errors, text: &str, names: &Names<'_>, form: Form, at: &Path) {
-    if let Some(why) = problem(text, names, form) {
-        errs.push(FieldError::invalid(at, text, why));
+fn expression(errs: &mut Errors, text: &str, names: &Declarations<'_>, form: ExpectedType, at: &Path) {
+    if let Some(error) = compile_error(text, names, form) {
+        errs.push(FieldError::invalid(at, text, error));
     }
 }
 
-/// A binding of either kind of policy; only those of validating ones say what follows.
+/// Validates a binding of either policy kind. Only validating bindings have actions.
 pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
     let (at, spec) = (Path::new("spec"), object.get("spec").unwrap_or(&Value::Null));
     if required(errs, spec, "policyName", &at) {

@@ -1,4 +1,6 @@
-//! What is wrong with an APIService. Source: Kubernetes API reference, "APIService", and upstream's answers.
+//! APIService validation.
+//!
+//! Source: Kubernetes API reference, "APIService", and upstream's responses.
 
 use super::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
 use super::error::FieldError;
@@ -31,12 +33,12 @@ pub(crate) fn all(errs: &mut Errors, object: &Value) {
         }
     }
     match some(&spec, "service") {
-        Some(service) => behind(errs, &spec, service, &path),
+        Some(service) => remote(errs, &spec, service, &path),
         None => local(errs, &spec, &path),
     }
 }
 
-/// How many bytes of authorities there are.
+/// The decoded size of `caBundle`.
 fn ca_bytes(spec: &Value) -> usize {
     crate::base64::decode(text(spec, "caBundle")).map_or(0, |bytes| bytes.len())
 }
@@ -52,7 +54,7 @@ fn local(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-fn behind(errs: &mut Errors, spec: &Value, service: &Value, path: &Path) {
+fn remote(errs: &mut Errors, spec: &Value, service: &Value, path: &Path) {
     let at = path.child("service");
     for key in ["namespace", "name"] {
         if text(service, key).is_empty() {
@@ -83,7 +85,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_refused() {
+    fn rejects_invalid_api_services() {
         let check = |change: Value, expect: &[&str]| {
             let mut object = json!({"metadata": {"name": "v1.sea.example.com"}, "spec": {
                 "group": "sea.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 100}});

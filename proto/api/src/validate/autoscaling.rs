@@ -1,6 +1,6 @@
-//! Autoscalers: what they scale, by which measure, and how fast.
+//! HorizontalPodAutoscaler validation: scale target, metrics and scaling behaviour.
 //!
-//! Source of the rules: Kubernetes API reference, "HorizontalPodAutoscaler" of autoscaling/v2.
+//! Source: Kubernetes API reference, "HorizontalPodAutoscaler" of autoscaling/v2.
 
 use super::check::{
     Errors, NEGATIVE, Path, field, formatted_or_empty, int, invalid_all, list, non_negative, one_of, one_of_if_set,
@@ -14,7 +14,7 @@ use serde_json::Value;
 const WINDOW_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
 
-/// The types of metrics, each with its field.
+/// Metric source types and their field names.
 const SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -23,7 +23,7 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// An autoscaler in its form of `v2`.
+/// Validates an HPA in its `v2` form.
 pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
     let (spec, path) = (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
     let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas").unwrap_or(0));
@@ -59,7 +59,7 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// Kind and name are a part of a path.
+/// Kind and name must be valid URL path segments.
 fn reference(errs: &mut Errors, of: Option<&Value>, at: &Path) {
     let of = of.unwrap_or(&Value::Null);
     for key in ["kind", "name"] {
@@ -91,7 +91,7 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
         .filter(|key| some(metric, key).is_some())
         .collect();
     if let Some(first) = given.first() {
-        measure(errs, first, &metric[first], &at.child(first));
+        metric_source(errs, first, &metric[first], &at.child(first));
     }
     if let Some(missing) = own.filter(|own| !given.contains(own)) {
         errs.push(FieldError::required(at.child(missing), "must populate information for the given metric source"));
@@ -101,8 +101,8 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
     }
 }
 
-/// What is measured, and what it is to be.
-fn measure(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
+/// Validates a metric source and its target.
+fn metric_source(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
     if field == "object" {
         reference(errs, source.get("describedObject"), &at.child("describedObject"));
     }
@@ -127,7 +127,7 @@ fn measure(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
         }
     }
     let (target, at) = (source.get("target").unwrap_or(&Value::Null), at.child("target"));
-    aim(errs, target, &at);
+    metric_target(errs, target, &at);
     let has = |key: &str| some(target, key).is_some();
     let (value, average, utilization) = (has("value"), has("averageValue"), has("averageUtilization"));
     let missing = match field {
@@ -152,7 +152,7 @@ fn measure(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
     }
 }
 
-fn aim(errs: &mut Errors, target: &Value, at: &Path) {
+fn metric_target(errs: &mut Errors, target: &Value, at: &Path) {
     let kind = text(target, "type");
     if kind.is_empty() {
         errs.push(FieldError::required(at.child("type"), "must specify a metric target type"));
@@ -163,8 +163,8 @@ fn aim(errs: &mut Errors, target: &Value, at: &Path) {
     }
     for key in ["value", "averageValue"] {
         let amount = some(target, key).and_then(|amount| Some((amount, Quantity::parse(amount.as_str()?).ok()?)));
-        if let Some((said, _)) = amount.filter(|(_, amount)| amount.milli_value() <= 0) {
-            errs.push(FieldError::invalid(at.child(key), said.clone(), "must be positive"));
+        if let Some((raw, _)) = amount.filter(|(_, amount)| amount.milli_value() <= 0) {
+            errs.push(FieldError::invalid(at.child(key), raw.clone(), "must be positive"));
         }
     }
     if let Some(share) = int(target, "averageUtilization").filter(|share| *share < 1) {
@@ -172,7 +172,7 @@ fn aim(errs: &mut Errors, target: &Value, at: &Path) {
     }
 }
 
-/// How fast it may go in one direction.
+/// Validates the scaling rules for one direction.
 fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
         let at = at.child("stabilizationWindowSeconds");
@@ -226,8 +226,8 @@ mod tests {
         }
         let mut errs = Vec::new();
         autoscaler(&mut errs, &json!({"spec": spec}));
-        let said: Vec<_> = errs.iter().map(ToString::to_string).collect();
-        assert_eq!(said, expect, "{change}");
+        let raw: Vec<_> = errs.iter().map(ToString::to_string).collect();
+        assert_eq!(raw, expect, "{change}");
     }
 
     fn by(kind: &str, field: &str, source: Value) -> Value {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn how_many() {
+    fn validates_replica_bounds() {
         check(json!({}), &[]);
         let least = "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1";
         let zero = "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas";
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn by_which_measure() {
+    fn validates_metrics() {
         let half = json!({"type": "Utilization", "averageUtilization": 50});
         check(by("Resource", "resource", json!({"name": "cpu", "target": half})), &[]);
         let at = "spec.metrics[0]";
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn how_fast() {
+    fn validates_scaling_behavior() {
         let up = |rules: Value| json!({"behavior": {"scaleUp": rules}});
         let one = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}]);
         check(up(json!({"policies": one})), &[]);

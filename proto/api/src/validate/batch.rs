@@ -1,4 +1,4 @@
-//! Jobs and what starts them by the clock.
+//! Job and CronJob validation.
 
 use super::check::{
     Errors, Path, flag, immutable, int, invalid_all, list, non_negative, required, shown, some, sorted, text,
@@ -17,7 +17,7 @@ const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 const PARALLELISM_MAX: i64 = 100_000;
 const MANAGER_LEN_MAX: usize = 63;
-/// A cron job's name gets a suffix of 11 characters in its jobs' names.
+/// A CronJob's name gets an 11-character suffix in the names of its Jobs.
 const CRON_NAME_LEN_MAX: usize = 52;
 const INDEXED: &str = "Indexed";
 const REQUIRES_INDEXED: &str = "requires indexed completion mode";
@@ -33,7 +33,7 @@ fn is_indexed(spec: &Value) -> bool {
 pub(crate) fn job(errs: &mut Errors, obj: &Value) {
     let (spec, path) = (spec_of(obj), Path::new("spec"));
     generated_selector(errs, obj, spec, &path);
-    whole_spec(errs, spec, &path);
+    spec_with_selector(errs, spec, &path);
     if let Some(completions) = int(spec, "completions").filter(|n| *n > 0 && is_indexed(spec)) {
         let last = format!("{}-{}", meta::name(obj), completions - 1);
         if !names::dns1123_label(&last).is_empty() {
@@ -43,7 +43,7 @@ pub(crate) fn job(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// A selector that the server made selects the job's own pods and no others.
+/// A generated selector must match only the Job's own pods.
 fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path) {
     let Some(selector) = some(spec, "selector").filter(|_| !flag(spec, "manualSelector")) else { return };
     let labels = meta::map_at(spec, &["template", "metadata", "labels"]);
@@ -70,8 +70,8 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
     }
 }
 
-/// The spec of a job itself, whose selector must find the pods that it makes.
-fn whole_spec(errs: &mut Errors, spec: &Value, path: &Path) {
+/// Validates the spec of an actual Job, whose selector must match its pod template.
+fn spec_with_selector(errs: &mut Errors, spec: &Value, path: &Path) {
     job_spec(errs, spec, path);
     let parsed = match some(spec, "selector") {
         None => {
@@ -134,7 +134,7 @@ fn job_spec(errs: &mut Errors, spec: &Value, path: &Path) {
     restart_policy(errs, spec, &at.child("spec").child("restartPolicy"));
 }
 
-/// Pods of a job that always start again would never end.
+/// A Job whose pods always restart would never finish.
 fn restart_policy(errs: &mut Errors, spec: &Value, at: &Path) {
     match meta::str_at(spec, &["template", "spec", "restartPolicy"]) {
         "" | "Always" => errs.push(FieldError::required(at, "valid values: \"OnFailure\", \"Never\"")),
@@ -142,7 +142,7 @@ fn restart_policy(errs: &mut Errors, spec: &Value, at: &Path) {
             let detail = "only \"Never\" is supported when podFailurePolicy is specified";
             errs.push(FieldError::invalid(at, "OnFailure", detail));
         }
-        // Anything else is told with the template.
+        // Other values are reported by template validation.
         _ => {}
     }
 }
@@ -174,7 +174,7 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
         let detail = "must be less than or equal to completions";
         errs.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
     }
-    // The status lists the failed indexes, and has to stay small.
+    // The status lists the failed indexes and must remain small.
     let is_large =
         int(spec, "completions").is_some_and(|n| n > PARALLELISM_MAX) && some(spec, "backoffLimitPerIndex").is_some();
     if is_large && some(spec, "maxFailedIndexes").is_none() {
@@ -240,11 +240,11 @@ fn failure_rule(errs: &mut Errors, spec: &Value, rule: &Value, containers: &[&st
     match (codes.is_some(), conditions.is_empty()) {
         (true, false) => {
             let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
-            errs.push(FieldError::invalid_unshown(path, detail));
+            errs.push(FieldError::invalid_without_value(path, detail));
         }
         (false, true) => {
             let detail = "specifying one of OnExitCodes and OnPodConditions is required";
-            errs.push(FieldError::invalid_unshown(path, detail));
+            errs.push(FieldError::invalid_without_value(path, detail));
         }
         _ => {}
     }
@@ -297,8 +297,8 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
             errs.push(FieldError::required(&at, detail));
         }
         let total = indexes.map(|indexes| (indexes, count_indexes(indexes, completions)));
-        if let Some((indexes, Err(why))) = &total {
-            let detail = format!("error parsing succeededIndexes: {why}");
+        if let Some((indexes, Err(error))) = &total {
+            let detail = format!("error parsing succeededIndexes: {error}");
             errs.push(FieldError::invalid(at.child("succeededIndexes"), *indexes, detail));
         }
         let Some(count) = count else { continue };
@@ -318,7 +318,7 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
     }
 }
 
-/// How many indexes `0,2-4` names; they must rise and be below `completions`.
+/// Counts the indexes in a list such as `0,2-4`. They must be increasing and below `completions`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     Ok(index_ranges(text, completions)?.iter().map(|(first, last)| last - first + 1).sum())
 }
@@ -358,10 +358,10 @@ pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64
     Ok(ranges)
 }
 
-/// What of a job may not change. A job that is suspended and has not started may still be placed elsewhere.
+/// Checks a Job's immutable fields. Scheduling fields may change while it is suspended and has not started.
 pub(crate) fn job_update(errs: &mut Errors, new: &Value, old: &Value) {
     let (spec, was, path) = (spec_of(new), spec_of(old), Path::new("spec"));
-    whole_spec(errs, spec, &path);
+    spec_with_selector(errs, spec, &path);
     let (completions, before) = (some(spec, "completions"), some(was, "completions"));
     if completions != before {
         if !is_indexed(spec) {
@@ -384,7 +384,7 @@ pub(crate) fn job_update(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The part of the template that may not change.
+/// The immutable part of the template.
 fn fixed_template(spec: &Value, waiting: bool) -> Value {
     let mut template = shown(spec, "template");
     if waiting {
@@ -412,8 +412,8 @@ pub(crate) fn cron_job(errs: &mut Errors, obj: &Value) {
         if schedule.contains("TZ") {
             let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
             errs.push(FieldError::invalid(path.child("schedule"), schedule, detail));
-        } else if let Err(why) = Schedule::read(schedule) {
-            errs.push(FieldError::invalid(path.child("schedule"), schedule, why));
+        } else if let Err(error) = Schedule::read(schedule) {
+            errs.push(FieldError::invalid(path.child("schedule"), schedule, error));
         }
     }
     non_negative(errs, spec, "startingDeadlineSeconds", &path);
@@ -436,7 +436,7 @@ fn time_zone(errs: &mut Errors, spec: &Value, at: &Path) {
     let Some(zone) = some(spec, "timeZone").and_then(Value::as_str) else { return };
     let detail = match zone {
         "" => "timeZone must be nil or non-empty string".to_owned(),
-        // It would be another one on each server.
+        // The local time zone could differ between servers.
         zone if zone.eq_ignore_ascii_case("local") => {
             "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_owned()
         }
@@ -446,7 +446,7 @@ fn time_zone(errs: &mut Errors, spec: &Value, at: &Path) {
     errs.push(FieldError::invalid(at, zone, detail));
 }
 
-/// The limit on the name holds for new cron jobs only.
+/// The name length limit applies only on create.
 pub(crate) fn cron_job_name(errs: &mut Errors, obj: &Value) {
     if meta::name(obj).len() > CRON_NAME_LEN_MAX {
         let detail = format!("must be no more than {CRON_NAME_LEN_MAX} characters");

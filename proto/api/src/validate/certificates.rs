@@ -1,7 +1,7 @@
-//! What is wrong with a verdict on a CertificateSigningRequest, or with the answer to it.
+//! Validation of CertificateSigningRequest approval and status updates.
 //!
-//! Source: Kubernetes API reference, `CertificateSigningRequestStatus`: verdicts exclude each other, are never taken back, and only `approval` gives them; a
-//! certificate that was issued stays.
+//! Source: Kubernetes API reference, `CertificateSigningRequestStatus`. `Approved` and `Denied` are mutually exclusive,
+//! permanent and set only through `approval`. An issued certificate is immutable.
 
 use super::check::{Errors, Path, list, text};
 use super::error::FieldError;
@@ -10,8 +10,8 @@ use std::collections::HashSet;
 
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
-/// A change through `approval` (`verdicts` may be added) or through `status`.
-pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool) {
+/// Validates an update through `approval` (`is_approval` is true) or `status`.
+pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, is_approval: bool) {
     let null = Value::Null;
     let (status, before) = (new.get("status").unwrap_or(&null), old.get("status").unwrap_or(&null));
     let path = Path::new("status");
@@ -46,7 +46,7 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
     for kind in FINAL {
         let of = |status: &Value| list(status, "conditions").iter().find(|c| text(c, "type") == kind).cloned();
         let (was, is) = (of(before), of(status));
-        let may_write = verdicts || kind == "Failed";
+        let may_write = is_approval || kind == "Failed";
         let forbidden = |what: &str| {
             FieldError::forbidden(
                 path.child("conditions"),
@@ -72,7 +72,7 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
     }
 }
 
-/// One or more certificates in PEM and nothing else, as clients will read them.
+/// The value must contain one or more PEM certificates and no other blocks.
 fn certificates(errs: &mut Errors, encoded: &str, at: &Path) {
     let bytes = crate::base64::decode(encoded).unwrap_or_default();
     let pem = String::from_utf8_lossy(&bytes);
@@ -80,10 +80,10 @@ fn certificates(errs: &mut Errors, encoded: &str, at: &Path) {
     let found: Vec<&str> = labels.by_ref().collect();
     if let Some(other) = found.iter().find(|label| **label != "CERTIFICATE") {
         let detail = format!("only CERTIFICATE PEM blocks are allowed, found {other:?}");
-        errs.push(FieldError::invalid_unshown(at, detail));
+        errs.push(FieldError::invalid_without_value(at, detail));
     }
     if found.is_empty() {
-        errs.push(FieldError::invalid_unshown(at, "must contain at least one CERTIFICATE PEM block"));
+        errs.push(FieldError::invalid_without_value(at, "must contain at least one CERTIFICATE PEM block"));
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_answer_holds_certificates_and_nothing_else() {
+    fn status_certificate_must_contain_only_certificates() {
         let check = |pem: &str, expect: &[&str]| {
             let mut errs = Errors::new();
             let new = json!({"status": {"certificate": crate::base64::encode(pem.as_bytes())}});

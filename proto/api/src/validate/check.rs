@@ -1,4 +1,4 @@
-//! What the rules are made of: a place in an object, the list of complaints, and the small checks they share.
+//! Validation building blocks: field paths, the error list and shared checks.
 
 use super::error::FieldError;
 use crate::meta;
@@ -39,12 +39,13 @@ impl From<&Path> for String {
 
 pub(crate) type Errors = Vec<FieldError>;
 
-/// A fault of an item that is told with its whole list. Only among an object's first faults: a copy of the list for each of its items would fill any memory.
+/// Reports an item's error with the full list as its value. Only an object's first errors include the list, because one
+/// copy per item could exhaust memory.
 pub(crate) fn invalid_among(errs: &mut Errors, path: &Path, list: &[Value], detail: impl Into<String>) {
     const FIRST: usize = 16;
     errs.push(match errs.len() < FIRST {
         true => FieldError::invalid(path, list, detail),
-        false => FieldError::invalid_unshown(path, detail),
+        false => FieldError::invalid_without_value(path, detail),
     });
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn text<'a>(obj: &'a Value, key: &str) -> &'a str {
     meta::at(obj, &[key]).and_then(Value::as_str).unwrap_or("")
 }
 
-/// The strings that the items of a list have at a member. A list may be as long as a body: what is asked for each of its items is asked of a set.
+/// The set of strings at `key` in a list's items. Lists can be as large as a request, so per-item lookups need a set.
 pub(crate) fn texts<'a>(items: &'a [Value], key: &str) -> HashSet<&'a str> {
     items.iter().map(|item| text(item, key)).collect()
 }
@@ -70,17 +71,17 @@ pub(crate) fn list<'a>(obj: &'a Value, key: &str) -> &'a [Value] {
     meta::list_at(obj, &[key])
 }
 
-/// A member that is there and not null.
+/// The member, if it is present and not null.
 pub(crate) fn some<'a>(obj: &'a Value, key: &str) -> Option<&'a Value> {
     meta::at(obj, &[key]).filter(|v| !v.is_null())
 }
 
-/// The member, null when absent: how a message shows an unset pointer.
+/// The member, or null if it is absent, as error messages show an unset pointer.
 pub(crate) fn shown(obj: &Value, key: &str) -> Value {
     meta::at(obj, &[key]).cloned().unwrap_or(Value::Null)
 }
 
-/// A value with the keys of its maps in order, as messages show maps.
+/// The value with its map keys sorted, as error messages show maps.
 pub(crate) fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -141,7 +142,7 @@ pub(crate) fn required(errs: &mut Errors, obj: &Value, key: &str, path: &Path) -
 
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 
-/// The member does not change.
+/// The member must not change.
 pub(crate) fn immutable(errs: &mut Errors, new: &Value, old: &Value, key: &str, path: &Path) {
     if some(new, key) != some(old, key) {
         errs.push(FieldError::invalid(path.child(key), shown(new, key), IMMUTABLE));
@@ -160,7 +161,7 @@ pub(crate) fn port_number_or_name(errs: &mut Errors, value: Option<&Value>, path
     }
 }
 
-/// A relative path that does not climb.
+/// A relative path with no `..` segments.
 pub(crate) fn local_descending_path(errs: &mut Errors, target: &str, path: &Path) {
     if target.starts_with('/') {
         errs.push(FieldError::invalid(path, target, "must be a relative path"));
@@ -174,7 +175,7 @@ pub(crate) fn no_backsteps(errs: &mut Errors, target: &str, path: &Path) {
     }
 }
 
-/// As [`local_descending_path`], and no name that the kubelet keeps for itself.
+/// Like [`local_descending_path`], and also rejects names reserved by the kubelet.
 pub(crate) fn local_non_reserved_path(errs: &mut Errors, target: &str, path: &Path) {
     local_descending_path(errs, target, path);
     if target.starts_with("..") && !target.starts_with("../") {
@@ -198,7 +199,7 @@ pub(crate) fn int_or_percent(errs: &mut Errors, value: &Value, path: &Path) {
     }
 }
 
-/// The number, percentages as they are written.
+/// The numeric value. For a percentage, the number before `%`.
 pub(crate) fn int_or_percent_value(value: &Value) -> i64 {
     match value {
         Value::String(s) => match s.strip_suffix('%') {
@@ -215,7 +216,7 @@ pub(crate) fn not_more_than_100_percent(errs: &mut Errors, value: &Value, path: 
     }
 }
 
-/// A rule for a string, such as those in [`crate::meta::names`]: it returns what is wrong.
+/// A string validator that returns error messages, such as those in [`crate::meta::names`].
 pub(crate) type Format = fn(&str) -> Vec<String>;
 
 /// The string at `key` has the format; an absent one counts as empty.

@@ -1,4 +1,4 @@
-//! Nodes, ConfigMaps and Secrets.
+//! Validation of Nodes, ConfigMaps and Secrets.
 
 use super::check::{
     Errors, Path, entries, field, flag, immutable, indexed, invalid_all, list, one_of, shown, some, strings, text,
@@ -8,7 +8,7 @@ use crate::meta::{self, names};
 use serde_json::{Map, Value, json};
 use std::collections::HashSet;
 
-/// The most that a ConfigMap or a Secret holds, in bytes.
+/// Maximum data size of a ConfigMap or Secret, in bytes.
 const DATA_MAX: usize = 1024 * 1024;
 
 pub(crate) fn node(errs: &mut Errors, obj: &Value) {
@@ -137,7 +137,7 @@ pub(crate) fn config_map(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// What is marked immutable stays so, with what it holds.
+/// Once `immutable` is set, neither it nor the data may change.
 pub(crate) fn immutable_data(errs: &mut Errors, new: &Value, old: &Value, fields: &[&str]) {
     if !flag(old, "immutable") {
         return;
@@ -192,9 +192,9 @@ pub(crate) fn secret(errs: &mut Errors, obj: &Value) {
     }
 }
 
-fn json_config(errs: &mut Errors, key: &str, there: bool, bytes: Option<Vec<u8>>) {
+fn json_config(errs: &mut Errors, key: &str, is_present: bool, bytes: Option<Vec<u8>>) {
     let at = Path::new("data").key(key);
-    if !there {
+    if !is_present {
         errs.push(FieldError::required(at, ""));
     } else if let Err(e) = serde_json::from_slice::<Map<String, Value>>(&bytes.unwrap_or_default()) {
         let problem = if e.is_eof() { "unexpected end of JSON input".to_string() } else { e.to_string() };

@@ -1,4 +1,4 @@
-//! Status conditions of the standard form (`meta.v1.Condition`).
+//! Validation of standard status conditions (`meta.v1.Condition`).
 
 use super::check::{Errors, Path, formatted, indexed, max_bytes, non_negative, one_of, required_formatted, some, text};
 use super::error::FieldError;

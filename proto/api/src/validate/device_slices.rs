@@ -1,4 +1,4 @@
-//! ResourceSlices, in which drivers publish their devices. Source: Kubernetes API reference, `ResourceSlice`.
+//! ResourceSlice validation. Source: Kubernetes API reference, `ResourceSlice`.
 
 use super::check::{
     Errors, Path, entries, field, flag, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
@@ -29,7 +29,7 @@ pub(crate) fn slice(errs: &mut Errors, object: &Value) {
     }
     nodes(errs, spec, &NODE_FIELDS, &at);
     if some(spec, "nodeSelector").is_some_and(|selector| list(selector, "nodeSelectorTerms").len() > 1) {
-        errs.push(FieldError::invalid_unshown(
+        errs.push(FieldError::invalid_without_value(
             at.child("nodeSelector.nodeSelectorTerms"),
             "must have exactly one node selector term",
         ));
@@ -49,7 +49,7 @@ pub(crate) fn slice(errs: &mut Errors, object: &Value) {
     }
 }
 
-/// Exactly one of `keys` says from which nodes the devices can be used.
+/// Exactly one of `keys` must select the nodes that can use the devices.
 fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
     let mut count = 0;
     for (key, value) in keys.iter().filter_map(|key| Some((key, some(of, key)?))) {

@@ -1,4 +1,6 @@
-//! ResourceClaims, their templates, and DeviceClasses. Source: Kubernetes API reference, the kinds of `resource.k8s.io/v1`.
+//! Validation of ResourceClaims, ResourceClaimTemplates and DeviceClasses.
+//!
+//! Source: Kubernetes API reference, the kinds of `resource.k8s.io/v1`.
 
 use super::check::{
     Errors, Path, at_most, field, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
@@ -7,17 +9,17 @@ use super::check::{
 };
 use super::error::FieldError;
 use super::selectors::node_selector;
-use crate::cel::{Form, Type, problem};
+use crate::cel::{ExpectedType, Type, compile_error};
 use crate::devices::USERS_MAX;
 use crate::meta::{self, names};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// The longest lists.
+/// Maximum length of most lists.
 pub(super) const ITEMS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
 const TOLERATIONS_MAX: usize = 16;
-/// Of an expression, and of the JSON of a driver's parameters or data.
+/// Maximum size of an expression, and of a driver's JSON parameters or data.
 const DOCUMENT_BYTES_MAX: usize = 10 * 1024;
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
@@ -36,7 +38,7 @@ pub(super) fn bounded<'a>(
     indexed(of, key, at).take_while(|_| list(of, key).len() <= max).collect()
 }
 
-/// As [`bounded`], for items that each have a name of their own.
+/// Like [`bounded`], for items with unique names.
 pub(super) fn named<'a>(
     errs: &mut Errors,
     of: &'a Value,
@@ -87,18 +89,20 @@ fn selectors(errs: &mut Errors, of: &Value, at: &Path) {
         max_bytes(errs, cel, "expression", &at, DOCUMENT_BYTES_MAX);
         if text(cel, "expression").len() <= DOCUMENT_BYTES_MAX {
             required_formatted(errs, cel, "expression", &at, |expression| {
-                problem(expression, &[("device".to_owned(), Type::Dyn)].into(), Form::Bool).into_iter().collect()
+                compile_error(expression, &[("device".to_owned(), Type::Dyn)].into(), ExpectedType::Bool)
+                    .into_iter()
+                    .collect()
             });
         }
     }
 }
 
-/// A JSON object that only a driver understands.
+/// Validates an opaque JSON object for a driver.
 fn document(errs: &mut Errors, of: &Value, key: &str, at: &Path) {
     match some(of, key) {
         None => errs.push(FieldError::required(at.child(key), "")),
         Some(value) if !value.is_object() => {
-            errs.push(FieldError::invalid_unshown(at.child(key), "must be a valid JSON object"))
+            errs.push(FieldError::invalid_without_value(at.child(key), "must be a valid JSON object"))
         }
         Some(value) if value.to_string().len() > DOCUMENT_BYTES_MAX => {
             errs.push(FieldError::too_long(at.child(key), DOCUMENT_BYTES_MAX))
@@ -114,8 +118,8 @@ fn opaque(errs: &mut Errors, config: &Value, at: &Path) {
     document(errs, opaque, "parameters", &at);
 }
 
-/// How many devices of which class.
-fn wanted(errs: &mut Errors, request: &Value, at: &Path) {
+/// Validates a device request's class, selectors, count and tolerations.
+fn device_request(errs: &mut Errors, request: &Value, at: &Path) {
     required_formatted(errs, request, "deviceClassName", at, names::dns1123_subdomain);
     selectors(errs, request, at);
     one_of_if_set(errs, request, "allocationMode", at, &["All", "ExactCount"]);
@@ -188,10 +192,10 @@ fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
             _ => {}
         }
         for (alternative, at) in named(errs, request, "firstAvailable", ALTERNATIVES_MAX, &at) {
-            wanted(errs, alternative, &at);
+            device_request(errs, alternative, &at);
         }
         if let Some(exactly) = some(request, "exactly") {
-            wanted(errs, exactly, &at.child("exactly"));
+            device_request(errs, exactly, &at.child("exactly"));
         }
     }
     let known = requests(claim);
@@ -215,7 +219,7 @@ pub(crate) fn claim(errs: &mut Errors, object: &Value) {
     devices(errs, field(object, "spec"), &Path::new("spec"));
 }
 
-/// An allocation may be set and cleared, but never exchanged.
+/// An allocation may be set or cleared, but not modified.
 pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
     let (status, was, at) = (field(new, "status"), field(old, "status"), Path::new("status"));
     let mut seen = HashSet::new();

@@ -1,6 +1,7 @@
-//! What is wrong with the objects by which volume drivers and the control plane speak to each other.
+//! Validation of CSI objects.
 //!
-//! Source: Kubernetes API reference, `CSIDriver`, `CSINode`, `CSIStorageCapacity`, `VolumeAttachment`, `VolumeAttributesClass`.
+//! Source: Kubernetes API reference, `CSIDriver`, `CSINode`, `CSIStorageCapacity`, `VolumeAttachment`,
+//! `VolumeAttributesClass`.
 
 use super::check::{
     Errors, IMMUTABLE, Path, field, formatted_if_set, immutable, in_range, int, invalid_all, list, max_bytes,
@@ -15,7 +16,7 @@ use serde_json::Value;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
-/// The bounds of a token's life that a driver asks for, seconds.
+/// Allowed lifetime of a token that a driver requests, in seconds.
 const TOKEN_SECONDS: std::ops::RangeInclusive<i64> = 600..=1 << 32;
 const NODE_ID_BYTES_MAX: usize = 256;
 
@@ -58,7 +59,7 @@ pub(crate) fn driver(errs: &mut Errors, object: &Value) {
 pub(crate) fn driver_change(errs: &mut Errors, new: &Value, old: &Value) {
     let ((new, at), (old, _)) = (spec(new), spec(old));
     if some(new, "attachRequired") != some(old, "attachRequired") {
-        // Upstream's spelling, which clients see.
+        // The misspelled field name matches upstream.
         errs.push(FieldError::invalid(at.child("attachedRequired"), shown(new, "attachRequired"), IMMUTABLE));
     }
     immutable(errs, new, old, "volumeLifecycleModes", &at);
@@ -93,7 +94,7 @@ pub(crate) fn node(errs: &mut Errors, object: &Value) {
     }
 }
 
-/// A driver of a node may come and go; what it once said stays, but for how many volumes there is room.
+/// Drivers may be added or removed, but an existing entry is immutable except for `allocatable`.
 pub(crate) fn node_change(errs: &mut Errors, new: &Value, old: &Value) {
     let fixed = |driver: &Value| {
         let mut driver = driver.clone();
@@ -152,7 +153,7 @@ pub(crate) fn attachment(errs: &mut Errors, object: &Value) {
     invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
 }
 
-/// The names in a new VolumeAttachment.
+/// Validates the names in a new VolumeAttachment.
 pub(crate) fn attachment_names(errs: &mut Errors, object: &Value) {
     let (spec, at) = spec(object);
     if !text(spec, "attacher").is_empty() {
@@ -175,7 +176,7 @@ pub(crate) fn attachment_status(errs: &mut Errors, object: &Value) {
     }
 }
 
-/// The whole spec stays.
+/// The spec is immutable.
 pub(crate) fn same_spec(errs: &mut Errors, new: &Value, old: &Value) {
     immutable(errs, new, old, "spec", &Path::new(""));
 }
@@ -203,20 +204,20 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// `expect` is a part of each complaint, in order.
+    /// `expect` has one substring per error, in order.
     fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
         let mut errs = Errors::new();
         rule(&mut errs, &object);
-        complains(&errs, expect, &object);
+        assert_errors(&errs, expect, &object);
     }
 
     fn changes(rule: fn(&mut Errors, &Value, &Value), new: Value, old: Value, expect: &[&str]) {
         let mut errs = Errors::new();
         rule(&mut errs, &new, &old);
-        complains(&errs, expect, &new);
+        assert_errors(&errs, expect, &new);
     }
 
-    fn complains(errs: &Errors, expect: &[&str], object: &Value) {
+    fn assert_errors(errs: &Errors, expect: &[&str], object: &Value) {
         let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
         let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
         assert!(fits, "{object}: {found:?}");
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_drivers() {
+    fn validates_csi_nodes() {
         let of = |drivers: Value| json!({"spec": {"drivers": drivers}});
         let good = || json!({"name": "d.example.com", "nodeID": "n", "topologyKeys": ["zone"]});
         check(node, of(json!([good()])), &[]);
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn attachments_classes_and_room() {
+    fn validates_attachments_classes_and_capacity() {
         let of = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
         check(attachment, of(json!({"persistentVolumeName": "v"})), &[]);
         check(attachment, of(json!({})), &["must specify exactly one of inlineVolumeSpec"]);

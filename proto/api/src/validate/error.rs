@@ -1,4 +1,4 @@
-//! One complaint about one field, as `field.Error` tells it.
+//! Field validation errors, equivalent to upstream's `field.Error`.
 
 use serde_json::{Map, Value, json};
 
@@ -17,7 +17,7 @@ pub enum FieldErrorKind {
 }
 
 impl FieldErrorKind {
-    /// The words at the head of a message.
+    /// The message prefix.
     fn text(self) -> &'static str {
         match self {
             Self::Invalid | Self::TypeInvalid => "Invalid value",
@@ -49,13 +49,13 @@ impl FieldErrorKind {
     }
 }
 
-/// One complaint.
+/// A validation error for one field.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldError {
     pub kind: FieldErrorKind,
     /// `spec.containers[0].name`
     pub field: String,
-    /// The value at fault; printed for the kinds that show it.
+    /// The offending value. Only some error kinds print it.
     pub value: Value,
     pub detail: String,
     /// The value is not shown in messages.
@@ -87,13 +87,13 @@ impl FieldError {
     pub fn internal(field: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Internal, field, Value::Null, detail)
     }
-    /// What a rule of a schema says: scalars are shown, objects and lists are not.
-    pub(crate) fn ruled(kind: FieldErrorKind, field: String, value: &Value, detail: String) -> Self {
+    /// A CEL rule violation. Scalar values are shown, but objects and lists are not.
+    pub(crate) fn from_rule(kind: FieldErrorKind, field: String, value: &Value, detail: String) -> Self {
         let hidden = value.is_object() || value.is_array();
         FieldError { hidden, ..Self::new(kind, field, value.clone(), detail) }
     }
     /// An invalid value that is too large, or not useful, to show.
-    pub fn invalid_unshown(field: impl Into<String>, detail: impl Into<String>) -> Self {
+    pub fn invalid_without_value(field: impl Into<String>, detail: impl Into<String>) -> Self {
         FieldError { hidden: true, ..Self::new(FieldErrorKind::Invalid, field, Value::Null, detail) }
     }
     /// `supported` is shown in the order given; upstream sorts the sets it takes them from.
@@ -102,7 +102,7 @@ impl FieldError {
         let detail = if list.is_empty() { String::new() } else { format!("supported values: {}", list.join(", ")) };
         Self::new(FieldErrorKind::NotSupported, field, value.into(), detail)
     }
-    /// The same complaint about another field.
+    /// The same error for another field.
     pub(crate) fn at(self, field: String) -> Self {
         FieldError { field, ..self }
     }
@@ -149,7 +149,7 @@ impl FieldError {
     }
 }
 
-/// A value as it stands in messages: strings quoted as Go quotes them, objects and lists as JSON.
+/// Formats a value for a message: strings with Go quoting, objects and lists as JSON.
 fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => go_quote(text),

@@ -1,11 +1,13 @@
-//! Events. Both APIs are validated in the `v1` form, whose field names the errors use; `events.k8s.io` has the stricter rules.
+//! Event validation.
+//!
+//! Both APIs are validated in the core `v1` form, whose field names the errors use. `events.k8s.io` has stricter rules.
 
 use super::check::{Errors, IMMUTABLE, Path, int, invalid_all, required, shown, some, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use serde_json::Value;
 
-/// The rules of both APIs. `controller` is the API's name for the reporting controller.
+/// Rules common to both APIs. `controller` is the API's field name for the reporting controller.
 pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {
     let (of, namespace) = (meta::str_at(event, &["involvedObject", "namespace"]), meta::namespace(event));
     let is_timed = some(event, "eventTime").is_some();
@@ -83,7 +85,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The two forms differ in which empty fields they carry.
+/// Ignores empty values, because the two forms serialize different empty fields.
 fn value<'a>(event: &'a Value, key: &str) -> Option<&'a Value> {
     some(event, key).filter(|value| **value != "" && value.as_object().is_none_or(|fields| !fields.is_empty()))
 }

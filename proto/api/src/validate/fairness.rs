@@ -1,4 +1,6 @@
-//! What is wrong with a FlowSchema or a PriorityLevelConfiguration. Source: Kubernetes API reference, and upstream's answers.
+//! FlowSchema and PriorityLevelConfiguration validation.
+//!
+//! Source: Kubernetes API reference, and upstream's responses.
 
 use super::check::{Errors, Path, flag, int, invalid_all, list, shown, some, text};
 use super::error::FieldError;
@@ -9,11 +11,11 @@ use std::collections::HashSet;
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
-/// What the hash of a flow has, of which its queues are dealt.
+/// Bits of the flow hash available for shuffle sharding.
 const HASH_BITS_MAX: u32 = 60;
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
-/// The mandatory object of this name must be as the server made it.
+/// A mandatory object must match its bootstrap spec.
 fn fixed(errs: &mut Errors, object: &Value, all: &[Value], changes: Option<&str>) {
     let name = meta::name(object);
     if !fairness::is_mandatory(name) {
@@ -99,7 +101,7 @@ fn subject(errs: &mut Errors, subject: &Value, path: &Path) {
         }
         Some(named) => subject_name(errs, named, *own == "serviceAccount", &path.child(own)),
     }
-    // In the order in which upstream looks: the account, the user, the group.
+    // Upstream's order: service account, user, group.
     for at in [1, 2, 0] {
         let (other, field) = KINDS[at];
         if field != *own && some(subject, field).is_some() {
@@ -126,7 +128,8 @@ fn subject_name(errs: &mut Errors, named: &Value, is_account: bool, path: &Path)
     }
 }
 
-/// Whether a list has the `*`, which then must stand alone. `others` is how the rest is called.
+/// Returns whether the list contains `*`, which must then be its only entry. `others` names the other entries in the
+/// error.
 fn wildcard(errs: &mut Errors, rule: &Value, key: &str, others: &str, path: &Path) -> bool {
     let all = list(rule, key);
     let has = all.iter().any(|one| one == "*");
@@ -199,7 +202,7 @@ fn path_problem(path: &str) -> Option<&'static str> {
     }
 }
 
-/// The conditions of a status, which stand alone where it is written by itself.
+/// Validates status conditions. A status update runs only this check.
 pub(crate) fn conditions(errs: &mut Errors, object: &Value) {
     let path = Path::new("status").child("conditions");
     let mut seen = HashSet::new();
@@ -329,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_flow_schema() {
+    fn validates_flow_schemas() {
         let check = |change: Value, expect: &[&str]| {
             let rule = json!({"subjects": [{"kind": "User", "user": {"name": "ann"}}],
                 "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["a"]}]});
@@ -360,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_level() {
+    fn validates_priority_levels() {
         let check = |name: &str, spec: Value, expect: &[&str]| {
             let mut errs = Errors::new();
             level(&mut errs, &json!({"metadata": {"name": name}, "spec": spec}));

@@ -1,4 +1,6 @@
-//! What a write to a Job's `status` may contain. Another controller may manage a Job (`spec.managedBy`), and its clients rely on the same life cycle.
+//! Job status validation.
+//!
+//! An external controller may manage a Job (`spec.managedBy`), and clients must still see the same lifecycle.
 
 use super::batch::index_ranges;
 use super::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
@@ -12,7 +14,7 @@ const FAILED: &str = "Failed";
 const FAILURE_TARGET: &str = "FailureTarget";
 const SUCCESS: &str = "SuccessCriteriaMet";
 
-fn holds(status: &Value, kind: &str) -> bool {
+fn is_condition_true(status: &Value, kind: &str) -> bool {
     list(status, "conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == "True")
 }
 
@@ -39,7 +41,7 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
             errs.push(FieldError::duplicate(at, uid.clone()));
         }
     }
-    if holds(status, COMPLETE) || holds(status, FAILED) {
+    if is_condition_true(status, COMPLETE) || is_condition_true(status, FAILED) {
         for key in ["active", "terminating"].into_iter().filter(|key| count(status, key) > 0) {
             errs.push(FieldError::invalid(path.child(key), count(status, key), "must be 0 for a finished job"));
         }
@@ -70,21 +72,21 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
 }
 
 fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
-    let mut reject = |detail: String| errs.push(FieldError::invalid_unshown(path, detail));
+    let mut reject = |detail: String| errs.push(FieldError::invalid_without_value(path, detail));
     for kind in [COMPLETE, FAILED, FAILURE_TARGET, SUCCESS] {
-        if holds(was, kind) && !holds(status, kind) {
+        if is_condition_true(was, kind) && !is_condition_true(status, kind) {
             reject(format!("cannot disable the {kind}=True condition"));
         }
     }
     for (success, failure) in
         [(COMPLETE, FAILED), (COMPLETE, FAILURE_TARGET), (SUCCESS, FAILED), (SUCCESS, FAILURE_TARGET)]
     {
-        if holds(status, success) && holds(status, failure) {
+        if is_condition_true(status, success) && is_condition_true(status, failure) {
             reject(format!("cannot set both {success}=True and {failure}=True"));
         }
     }
     for (last, first) in [(COMPLETE, SUCCESS), (FAILED, FAILURE_TARGET)] {
-        if holds(status, last) && !holds(status, first) {
+        if is_condition_true(status, last) && !is_condition_true(status, first) {
             reject(format!("cannot set {last}=True without {first}=True"));
         }
     }
@@ -93,7 +95,7 @@ fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
 fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
     let time = |of: &Value, key: &str| meta::time_at(of, &[key]);
     let (start, end) = (time(status, "startTime"), time(status, "completionTime"));
-    let problem = match (end, holds(status, COMPLETE)) {
+    let problem = match (end, is_condition_true(status, COMPLETE)) {
         (None, true) => Some("is required when the Complete condition is true"),
         (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
         (Some(_), true) if end < start => Some("must be equal to or after `startTime`"),
@@ -103,7 +105,7 @@ fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Pa
     if let Some(detail) = problem {
         errs.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
     }
-    let is_paused = flag(spec, "suspend") || holds(was, "Suspended");
+    let is_paused = flag(spec, "suspend") || is_condition_true(was, "Suspended");
     if !is_paused && time(was, "startTime").is_some_and(|before| Some(before) != start) {
         errs.push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
     }
@@ -123,7 +125,7 @@ fn indexes(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
     for key in ["completedIndexes", "failedIndexes"] {
         match index_ranges(text(status, key), completions) {
             Ok(found) => ranges.extend(found),
-            Err(why) => reject(key, &format!("error parsing {key}: {why}")),
+            Err(error) => reject(key, &format!("error parsing {key}: {error}")),
         }
     }
     ranges.sort_unstable();

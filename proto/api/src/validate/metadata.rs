@@ -1,14 +1,14 @@
-//! `metadata`: names, labels, annotations, owners, finalizers, and what of them never changes.
+//! Object metadata validation: names, labels, annotations, owner references, finalizers and immutable fields.
 
 use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, entries, flag, invalid_all, invalid_among, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use serde_json::{Map, Value};
 
-/// The rule for an object's name: what is wrong with it. The flag says that a suffix will follow (`generateName`).
+/// Validates an object name and returns error messages. The flag is set for a `generateName` prefix.
 pub type NameRule = fn(&str, bool) -> Vec<String>;
 
-/// All annotations together, in bytes.
+/// Maximum total size of all annotations, in bytes.
 const ANNOTATIONS_MAX: usize = 256 * 1024;
 /// Groups in which upstream accepts finalizers without a domain.
 const ANY_FINALIZER: [&str; 4] =
@@ -23,7 +23,7 @@ pub(crate) fn label(name: &str, prefix: bool) -> Vec<String> {
     if prefix { names::dns1123_label(&names::mask_trailing_dash(name)) } else { names::dns1123_label(name) }
 }
 
-/// RBAC kinds take whatever can stand in a path.
+/// RBAC kinds accept any valid path segment.
 pub(crate) fn segment(name: &str, prefix: bool) -> Vec<String> {
     if prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
 }
@@ -69,7 +69,7 @@ pub(crate) fn revalidate(errs: &mut Errors, obj: &Value, rule: NameRule) {
     finalizer_domains(errs, obj);
 }
 
-/// The metadata of a template for claims, which may have only labels and annotations.
+/// Validates a claim template's metadata, which may have only labels and annotations.
 pub(crate) fn of_template(errs: &mut Errors, template: &Value, path: &Path) {
     let path = path.child("metadata");
     labels(errs, meta::labels(template), &path.child("labels"));
@@ -83,7 +83,7 @@ pub(crate) fn of_template(errs: &mut Errors, template: &Value, path: &Path) {
 }
 
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
-    update_of_any(errs, new, old);
+    update_common(errs, new, old);
     let generate = meta::generate_name(new);
     invalid_all(errs, &Path::new("metadata.generateName"), generate, segment(generate, true));
     finalizers(errs, new, &Path::new("metadata").child("finalizers"));
@@ -93,8 +93,8 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The rules that need nothing of the kind.
-pub(crate) fn update_of_any(errs: &mut Errors, new: &Value, old: &Value) {
+/// Update rules that apply to every kind.
+pub(crate) fn update_common(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {
         let had = meta::finalizers(old);
@@ -193,9 +193,9 @@ fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
 fn finalizer_domains(errs: &mut Errors, obj: &Value) {
     let (all, path) = (meta::finalizers(obj), Path::new("metadata.finalizers"));
     let (group, _) = crate::kinds::split_api_version(meta::api_version(obj));
-    // On other kinds than Kubernetes' own there are older names without a domain, and what cleans up after definitions has one, too.
-    let is_held = crate::schema::is_of_kubernetes(group) && !ANY_FINALIZER.contains(&group);
-    for (i, name) in all.iter().enumerate().filter(|_| is_held) {
+    // Custom kinds have legacy finalizers without a domain, and so does CRD cleanup.
+    let requires_domain = crate::schema::is_builtin_group(group) && !ANY_FINALIZER.contains(&group);
+    for (i, name) in all.iter().enumerate().filter(|_| requires_domain) {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";
             errs.push(FieldError::invalid(path.index(i), *name, detail));
@@ -203,7 +203,7 @@ fn finalizer_domains(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// One of the finalizers in the spec of a namespace.
+/// Validates an entry of a namespace's `spec.finalizers`.
 pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) {
     let name = name.as_str().unwrap_or_default();
     invalid_all(errs, path, name, names::qualified_name(name));
@@ -216,7 +216,7 @@ pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) 
     }
 }
 
-/// For kinds whose name follows from their spec: `generateName` may only be that name.
+/// For kinds whose name is derived from their spec, `generateName` must equal that name.
 pub(crate) fn fixed_prefix(errs: &mut Errors, obj: &Value, name: &str) {
     let prefix = meta::generate_name(obj);
     if !prefix.is_empty() && prefix != name {

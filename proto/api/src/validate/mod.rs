@@ -1,7 +1,8 @@
-//! What is wrong with an object, or with a change of it.
+//! Validation of API objects and their updates.
 //!
-//! [`create`], [`update`] and [`status_update`] ask the rules of a kind, which call what stands here; each topic has its file. Objects must be
-//! defaulted and prepared first. Errors come in the order upstream finds them, because clients show them in that order.
+//! [`create`], [`update`] and [`status_update`] dispatch to a kind's rules, which call the per-topic functions in this
+//! module. Objects must be defaulted and prepared first. Errors are in upstream's order, because clients show them in
+//! that order.
 
 pub(crate) mod admission;
 pub(crate) mod api_service;
@@ -11,7 +12,7 @@ pub(crate) mod certificates;
 pub(crate) mod check;
 pub(crate) mod cluster;
 mod conditions;
-pub(crate) mod definition;
+pub(crate) mod crd;
 pub(crate) mod device_slices;
 pub(crate) mod devices;
 pub(crate) mod drivers;
@@ -41,26 +42,27 @@ pub use error::{FieldError, FieldErrorKind};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// What is wrong with a new object.
+/// Validates a new object.
 pub fn create(kind: &Kind, obj: &Value) -> Vec<FieldError> {
     let mut errs = Errors::new();
     kind.rules.validate_create(&mut errs, kind.facts(), obj);
     errs
 }
 
-/// What is wrong with a change from `old` to `new` through the object's own path.
+/// Validates an update of the main resource from `old` to `new`.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     ratchet(kind, new, old, |errs, new, old| {
         // Reported twice, once for all kinds and once by the kind's own rules, as upstream.
-        metadata::update_of_any(errs, new, old);
+        metadata::update_common(errs, new, old);
         kind.rules.validate_update(errs, kind.facts(), new, old);
     })
 }
 
-/// Validates a change, without the errors that the stored object already has.
+/// Validates an update, omitting errors that the stored object already has.
 ///
-/// An object may have been stored before a rule or a default existed. It must stay writable, or its finalizers could never be removed. Custom resources
-/// are ratcheted by their schema instead, because a transition rule may reject a value that did not change.
+/// An object may have been stored before a rule or a default existed. It must remain writable, or its finalizers could
+/// never be removed. Custom resources are ratcheted by their schema instead, because a transition rule may reject an
+/// unchanged value.
 fn ratchet(kind: &Kind, new: &Value, old: &Value, validate: impl Fn(&mut Errors, &Value, &Value)) -> Errors {
     let run = |new: &Value, old: &Value| {
         let mut errs = Errors::new();
@@ -68,12 +70,12 @@ fn ratchet(kind: &Kind, new: &Value, old: &Value, validate: impl Fn(&mut Errors,
         errs
     };
     let errs = run(new, old);
-    if errs.is_empty() || !kind.is_of_kubernetes() {
+    if errs.is_empty() || !kind.is_builtin() {
         return errs;
     }
     let mut defaulted = old.clone();
     crate::defaults::apply_defaults(kind, &mut defaulted);
-    // A status write keeps the stored spec, without the newer defaults.
+    // A status write retains the stored spec, without the newer defaults.
     let keeps_spec = new.get("spec") == old.get("spec");
     let (mut errs, old) =
         if keeps_spec || defaulted == *old { (errs, old) } else { (run(new, &defaulted), &defaulted) };
@@ -84,14 +86,14 @@ fn ratchet(kind: &Kind, new: &Value, old: &Value, validate: impl Fn(&mut Errors,
     errs
 }
 
-/// What is wrong with a change of a pod through its `resize` path.
+/// Validates a pod `resize` update.
 pub fn resize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errs = pod_subresource(kind, new, old);
     pod::resize(&mut errs, new, old);
     errs
 }
 
-/// What is wrong with a change of a pod through its `ephemeralcontainers` path.
+/// Validates a pod `ephemeralcontainers` update.
 pub fn ephemeral_containers(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errs = pod_subresource(kind, new, old);
     pod::ephemeral_containers(&mut errs, new, old);
@@ -102,19 +104,19 @@ fn pod_subresource(kind: &Kind, new: &Value, old: &Value) -> Errors {
     ratchet(kind, new, old, |errs, new, old| {
         metadata::update(errs, new, old);
         metadata::revalidate(errs, new, metadata::subdomain);
-        pod::whole(errs, new);
+        pod::common_rules(errs, new);
     })
 }
 
-/// What is wrong with a change through the `status` path.
+/// Validates a `status` update.
 pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     ratchet(kind, new, old, |errs, new, old| {
-        metadata::update_of_any(errs, new, old);
+        metadata::update_common(errs, new, old);
         kind.rules.validate_status_update(errs, kind.facts(), new, old);
     })
 }
 
-/// What is wrong with a change of a namespace through its `finalize` path.
+/// Validates a namespace `finalize` update.
 pub fn finalize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     ratchet(kind, new, old, |errs, new, old| {
         metadata::update(errs, new, old);
@@ -124,23 +126,23 @@ pub fn finalize(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// What is wrong with the metadata of a Scale.
+/// Validates the metadata of a Scale.
 pub fn scale_metadata(scale: &Value) -> Vec<FieldError> {
     let mut errs = Errors::new();
     metadata::create(&mut errs, !crate::meta::namespace(scale).is_empty(), scale, metadata::subdomain);
     errs
 }
 
-/// What is wrong with a verdict on a CertificateSigningRequest, through its `approval` path.
+/// Validates a CertificateSigningRequest `approval` update.
 pub fn approval(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errs = Errors::new();
-    metadata::update_of_any(&mut errs, new, old);
+    metadata::update_common(&mut errs, new, old);
     metadata::update(&mut errs, new, old);
     certificates::change(&mut errs, new, old, true);
     errs
 }
 
-/// What is wrong with a Service's cluster IPs and IP families. Upstream reports these errors before all others, and alone.
+/// Validates a Service's cluster IPs and IP families. Upstream reports these errors first and omits all others.
 pub fn service_addresses(service: &Value) -> Vec<FieldError> {
     let mut errs = Errors::new();
     service::cluster_ips(&mut errs, check::field(service, "spec"), &check::Path::new("spec"));

@@ -1,4 +1,4 @@
-//! Network policies, ingresses and their classes, ranges and addresses of Services.
+//! Validation of NetworkPolicies, Ingresses, IngressClasses, ServiceCIDRs and IPAddresses.
 
 use super::check::{
     Errors, IMMUTABLE, Path, field, formatted_if_set, formatted_or_empty, immutable, indexed, int, invalid_all, list,
@@ -285,7 +285,7 @@ pub(crate) fn ingress_class_update(errs: &mut Errors, new: &Value, old: &Value) 
     immutable(errs, &spec(new), &spec(old), "controller", &Path::new("spec"));
 }
 
-/// Whom an IPAddress belongs to.
+/// Validates an IPAddress's `parentRef`.
 pub(crate) fn parent_reference(errs: &mut Errors, obj: &Value) {
     let path = Path::new("spec").child("parentRef");
     let Some(parent) = meta::at(obj, &["spec", "parentRef"]).filter(|parent| !parent.is_null()) else {
@@ -311,7 +311,7 @@ pub(crate) fn parent_reference_update(errs: &mut Errors, new: &Value, old: &Valu
     immutable(errs, &spec(new), &spec(old), "parentRef", &Path::new("spec"));
 }
 
-/// The ranges of a ServiceCIDR: one, or one for each family.
+/// A ServiceCIDR has one range, or one per IP family.
 pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
     let (path, ranges) = (Path::new("spec").child("cidrs"), meta::list_at(obj, &["spec", "cidrs"]));
     if ranges.is_empty() {
@@ -341,7 +341,7 @@ pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// What is there stays; a range of the other family may be added.
+/// Existing ranges are immutable, but a range of the other IP family may be added.
 pub(crate) fn service_ranges_update(errs: &mut Errors, new: &Value, old: &Value) {
     let path = Path::new("spec").child("cidrs");
     let (ranges, had) = (meta::list_at(new, &["spec", "cidrs"]), meta::list_at(old, &["spec", "cidrs"]));
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_services() {
+    fn validates_service_cidrs() {
         let of = |ranges: &[&str]| json!({"spec": {"cidrs": ranges}});
         let fields = |errs: &Errors| errs.iter().map(|error| error.field.clone()).collect::<Vec<_>>().join(" ");
         let check = |ranges: &[&str], expect: &str| {
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_in_blocks() {
+    fn detects_strict_subnets() {
         assert!(is_strictly_inside("10.1.2.0/24", "10.1.0.0/16"));
         assert!(!is_strictly_inside("10.1.0.0/16", "10.1.0.0/16"));
         assert!(!is_strictly_inside("10.2.0.0/24", "10.1.0.0/16"));

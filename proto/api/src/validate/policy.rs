@@ -1,4 +1,4 @@
-//! Budgets, quotas and limits.
+//! Validation of PodDisruptionBudgets, ResourceQuotas and LimitRanges.
 
 use super::check::{
     Errors, IMMUTABLE, Path, entries, field, int_or_percent, invalid_all, invalid_among, list, non_negative,
@@ -51,7 +51,7 @@ fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
     all
 }
 
-/// Names of resources without a domain that a quota can count.
+/// Standard quota resource names, which have no domain.
 const QUOTA_NAMES: [&str; 20] = [
     "cpu",
     "memory",
@@ -114,7 +114,7 @@ const SCOPES: [&str; 7] = [
 ];
 
 fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
-    // Once for each scope, however often it is repeated.
+    // Computed once per scope, even if a scope is repeated.
     let unfit: HashSet<&str> =
         SCOPES.into_iter().filter(|scope| resources.iter().any(|resource| !scope_fits(scope, resource))).collect();
     let at = path.child("scopes");
@@ -180,7 +180,7 @@ fn scope_selector(errs: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: 
     }
 }
 
-/// Pods of best effort ask for nothing, so nothing but their number can be limited.
+/// BestEffort pods have no requests, so only their count can be limited.
 fn scope_fits(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
@@ -264,7 +264,7 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
     for name in keys {
         let of = |key: &str| meta::at(limit, &[key, name.as_str()]).and_then(Quantity::from_value);
         let (min, max, default, request) = (of("min"), of("max"), of("default"), of("defaultRequest"));
-        // Field, the value it shows, lesser, greater, and their names.
+        // Each entry: field, reported value, lesser, greater, and their names.
         let pairs = [
             ("min", &min, &min, &max, "min", "max"),
             ("defaultRequest", &request, &min, &request, "min", "default request"),

@@ -1,4 +1,4 @@
-//! What roles and bindings may say.
+//! Validation of RBAC roles and bindings.
 
 use super::check::{Errors, Path, list, required, some, text};
 use super::error::FieldError;
@@ -85,7 +85,7 @@ fn role_subject(errs: &mut Errors, subject: &Value, namespaced: bool, path: &Pat
             if !group.is_empty() {
                 errs.push(FieldError::not_supported(path.child("apiGroup"), group, &[""]));
             }
-            // In a binding without a namespace of its own, the account's must be told.
+            // A cluster-scoped binding must specify the service account's namespace.
             if !namespaced && text(subject, "namespace").is_empty() {
                 errs.push(FieldError::required(path.child("namespace"), ""));
             }
@@ -101,7 +101,7 @@ fn role_subject(errs: &mut Errors, subject: &Value, namespaced: bool, path: &Pat
     }
 }
 
-/// A binding's role never changes: make another binding.
+/// A binding's `roleRef` is immutable.
 pub(crate) fn binding_update(errs: &mut Errors, new: &Value, old: &Value) {
     if new.get("roleRef") != old.get("roleRef") {
         let of = |key: &str| meta::str_at(new, &["roleRef", key]).to_string();

@@ -1,11 +1,11 @@
-//! The three kinds of SubjectAccessReview.
+//! Validation of the three SubjectAccessReview kinds.
 
 use super::check::{Errors, Path, entries, field, indexed, list, required, some, text};
 use super::error::FieldError;
 use super::selectors::label_requirement;
 use serde_json::{Value, json};
 
-/// What is wrong with an access review. `namespace` is that of a LocalSubjectAccessReview's path.
+/// Validates an access review. `namespace` is the URL namespace of a LocalSubjectAccessReview.
 pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<FieldError> {
     let (spec, mut errs) = (field(review, "spec"), Errors::new());
     let (resource, other) = (some(spec, "resourceAttributes"), some(spec, "nonResourceAttributes"));
@@ -34,7 +34,7 @@ pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<Fie
     }
     let is_set = |(key, value): (&str, &Value)| !matches!(key, "managedFields" | "namespace") && !value.is_null();
     if entries(review, "metadata").any(is_set) {
-        errs.push(FieldError::invalid_unshown("metadata", "must be empty"));
+        errs.push(FieldError::invalid_without_value("metadata", "must be empty"));
     }
     if let Some(namespace) = namespace {
         if let Some(given) = resource.map(|resource| text(resource, "namespace")).filter(|given| *given != namespace) {
@@ -66,7 +66,7 @@ fn selector(errs: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path
     for (requirement, at) in indexed(selector, "requirements", path) {
         let mut found = Errors::new();
         label_requirement(&mut found, requirement, &at);
-        // A newer client may know more operators, and the keys and values of fields have no format.
+        // A newer client may use additional operators, and field selector keys and values have no required format.
         let is_relevant = |error: &FieldError| {
             error.field.ends_with(".values") || is_of_labels && !error.field.ends_with(".operator")
         };

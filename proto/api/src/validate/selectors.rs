@@ -1,4 +1,4 @@
-//! Selectors inside objects: of labels, of nodes.
+//! Validation of label selectors and node selectors in objects.
 
 use super::check::{Errors, Path, indexed, invalid_all, list, strings, text};
 use super::error::FieldError;
@@ -43,7 +43,7 @@ pub(crate) fn label_requirement(errs: &mut Errors, term: &Value, at: &Path) {
     }
 }
 
-/// A `NodeSelector`: terms of which one must hold.
+/// A `NodeSelector`, whose terms are ORed.
 pub(crate) fn node_selector(errs: &mut Errors, selector: &Value, path: &Path) {
     let at = path.child("nodeSelectorTerms");
     let terms = list(selector, "nodeSelectorTerms");

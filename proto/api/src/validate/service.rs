@@ -1,4 +1,4 @@
-//! Services, and the endpoints behind them.
+//! Validation of Services, Endpoints and EndpointSlices.
 
 use super::check::{
     Errors, Format, IMMUTABLE, NEGATIVE, Path, at_most, formatted, indexed, int, invalid_all, list, one_of,
@@ -115,7 +115,7 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
     let mut seen = HashSet::new();
     for (i, port) in all.iter().enumerate() {
         if !seen.insert((text(port, "protocol"), int(port, "port"))) {
-            // As the reference implementation prints what it compares.
+            // Matches how upstream prints the compared value.
             let shown = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
                 "Port": int(port, "port").unwrap_or(0), "TargetPort": 0, "NodePort": 0});
             errs.push(FieldError::duplicate(path.index(i), shown));
@@ -144,7 +144,7 @@ fn affinity(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-/// Addresses that mean this machine, or nobody, are no endpoints.
+/// Rejects unspecified, loopback and link-local addresses.
 fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
     let Ok(parsed) = ip.parse::<IpAddr>() else { return };
     let link_local = match parsed {
@@ -155,15 +155,15 @@ fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
         IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
         IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
     };
-    let mut refuse = |bad: bool, detail: &str| {
+    let mut reject_if = |bad: bool, detail: &str| {
         if bad {
             errs.push(FieldError::invalid(path, ip, detail));
         }
     };
-    refuse(parsed.is_unspecified(), "may not be unspecified (0.0.0.0 or ::)");
-    refuse(parsed.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)");
-    refuse(link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
-    refuse(link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
+    reject_if(parsed.is_unspecified(), "may not be unspecified (0.0.0.0 or ::)");
+    reject_if(parsed.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)");
+    reject_if(link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
+    reject_if(link_local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
 }
 
 fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
@@ -290,7 +290,7 @@ fn ip_families(errs: &mut Errors, spec: &Value, path: &Path) {
     one_of_if_set(errs, spec, "ipFamilyPolicy", path, &["PreferDualStack", "RequireDualStack", "SingleStack"]);
 }
 
-/// One of the addresses, which is of the family that the service names at the same place.
+/// Validates one cluster IP, which must match the `ipFamilies` entry at the same index.
 fn cluster_ip(errs: &mut Errors, path: &Path, index: usize, ip: &str, family: Option<&str>) {
     let at = path.index(index);
     let problems = names::ip(ip);
@@ -408,7 +408,7 @@ pub(crate) fn endpoints(errs: &mut Errors, obj: &Value) {
     }
 }
 
-/// Sizes of one slice: 1000 endpoints, 20000 ports, 100 addresses an endpoint.
+/// EndpointSlice limits: 1000 endpoints, 20000 ports, 100 addresses per endpoint.
 const SLICE_ENDPOINTS_MAX: usize = 1000;
 const SLICE_PORTS_MAX: usize = 20_000;
 const ENDPOINT_ADDRESSES_MAX: usize = 100;

@@ -1,4 +1,4 @@
-//! Where volumes come from, as far as pods and persistent volumes name it in the same way.
+//! Validation of the volume sources shared by pods and PersistentVolumes.
 
 use super::check::{
     Errors, Path, entries, flag, formatted_if_set, formatted_or_empty, in_range, invalid_all, list,
@@ -14,8 +14,8 @@ const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
 /// The error for a second source in the volume at `path`.
-pub(crate) fn one_too_many(kind: &str, path: &Path) -> FieldError {
-    // Upstream's spelling, which clients see.
+pub(crate) fn extra_source_error(kind: &str, path: &Path) -> FieldError {
+    // The misspelled field name matches upstream.
     let name = match kind {
         "cephfs" => "cephFS",
         "downwardAPI" => "downwarAPI",

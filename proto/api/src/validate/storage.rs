@@ -1,4 +1,4 @@
-//! Volumes, claims and classes.
+//! Validation of PVs, PVCs and StorageClasses.
 
 use super::check::{
     Errors, NEGATIVE, Path, at_most, entries, field, formatted, formatted_or_empty, immutable, indexed, invalid_all,
@@ -84,11 +84,11 @@ pub(crate) fn claim(errs: &mut Errors, obj: &Value) {
     claim_spec(errs, obj.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
 }
 
-/// A claim may get a volume and a class once. A bound claim may also change its size and attributes class.
+/// A PVC's volume and class can each be set once. A bound PVC may also change its size and attributes class.
 pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
     let (spec, was, status) = (field(new, "spec"), field(old, "spec"), field(old, "status"));
     if ["dataSource", "dataSourceRef"].iter().any(|key| some(field(was, key), "apiGroup").is_some()) {
-        // The group is immutable, and may be older than the rule for its format.
+        // The group is immutable and may predate the rule for its format.
         errs.retain(|error| !error.field.ends_with(".apiGroup"));
     }
     let is_bound = text(status, "phase") == "Bound";
@@ -282,9 +282,9 @@ fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
     }
     for (kind, source) in given {
         match kind {
-            // Upstream accepts it beside an earlier source.
+            // Upstream accepts it in addition to an earlier source.
             "flexVolume" => sources::plain_source(errs, kind, source, path, true),
-            _ => errs.push(sources::one_too_many(kind, path)),
+            _ => errs.push(sources::extra_source_error(kind, path)),
         }
     }
     let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
@@ -315,7 +315,7 @@ pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
     let expand_secret = ["csi", "controllerExpandSecretRef"];
     let is_same = |kind: &str| match (some(spec, kind), some(was, kind)) {
         (Some(now), Some(before)) if kind == "csi" && meta::at(was, &expand_secret).is_none() => {
-            meta::equal_but(now, before, &expand_secret[1..])
+            meta::equal_except(now, before, &expand_secret[1..])
         }
         (now, before) => now == before,
     };

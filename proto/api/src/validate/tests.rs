@@ -1,4 +1,4 @@
-//! Objects and what is wrong with them: `field: message`, in order.
+//! Validation tests. Expected errors are listed in order as `field: message`.
 
 use super::*;
 use crate::{defaults, kinds, meta, strategy};
@@ -117,7 +117,7 @@ fn workloads_and_services() {
 }
 
 #[test]
-fn rights_and_settings() {
+fn rbac_and_config_objects() {
     check(
         "rbac.authorization.k8s.io",
         "roles",
@@ -157,7 +157,7 @@ fn odd_objects_do_not_panic() {
 }
 
 #[test]
-fn certificates_are_asked_for_in_known_words() {
+fn csr_usages_must_be_known() {
     use base64::Engine;
     let pem = "-----BEGIN CERTIFICATE REQUEST-----\n-----END CERTIFICATE REQUEST-----\n";
     let mut request = base64::engine::general_purpose::STANDARD.encode(pem);
@@ -190,9 +190,9 @@ fn certificates_are_asked_for_in_known_words() {
     }
 }
 
-/// A server that was upgraded finds objects that it would not take any more.
+/// An upgraded server may find stored objects that it would now reject.
 #[test]
-fn what_was_taken_once_may_stay() {
+fn previously_accepted_values_are_ratcheted() {
     let webhooks = json!([{"name": "short"}]);
     for (group, plural, field, odd) in [
         ("apiextensions.k8s.io", "customresourcedefinitions", "spec", json!({"scope": "World"})),
@@ -205,7 +205,7 @@ fn what_was_taken_once_may_stay() {
         defaults::apply_defaults(&kind, &mut old);
         let mut new = old.clone();
         new["metadata"]["finalizers"] = json!([]);
-        // It was written before this had a default.
+        // Simulate an object written before this field had a default.
         for (of, default) in [("/spec", "conversion"), ("/webhooks/0", "matchPolicy")] {
             old.pointer_mut(of).and_then(Value::as_object_mut).map(|of| of.remove(default));
         }

@@ -1,17 +1,18 @@
-//! What is wrong with webhooks: whom they are for, and where they are.
+//! Validation of admission and conversion webhook configuration.
 //!
-//! Source: Kubernetes API reference, `ValidatingWebhook`, `MutatingWebhook`, `WebhookClientConfig` and `WebhookConversion`.
+//! Source: Kubernetes API reference, `ValidatingWebhook`, `MutatingWebhook`, `WebhookClientConfig` and
+//! `WebhookConversion`.
 
 use super::admission::{conditions, resource_rule};
 use super::check::{Errors, Path, int, invalid_all, list, one_of_if_set, required_one_of, some, text};
 use super::error::FieldError;
 use super::selectors::label_selector;
-use crate::cel::of_webhook;
+use crate::cel::webhook_declarations;
 use crate::meta::names;
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// The versions of reviews that are spoken here.
+/// Supported review versions.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
@@ -53,10 +54,10 @@ fn one(errs: &mut Errors, webhook: &Value, at: &Path) {
     }
     client(errs, webhook.get("clientConfig").unwrap_or(&Value::Null), &at.child("clientConfig"));
     one_of_if_set(errs, webhook, "reinvocationPolicy", at, &["IfNeeded", "Never"]);
-    conditions(errs, list(webhook, "matchConditions"), &of_webhook(), &at.child("matchConditions"));
+    conditions(errs, list(webhook, "matchConditions"), &webhook_declarations(), &at.child("matchConditions"));
 }
 
-/// A domain of three parts or more: whose webhook it is is seen from its name.
+/// A webhook name must be a domain with at least three segments, which identifies its owner.
 fn qualified_name(errs: &mut Errors, name: &str, at: &Path) {
     let problems = names::dns1123_subdomain(name);
     if name.is_empty() {
@@ -68,7 +69,7 @@ fn qualified_name(errs: &mut Errors, name: &str, at: &Path) {
     }
 }
 
-/// The versions of reviews that a webhook understands.
+/// Validates the review versions that a webhook accepts.
 pub(crate) fn review_versions(errs: &mut Errors, versions: &[Value], at: &Path) {
     if versions.is_empty() {
         errs.push(FieldError::required(at, format!("must specify one of {}", REVIEWS.join(", "))));
@@ -89,7 +90,7 @@ pub(crate) fn review_versions(errs: &mut Errors, versions: &[Value], at: &Path) 
     }
 }
 
-/// Where a webhook is.
+/// Validates a webhook's `clientConfig`.
 pub(crate) fn client(errs: &mut Errors, config: &Value, at: &Path) {
     match (some(config, "url").and_then(Value::as_str), some(config, "service")) {
         (Some(address), None) => url(errs, address, &at.child("url")),
@@ -105,7 +106,7 @@ fn url(errs: &mut Errors, url: &str, at: &Path) {
     }
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    // Without a scheme all of it is a path.
+    // Without a scheme, the entire URL is a path.
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     if host.is_empty() {
@@ -148,7 +149,7 @@ fn service(errs: &mut Errors, service: &Value, at: &Path) {
             continue;
         }
         let problems = names::dns1123_subdomain(segment);
-        errs.extend(problems.iter().map(|why| FieldError::invalid(&at, path, format!("segment[{i}]: {why}"))));
+        errs.extend(problems.iter().map(|problem| FieldError::invalid(&at, path, format!("segment[{i}]: {problem}"))));
     }
 }
 
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A good webhook with one change; `expect` is a part of each complaint, in order.
+    /// Validates a valid webhook with one change. `expect` has one substring per error, in order.
     fn check(change: &str, value: Value, expect: &[&str]) {
         let mut webhook = json!({
             "name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_are_checked_whole() {
+    fn validates_webhook_fields() {
         check("/name", json!("a.example.com"), &[]);
         check("/name", json!("a"), &["webhooks[0].name: Invalid value: \"a\": should be a domain with at least three"]);
         check("/sideEffects", json!("Some"), &["sideEffects: Unsupported value: \"Some\": supported values"]);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_say_one_thing() {
+    fn rejects_redundant_rules() {
         let at = "/rules/0/resources";
         check(at, json!(["*"]), &[]);
         check(at, json!(["*/*"]), &[]);
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_https_and_nothing_else() {
+    fn client_config_must_use_https() {
         let url = |url: &str, expect: &[&str]| check("/clientConfig", json!({"url": url}), expect);
         url("https://a.example/x", &[]);
         url("https://[::1]:9443", &[]);

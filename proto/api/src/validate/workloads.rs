@@ -1,4 +1,4 @@
-//! The kinds that make pods from a template: Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet.
+//! Workload validation: Deployment, ReplicaSet, ReplicationController, StatefulSet and DaemonSet.
 
 use super::check::{
     Errors, IMMUTABLE, Path, entries, field, int, int_or_percent, int_or_percent_value, invalid_all, list,
@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 
 const MISMATCH: &str = "`selector` does not match template `labels`";
 
-/// How a template is checked against the selector that must find its pods.
+/// Kind-specific rules for a pod template.
 struct TemplateRules {
-    /// Kind named in the message about deadlines.
+    /// The kind named in the `activeDeadlineSeconds` error.
     kind: &'static str,
     restart: &'static [&'static str],
 }
@@ -236,12 +236,12 @@ pub(crate) fn stateful_set(errs: &mut Errors, obj: &Value) {
     non_negative(errs, spec, "revisionHistoryLimit", &path);
 }
 
-/// A stateful set's pods also have the volumes its claim templates make.
+/// A StatefulSet's pods also have the volumes from its claim templates.
 fn template_with_claims(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
     let claims: BTreeSet<&str> = list(spec, "volumeClaimTemplates").iter().map(meta::name).collect();
     let mut spec = json!({"template": field(spec, "template")});
     if let Some(pod) = spec.pointer_mut("/template/spec").and_then(Value::as_object_mut) {
-        // The controller sets these two, and a claim takes the place of a volume of the same name.
+        // The controller sets these two fields, and a claim replaces a volume with the same name.
         pod.retain(|key, _| key != "hostname" && key != "subdomain");
         if let Some(volumes) = pod.entry("volumes").or_insert_with(|| json!([])).as_array_mut() {
             volumes.retain(|volume| !claims.contains(text(volume, "name")));
@@ -289,7 +289,7 @@ fn stateful_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-/// The selector of a workload never changes.
+/// A workload's selector is immutable.
 pub(crate) fn same_selector(errs: &mut Errors, new: &Value, old: &Value) {
     let of = |obj: &Value| meta::at(obj, &["spec", "selector"]).cloned().unwrap_or(Value::Null);
     if of(new) != of(old) {
@@ -318,14 +318,14 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
         spec
     };
     if rest(new) != rest(old) {
-        // What is wrong with a field that cannot change does not matter.
+        // Other errors in immutable fields are irrelevant.
         errs.retain(|error| !error.field.starts_with("spec.volumeClaimTemplates") && error.field != "spec.serviceName");
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
         errs.push(FieldError::forbidden("spec", detail));
     }
 }
 
-/// The counts in the status of a workload are not negative and agree with each other.
+/// A workload's status counts must be non-negative and consistent.
 pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
     let (status, path) = (field(obj, "status"), Path::new("status"));
     for (key, _) in entries(obj, "status") {
@@ -354,7 +354,7 @@ pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
     }
 }
 
-/// A revision is written once; only its number may change.
+/// A ControllerRevision is immutable except for its revision number.
 pub(crate) fn revision(errs: &mut Errors, obj: &Value) {
     non_negative(errs, obj, "revision", &Path::new(""));
     match some(obj, "data") {

@@ -1,28 +1,28 @@
-//! What the writer of an object hears, as its kind has it.
+//! Collects the API warnings (`Warning` headers) for a create or update request from the kind's rules.
 
-use super::idle::PREFIX;
+use super::no_effect::PREFIX;
 use crate::kinds::Kind;
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Warnings about `new`; on an update only about what `old` did not have already.
+/// Warnings for `new`. On update, omits those that `old` already had.
 pub fn of(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let found = about(kind, new);
     match old {
         Some(old) if !found.is_empty() => {
             let known: HashSet<String> = about(kind, old).into_iter().collect();
-            found.into_iter().filter(|text| is_of_any_write(text) || !known.contains(text)).collect()
+            found.into_iter().filter(|text| is_always_sent(text) || !known.contains(text)).collect()
         }
         _ => found,
     }
 }
 
-/// Told on every write, not only on the one that brought it in.
-fn is_of_any_write(text: &str) -> bool {
+/// Whether a warning is repeated on every write, not only the first.
+fn is_always_sent(text: &str) -> bool {
     text.starts_with("v1 ")
 }
 
-/// What is told with every answer about a kind, reads included.
+/// The warning sent with every response for a kind, including reads.
 pub fn of_kind(kind: &Kind) -> Option<&str> {
     kind.rules.deprecation()
 }
@@ -33,9 +33,9 @@ fn about(kind: &Kind, obj: &Value) -> Vec<String> {
     out
 }
 
-/// What of a write nothing acts on yet: told about a write of `obj`, through `subresource` or (empty) itself.
-pub fn without_effect(kind: &Kind, subresource: &str, obj: &Value) -> Vec<String> {
+/// Warnings for unimplemented fields in a write of `obj`. `subresource` is empty for the main resource.
+pub fn no_effect_warnings(kind: &Kind, subresource: &str, obj: &Value) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    kind.rules.without_effect(&mut found, subresource, obj);
+    kind.rules.no_effect_warnings(&mut found, subresource, obj);
     found.into_iter().map(|text| format!("{PREFIX}{text}")).collect()
 }

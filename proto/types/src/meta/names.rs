@@ -1,7 +1,8 @@
-//! The rules for names: DNS labels, subdomains, qualified names, label values, environment names and the like.
+//! Name validation: DNS labels, subdomains, qualified names, label values, environment variable names and more.
 //!
-//! Each rule returns the complaints (empty = valid) in the words that clients of Kubernetes know. Sources: RFC 1123,
-//! RFC 1035 and the Kubernetes API conventions on names.
+//! Each function returns the upstream error messages, or an empty list if the value is valid.
+//!
+//! Source: RFC 1123, RFC 1035 and the Kubernetes API conventions on names.
 
 use std::net::IpAddr;
 
@@ -22,12 +23,12 @@ const ENV_VAR: &str =
 const CONFIG_MAP_KEY: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
 const C_IDENTIFIER: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
 
-/// Names of objects are told their limit in characters ...
+/// Length error for object names, in characters.
 fn too_long(max: usize) -> String {
     format!("must be no more than {max} characters")
 }
 
-/// ... keys and values of labels in bytes.
+/// Length error for label keys and values, in bytes.
 fn too_many_bytes(max: usize) -> String {
     format!("must be no more than {max} bytes")
 }
@@ -55,7 +56,7 @@ pub fn dns1123_label(value: &str) -> Vec<String> {
         errs.push(too_long(DNS1123_LABEL_MAX));
     }
     if !is_label(value) {
-        // What would do as a subdomain only has a dot too many: say just that.
+        // A valid subdomain fails only because of its dots, so report just that.
         errs.push(if is_subdomain(value) { "must not contain dots".into() } else { DNS1123_LABEL.into() });
     }
     errs
@@ -93,7 +94,7 @@ pub fn dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
     errs
 }
 
-/// An RFC 1035 label: as RFC 1123's, beginning with a letter.
+/// An RFC 1035 label: an RFC 1123 label that starts with a letter.
 pub fn dns1035_label(value: &str) -> Vec<String> {
     let mut errs = Vec::new();
     if value.len() > DNS1123_LABEL_MAX {
@@ -222,7 +223,7 @@ pub fn port_number(port: i64) -> Vec<String> {
     if (1..=65535).contains(&port) { Vec::new() } else { vec!["must be between 1 and 65535, inclusive".into()] }
 }
 
-/// What may follow a slash in a path: not `.`, `..`, and neither `/` nor `%` inside.
+/// A URL path segment: not `.` or `..`, and without `/` or `%`.
 pub fn path_segment(value: &str) -> Vec<String> {
     match value {
         "." | ".." => vec![format!("may not be '{value}'")],
@@ -230,7 +231,7 @@ pub fn path_segment(value: &str) -> Vec<String> {
     }
 }
 
-/// For `generateName`: a suffix completes what may end with a dash here.
+/// Masks a trailing dash in `generateName`, which is valid because a suffix follows.
 pub fn mask_trailing_dash(value: &str) -> String {
     match value.strip_suffix('-') {
         Some(stem) if !stem.is_empty() => {
@@ -243,7 +244,7 @@ pub fn mask_trailing_dash(value: &str) -> String {
     }
 }
 
-/// A header of HTTP.
+/// An HTTP header name.
 pub fn http_header_name(value: &str) -> Vec<String> {
     let ok = !value.is_empty() && value.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
     if ok {
@@ -252,7 +253,7 @@ pub fn http_header_name(value: &str) -> Vec<String> {
     vec!["a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')".into()]
 }
 
-/// A domain, a slash, a path: who a controller is.
+/// A domain-prefixed path, such as a controller name.
 pub fn domain_prefixed_path(value: &str) -> Vec<String> {
     let Some((domain, path)) = value.split_once('/').filter(|(d, p)| !d.is_empty() && !p.is_empty()) else {
         return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
@@ -265,7 +266,7 @@ pub fn domain_prefixed_path(value: &str) -> Vec<String> {
     errs
 }
 
-/// An IP address of either family, in its one proper form.
+/// An IPv4 or IPv6 address in canonical form.
 pub fn ip(value: &str) -> Vec<String> {
     match value.parse() {
         // Programs disagree about the family of these, which has led to bypassed filters.
@@ -291,7 +292,8 @@ pub fn interface_address(value: &str) -> Vec<String> {
     }
 }
 
-/// Whether the address has bits set beyond the prefix. `None` if the value is not an address with a canonical prefix length.
+/// Whether the address has bits set beyond the prefix. `None` if the value is not an address with a canonical prefix
+/// length.
 fn has_host_bits(value: &str) -> Option<bool> {
     let network = crate::cidr::parse_network(value)?;
     value.ends_with(&format!("/{}", network.prefix_len())).then(|| network != network.trunc())
@@ -302,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables() {
+    fn validates_names() {
         let check = |rule: fn(&str) -> Vec<String>, value: &str, ok: bool| {
             assert_eq!(rule(value).is_empty(), ok, "{value:?}: {:?}", rule(value));
         };

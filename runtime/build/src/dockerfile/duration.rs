@@ -1,8 +1,8 @@
-//! The times of a health check, which has a shortest one.
+//! Parses the durations of the Dockerfile `HEALTHCHECK` instruction.
 
 use std::time::Duration;
 
-/// None for what is no time, or less than a millisecond, which a health check cannot keep to.
+/// Returns `None` for an invalid duration or one below the minimum of a millisecond.
 pub fn read(text: &str) -> Option<Duration> {
     skiff_runtime::image::duration::read(text).filter(|time| *time >= Duration::from_millis(1))
 }

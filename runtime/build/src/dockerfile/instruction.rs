@@ -1,30 +1,30 @@
-//! What an instruction says, before its variables have values.
+//! Parses Dockerfile instructions, before variable expansion.
 //!
-//! Texts still have their quotes and escapes where the reference replaces variables; [`crate::expand`] takes both away. What is not understood
-//! is refused here, by name.
+//! Texts that are subject to expansion retain their quotes and escapes, which [`crate::expand`] removes. Unsupported
+//! syntax is rejected here by name.
 
 use std::time::Duration;
 
 use super::duration;
-use super::lines::{Document, Line};
+use super::lines::{HereDocument, Line};
 use super::words::{first, flags, json, split};
-use crate::error::{Error, Place, Result};
+use crate::error::{Error, Result, SourceLine};
 
-/// One instruction and where it stands.
+/// An instruction and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
-    /// Where it begins.
-    pub place: Place,
-    /// As it is written, on one line: what the history and the progress show.
+    /// The line at which it starts.
+    pub place: SourceLine,
+    /// The source text on one line, for the history and progress output.
     pub text: String,
-    /// What it says.
+    /// The parsed instruction.
     pub kind: Kind,
 }
 
-/// The instructions of the reference.
+/// The instructions of the Dockerfile reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
-    /// Begins a stage.
+    /// Starts a stage.
     From {
         image: String,
         platform: Option<String>,
@@ -45,13 +45,13 @@ pub enum Kind {
     Maintainer(String),
     Expose(Vec<String>),
     Volume(Vec<String>),
-    /// None: the one of the image below is taken away.
+    /// `None` disables the base image's health check.
     Healthcheck(Option<Healthcheck>),
-    /// An instruction for those who build on the image.
+    /// A trigger for builds that use this image as a base.
     OnBuild(String),
 }
 
-/// A command in its two forms.
+/// A command in shell form or exec form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// A line for the shell.
@@ -64,22 +64,22 @@ pub enum Command {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     pub command: Command,
-    /// `type=cache,target=/x` each.
+    /// Mount options such as `type=cache,target=/x`.
     pub mounts: Vec<String>,
-    /// Only the loopback is there.
+    /// The step has only a loopback interface.
     pub no_network: bool,
-    pub documents: Vec<Document>,
+    pub documents: Vec<HereDocument>,
 }
 
 /// `COPY` and `ADD`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Copy {
-    /// It is `ADD`: URLs are fetched, and archives unpacked.
+    /// Set for `ADD`, which downloads URLs and unpacks archives.
     pub add: bool,
     pub sources: Vec<String>,
-    pub documents: Vec<Document>,
+    pub documents: Vec<HereDocument>,
     pub target: String,
-    /// A stage or an image in place of the context.
+    /// A stage or image to use instead of the context.
     pub from: Option<String>,
     pub chown: Option<String>,
     pub chmod: Option<String>,
@@ -87,11 +87,11 @@ pub struct Copy {
     pub parents: bool,
     pub link: bool,
     pub checksum: Option<String>,
-    /// Whether archives are unpacked; none leaves it to where they are from.
+    /// Whether to unpack archives; with `None`, it depends on their source.
     pub unpack: Option<bool>,
 }
 
-/// How a runtime of Docker's kind sees whether a container is well.
+/// A Docker-style health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Healthcheck {
     pub command: Command,
@@ -102,29 +102,29 @@ pub struct Healthcheck {
     pub retries: Option<u32>,
 }
 
-/// Every instruction that there is, for whoever mistyped one.
+/// All instruction names, for error messages.
 const KNOWN: &str = "ADD, ARG, CMD, COPY, ENTRYPOINT, ENV, EXPOSE, FROM, HEALTHCHECK, LABEL, MAINTAINER, ONBUILD, RUN, SHELL, STOPSIGNAL, USER, VOLUME, WORKDIR";
 
-/// Reads one line.
+/// Parses one logical line.
 pub fn read(line: Line, escape: char) -> Result<Instruction> {
     let place = line.place.clone();
     let text = line.text.trim_end().to_owned();
-    let kind = kind(&text, line.documents, escape).map_err(|why| Error::new(why).at(&place))?;
+    let kind = kind(&text, line.documents, escape).map_err(|message| Error::new(message).at(&place))?;
     Ok(Instruction { place, text, kind })
 }
 
-type Read<T> = std::result::Result<T, String>;
+type ParseResult<T> = std::result::Result<T, String>;
 
-fn kind(text: &str, documents: Vec<Document>, escape: char) -> Read<Kind> {
+fn kind(text: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Kind> {
     let (word, rest) = first(text);
     let name = word.to_ascii_uppercase();
     if rest.is_empty() && KNOWN.split(", ").any(|known| known == name) {
-        return Err(format!("{name} says nothing: it needs at least one word"));
+        return Err(format!("{name} needs at least one argument"));
     }
     let one = || Ok(rest.to_owned());
     match name.as_str() {
         "FROM" => from(rest, escape),
-        "ARG" => split(rest, escape).into_iter().map(argument).collect::<Read<_>>().map(Kind::Arg),
+        "ARG" => split(rest, escape).into_iter().map(argument).collect::<ParseResult<_>>().map(Kind::Arg),
         "ENV" => pairs(&name, rest, escape).map(Kind::Env),
         "LABEL" => pairs(&name, rest, escape).map(Kind::Label),
         "RUN" => run(rest, documents, escape).map(Kind::Run),
@@ -147,7 +147,7 @@ fn kind(text: &str, documents: Vec<Document>, escape: char) -> Read<Kind> {
     }
 }
 
-fn from(rest: &str, escape: char) -> Read<Kind> {
+fn from(rest: &str, escape: char) -> ParseResult<Kind> {
     let (flags, rest) = flags(rest, escape);
     let mut platform = None;
     for (name, value) in flags {
@@ -165,7 +165,7 @@ fn from(rest: &str, escape: char) -> Read<Kind> {
     Ok(Kind::From { image: words[0].clone(), platform, name })
 }
 
-fn stage_name(name: &str) -> Read<String> {
+fn stage_name(name: &str) -> ParseResult<String> {
     let name = name.to_ascii_lowercase();
     let fits = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c));
@@ -173,11 +173,11 @@ fn stage_name(name: &str) -> Read<String> {
         return Ok(name);
     }
     Err(format!(
-        "{name:?} cannot be the name of a stage: it begins with a letter, and has letters, digits and - _ . only"
+        "{name:?} cannot be the name of a stage: it must start with a letter and have only letters, digits and - _ ."
     ))
 }
 
-fn argument(word: String) -> Read<(String, Option<String>)> {
+fn argument(word: String) -> ParseResult<(String, Option<String>)> {
     let (name, default) = match word.split_once('=') {
         Some((name, default)) => (name.to_owned(), Some(default.to_owned())),
         None => (word, None),
@@ -189,8 +189,8 @@ fn argument(word: String) -> Read<(String, Option<String>)> {
     }
 }
 
-/// `name=value name=value`, or the older `name value with spaces`.
-fn pairs(instruction: &str, rest: &str, escape: char) -> Read<Vec<(String, String)>> {
+/// Parses `name=value name=value`, or the legacy `name value with spaces`.
+fn pairs(instruction: &str, rest: &str, escape: char) -> ParseResult<Vec<(String, String)>> {
     let words = split(rest, escape);
     if !words[0].contains('=') {
         let (name, value) = first(rest);
@@ -201,29 +201,29 @@ fn pairs(instruction: &str, rest: &str, escape: char) -> Read<Vec<(String, Strin
     }
     let pair = |word: &String| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("{word:?} is no NAME=VALUE; put a value with spaces into quotes")),
+        _ => Err(format!("{word:?} is not NAME=VALUE; put a value with spaces in quotes")),
     };
     words.iter().map(pair).collect()
 }
 
-fn command(rest: &str) -> Read<Command> {
+fn command(rest: &str) -> ParseResult<Command> {
     Ok(json(rest).transpose()?.map_or_else(|| Command::Shell(rest.to_owned()), Command::Exec))
 }
 
-fn run(rest: &str, documents: Vec<Document>, escape: char) -> Read<Run> {
+fn run(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Run> {
     let (flags, rest) = flags(rest, escape);
     let mut run = Run { command: command(rest)?, mounts: Vec::new(), no_network: false, documents };
     for (name, value) in flags {
         match (name.as_str(), value.as_deref()) {
             ("mount", Some(value)) => run.mounts.push(value.to_owned()),
             ("network", Some("none")) => run.no_network = true,
-            // Steps have this machine's network, which is where packages are fetched from.
+            // Steps use the host network by default, to download packages.
             ("network", Some("host" | "default")) | ("security", Some("sandbox")) => {}
             ("network", value) => {
-                return Err(format!("--network={} is none of default, host, none", value.unwrap_or_default()));
+                return Err(format!("--network={} must be one of default, host, none", value.unwrap_or_default()));
             }
             ("security" | "device", _) => {
-                return Err(format!("--{name} is not supported: a step gets no more rights than a container"));
+                return Err(format!("--{name} is not supported: a step gets no more privileges than a container"));
             }
             _ => return Err(unknown("RUN", &name, "--mount, --network")),
         }
@@ -236,12 +236,12 @@ fn run(rest: &str, documents: Vec<Document>, escape: char) -> Read<Run> {
     }
 }
 
-fn copy(rest: &str, documents: Vec<Document>, escape: char, add: bool) -> Read<Copy> {
+fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> ParseResult<Copy> {
     let instruction = if add { "ADD" } else { "COPY" };
     let (flags, rest) = flags(rest, escape);
     let mut copy = Copy { add, documents, ..Copy::default() };
     for (name, value) in flags {
-        let truth = || truth(&name, value.as_deref());
+        let truth = || parse_bool(&name, value.as_deref());
         match (name.as_str(), value.clone()) {
             ("chown", Some(value)) => copy.chown = Some(value),
             ("chmod", Some(value)) => copy.chmod = Some(value),
@@ -260,7 +260,7 @@ fn copy(rest: &str, documents: Vec<Document>, escape: char, add: bool) -> Read<C
     }
     let mut words = json(rest).unwrap_or_else(|| Ok(split(rest, escape)))?;
     copy.target = words.pop().unwrap_or_default();
-    // The documents stand among the sources.
+    // Here-document markers appear among the sources.
     copy.sources = words.into_iter().filter(|word| copy.documents.is_empty() || !word.starts_with("<<")).collect();
     if copy.sources.is_empty() && copy.documents.is_empty() {
         return Err(format!("{instruction} needs a source and a target: {instruction} SOURCE TARGET"));
@@ -268,14 +268,14 @@ fn copy(rest: &str, documents: Vec<Document>, escape: char, add: bool) -> Read<C
     Ok(copy)
 }
 
-fn healthcheck(rest: &str, escape: char) -> Read<Option<Healthcheck>> {
+fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
     let (flags, rest) = flags(rest, escape);
     let (word, line) = first(rest);
     if word.eq_ignore_ascii_case("none") && line.is_empty() && flags.is_empty() {
         return Ok(None);
     }
     if !word.eq_ignore_ascii_case("cmd") || line.is_empty() {
-        return Err("HEALTHCHECK is followed by NONE, or by CMD and a command".into());
+        return Err("HEALTHCHECK requires NONE, or CMD and a command".into());
     }
     let mut check = Healthcheck {
         command: command(line)?,
@@ -289,14 +289,14 @@ fn healthcheck(rest: &str, escape: char) -> Read<Option<Healthcheck>> {
         let value = value.unwrap_or_default();
         let time = || {
             duration::read(&value)
-                .ok_or_else(|| format!("--{name}={value} is no time such as 30s or 1m30s, of 1ms at least"))
+                .ok_or_else(|| format!("--{name}={value} is not a duration of at least 1ms, such as 30s or 1m30s"))
         };
         match name.as_str() {
             "interval" => check.interval = Some(time()?),
             "timeout" => check.timeout = Some(time()?),
             "start-period" => check.start_period = Some(time()?),
             "start-interval" => check.start_interval = Some(time()?),
-            "retries" => check.retries = Some(value.parse().map_err(|_| format!("--retries={value} is no number"))?),
+            "retries" => check.retries = Some(value.parse().map_err(|_| format!("--retries={value} is not a number"))?),
             _ => {
                 return Err(unknown(
                     "HEALTHCHECK",
@@ -309,18 +309,18 @@ fn healthcheck(rest: &str, escape: char) -> Read<Option<Healthcheck>> {
     Ok(Some(check))
 }
 
-fn trigger(rest: &str, documents: Vec<Document>, escape: char) -> Read<Kind> {
+fn trigger(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Kind> {
     let name = first(rest).0.to_ascii_uppercase();
     if ["ONBUILD", "FROM", "MAINTAINER"].contains(&name.as_str()) {
-        return Err(format!("ONBUILD {name} is not allowed: {name} cannot be put off to another build"));
+        return Err(format!("ONBUILD {name} is not allowed: {name} cannot be deferred to another build"));
     }
-    // What is wrong in it is said now, not to those who build on the image.
+    // Validate the trigger now instead of in downstream builds.
     kind(rest, documents.clone(), escape)?;
     let ends = documents.iter().map(|document| format!("\n{}{}", document.text, document.name));
     Ok(Kind::OnBuild(std::iter::once(rest.to_owned()).chain(ends).collect()))
 }
 
-fn truth(name: &str, value: Option<&str>) -> Read<bool> {
+fn parse_bool(name: &str, value: Option<&str>) -> ParseResult<bool> {
     match value {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),

@@ -1,65 +1,65 @@
-//! From a file to its instructions as text: parser directives, comments, continued lines, here-documents.
+//! Splits a Dockerfile into logical lines, handling parser directives, comments, continuations and here-documents.
 //!
 //! Source: Dockerfile reference, "Format", "Parser directives", "Here-Documents".
 
-use crate::error::{Error, Place, Result};
+use crate::error::{Error, Result, SourceLine};
 
 use super::words::split;
 
-/// A Dockerfile is written by people; one that is longer holds data, which belongs into a file of the context.
+/// Maximum Dockerfile size. Larger data belongs in a context file.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Each instruction leaves a mark in the image's history, and an image has 127 layers at most.
+/// Each instruction adds a history entry, and an image has at most 127 layers.
 pub const INSTRUCTIONS_MAX: usize = 10_000;
 
-/// An instruction as it is written, on one line.
+/// The text of one instruction, joined into one line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
-    /// Where it begins.
-    pub place: Place,
-    /// Without continuation marks and comments between.
+    /// The line at which it starts.
+    pub place: SourceLine,
+    /// The text without continuation characters and interleaved comments.
     pub text: String,
-    /// The documents that follow it.
-    pub documents: Vec<Document>,
+    /// The here-documents that follow it.
+    pub documents: Vec<HereDocument>,
 }
 
 /// A here-document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Document {
-    /// What ends it, and the name of the file that it becomes.
+pub struct HereDocument {
+    /// The delimiter, which is also the name of the resulting file.
     pub name: String,
-    /// Variables in it are replaced: its name was not quoted.
+    /// Variables are expanded, because the delimiter was unquoted.
     pub expand: bool,
-    /// Tabs at the beginning of its lines do not count (`<<-`).
+    /// Leading tabs are stripped (`<<-`).
     pub tabs_stripped: bool,
-    /// With the last line's end.
+    /// The content, including the final newline.
     pub text: String,
 }
 
-/// The instructions of a file, and the character that escapes.
+/// A file's logical lines and its escape character.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Lines {
     /// `\`, or `` ` `` by the directive `escape`.
     pub escape: char,
-    /// In their order.
+    /// The lines in file order.
     pub lines: Vec<Line>,
 }
 
 /// Reads a Dockerfile. `file`: its name, for errors.
 pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
     if bytes.len() > FILE_BYTES_MAX {
-        let why = format!("{file} has {} bytes, more than the {FILE_BYTES_MAX} that are read", bytes.len());
-        return Err(Error::new(format!("{why}: put data into files of the context and COPY them")));
+        let message = format!("{file} has {} bytes, more than the {FILE_BYTES_MAX} that are read", bytes.len());
+        return Err(Error::new(format!("{message}: put data into files of the context and COPY them")));
     }
     let text = std::str::from_utf8(bytes)
-        .map_err(|error| Error::new(format!("{file} is no text in UTF-8: byte {} is none", error.valid_up_to())))?;
+        .map_err(|error| Error::new(format!("{file} is not UTF-8: byte {} is invalid", error.valid_up_to())))?;
     let rows: Vec<&str> = text.strip_prefix('\u{feff}').unwrap_or(text).split('\n').collect();
     let mut reader = Reader { file, rows, at: 0, escape: '\\' };
     reader.directives()?;
     let mut lines = Vec::new();
     while let Some(line) = reader.next()? {
         if lines.len() == INSTRUCTIONS_MAX {
-            let why = format!("it has more than {INSTRUCTIONS_MAX} instructions, which no image could hold");
-            return Err(Error::new(why).at(&line.place));
+            let message = format!("it has more than {INSTRUCTIONS_MAX} instructions, which no image could hold");
+            return Err(Error::new(message).at(&line.place));
         }
         lines.push(line);
     }
@@ -78,32 +78,30 @@ impl<'a> Reader<'a> {
         self.rows.get(self.at).map(|row| row.strip_suffix('\r').unwrap_or(row))
     }
 
-    fn place(&self, at: usize) -> Place {
+    fn place(&self, at: usize) -> SourceLine {
         let text = self.rows.get(at).map_or("", |row| row.trim());
-        Place { file: self.file.to_owned(), line: at + 1, text: text.to_owned() }
+        SourceLine { file: self.file.to_owned(), line: at + 1, text: text.to_owned() }
     }
 
-    /// They stand at the very top; the first line that is none ends them.
+    /// Parses the directives, which end at the first line that is not one.
     fn directives(&mut self) -> Result<()> {
         let mut seen: Vec<String> = Vec::new();
         while let Some((name, value)) = self.row().and_then(directive) {
-            let fail = |why: String| Err(Error::new(why).at(&self.place(self.at)));
+            let fail = |message: String| Err(Error::new(message).at(&self.place(self.at)));
             if !["syntax", "escape", "check"].contains(&name.as_str()) {
                 return Ok(());
             }
             if seen.contains(&name) {
-                return fail(format!("the directive {name} is there already; keep one of them"));
+                return fail(format!("the directive {name} is already set; remove one of them"));
             }
             match (name.as_str(), value) {
                 ("escape", "\\") => {}
                 ("escape", "`") => self.escape = '`',
                 ("escape", _) => return fail(format!("{value:?} cannot escape: it must be \\ or `")),
                 ("syntax", _) if !is_own_syntax(value) => {
-                    return fail(format!(
-                        "the syntax {value} is another program's; only docker/dockerfile:1 is understood here"
-                    ));
+                    return fail(format!("the syntax {value} is not supported; only docker/dockerfile:1 is"));
                 }
-                // Checks are advice on style, which is not given here.
+                // `check` configures lint rules, which are not implemented.
                 _ => {}
             }
             seen.push(name);
@@ -119,16 +117,16 @@ impl<'a> Reader<'a> {
         let Some(row) = self.row() else { return Ok(None) };
         let place = self.place(self.at);
         self.at += 1;
-        let (mut text, mut goes_on) = self.continued(row.trim_start());
-        while goes_on && let Some(row) = self.row() {
+        let (mut text, mut is_continued) = self.continued(row.trim_start());
+        while is_continued && let Some(row) = self.row() {
             self.at += 1;
-            // Empty lines between are an old habit that Docker warns of and takes.
+            // Docker accepts empty continuation lines with a warning.
             if is_comment(row) || row.trim().is_empty() {
                 continue;
             }
             let (part, more) = self.continued(row);
             text.push_str(&part);
-            goes_on = more;
+            is_continued = more;
         }
         let mut documents = if takes_documents(&text) { announced(&text, self.escape) } else { Vec::new() };
         for document in &mut documents {
@@ -137,17 +135,17 @@ impl<'a> Reader<'a> {
         Ok(Some(Line { place, text, documents }))
     }
 
-    /// A line without the mark that the next one belongs to it, and whether it had one.
+    /// Strips a continuation character and returns whether there was one.
     fn continued(&self, row: &str) -> (String, bool) {
         let trimmed = row.trim_end_matches([' ', '\t']);
         match trimmed.strip_suffix(self.escape) {
-            // Two of them are one that was escaped.
+            // A doubled escape character is a literal one.
             Some(rest) if !rest.ends_with(self.escape) => (rest.to_owned(), true),
             _ => (row.to_owned(), false),
         }
     }
 
-    fn fill(&mut self, document: &mut Document, place: &Place) -> Result<()> {
+    fn fill(&mut self, document: &mut HereDocument, place: &SourceLine) -> Result<()> {
         while let Some(row) = self.rows.get(self.at) {
             self.at += 1;
             let row = if document.tabs_stripped { row.trim_start_matches('\t') } else { row };
@@ -171,7 +169,7 @@ fn directive(row: &str) -> Option<(String, &str)> {
     (is_word && !value.trim().is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))
 }
 
-/// Docker's own syntax of version 1; what its newest versions add is refused where it is used, if it is not known here.
+/// Whether this is Docker's version 1 syntax. Unsupported newer features are rejected where they are used.
 fn is_own_syntax(value: &str) -> bool {
     let image = value.strip_prefix("docker.io/").unwrap_or(value);
     let image = image.split('@').next().unwrap_or_default();
@@ -192,8 +190,8 @@ fn takes_documents(text: &str) -> bool {
     ["RUN", "COPY", "ADD"].contains(&word.as_str()) && text.contains("<<")
 }
 
-/// `<<NAME`, `<<-NAME`, `<<"NAME"`, `3<<NAME`: each word of that form begins a document below.
-fn announced(text: &str, escape: char) -> Vec<Document> {
+/// Finds here-document markers: `<<NAME`, `<<-NAME`, `<<"NAME"` and `3<<NAME`.
+fn announced(text: &str, escape: char) -> Vec<HereDocument> {
     let document = |word: String| {
         let (_, rest) = word
             .trim_start_matches(|c: char| c.is_ascii_digit())
@@ -202,7 +200,7 @@ fn announced(text: &str, escape: char) -> Vec<Document> {
         let (tabs_stripped, quoted) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let name: String = quoted.chars().filter(|c| !['"', '\'', escape].contains(c)).collect();
         let is_name = !name.is_empty() && !quoted.contains('<');
-        is_name.then(|| Document { expand: name == quoted, name, tabs_stripped, text: String::new() })
+        is_name.then(|| HereDocument { expand: name == quoted, name, tabs_stripped, text: String::new() })
     };
     split(text, escape).into_iter().filter_map(document).collect()
 }
@@ -212,12 +210,12 @@ mod tests {
     use super::*;
 
     fn texts(file: &str) -> std::result::Result<Vec<String>, String> {
-        let lines = read("f", file.as_bytes()).map_err(|error| error.why)?;
+        let lines = read("f", file.as_bytes()).map_err(|error| error.message)?;
         Ok(lines.lines.into_iter().map(|line| line.text).collect())
     }
 
     #[test]
-    fn lines_are_joined_and_comments_go() {
+    fn joins_lines_and_strips_comments() {
         let check = |file: &str, expect: &[&str]| assert_eq!(texts(file).unwrap(), expect, "{file:?}");
         check("FROM a\n\n  # x\n  RUN b  \r\n", &["FROM a", "RUN b  "]);
         check("RUN echo a \\\n# comment\n  b", &["RUN echo a   b"]);
@@ -225,7 +223,7 @@ mod tests {
         check("RUN a \\\\\nRUN b", &["RUN a \\\\", "RUN b"]);
         check("\u{feff}FROM a \\", &["FROM a "]);
         check("# escape=`\nCOPY a c:\\\nRUN b `\n c", &["COPY a c:\\", "RUN b  c"]);
-        // After a comment nothing is a directive any more.
+        // No directive can follow a comment.
         check("# about\n# escape=`\nRUN a `\nRUN b", &["RUN a `", "RUN b"]);
         check("# unknown=1\n# escape=`\nRUN a `\nRUN b", &["RUN a `", "RUN b"]);
         check("", &[]);
@@ -239,8 +237,8 @@ mod tests {
         };
         check("# syntax=docker/dockerfile:1\n#  eScApe = \\\nFROM a", "");
         check("# syntax = docker.io/docker/dockerfile:1.7-labs@sha256:12\n# check=skip=all", "");
-        check("# syntax=example.com/other:1", "another program's");
-        check("# syntax=docker/dockerfile:2", "another program's");
+        check("# syntax=example.com/other:1", "is not supported");
+        check("# syntax=docker/dockerfile:2", "is not supported");
         check("# escape=x", "cannot escape");
         check("# escape=\\\n# escape=\\", "already");
     }
@@ -260,14 +258,14 @@ mod tests {
         check("ONBUILD RUN 3<<EOF cat\nEOF\nRUN x", &[("EOF", true, "")]);
         check("RUN echo $((1<<2)) <<<word 'a <<b'\nRUN x", &[]);
         check("LABEL a=<<EOF\nRUN x", &[]);
-        assert!(texts("RUN <<EOF\na").err().is_some_and(|why| why.contains("does not end")));
+        assert!(texts("RUN <<EOF\na").err().is_some_and(|message| message.contains("does not end")));
     }
 
     #[test]
-    fn what_is_too_much_is_said() {
+    fn reports_exceeded_limits() {
         let check = |file: Vec<u8>, expect: &str| {
-            let why = read("f", &file).err().map(|error| error.why).unwrap_or_default();
-            assert!(why.contains(expect), "{why}");
+            let message = read("f", &file).err().map(|error| error.message).unwrap_or_default();
+            assert!(message.contains(expect), "{message}");
         };
         check(vec![b'#'; 10 << 20], "more than the 4194304");
         check("ENV a=b\n".repeat(100_000).into_bytes(), "more than 10000 instructions");

@@ -1,9 +1,9 @@
-//! The Dockerfile: text in, instructions out.
+//! Dockerfile parser.
 //!
 //! ```text
 //!   lines        directives, comments, continued lines, here-documents
 //!   words        flags, quotes, JSON
-//!   instruction  what each one says, with its variables still in it
+//!   instruction  the parsed instructions, with variables unexpanded
 //! ```
 
 mod duration;
@@ -12,35 +12,35 @@ mod lines;
 mod words;
 
 pub use instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run};
-pub use lines::Document;
+pub use lines::HereDocument;
 pub use words::split;
 
-use crate::error::{Place, Result};
+use crate::error::{Result, SourceLine};
 
-/// A whole file.
+/// A parsed Dockerfile.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Dockerfile {
-    /// The character that escapes.
+    /// The escape character.
     pub escape: char,
-    /// In their order.
+    /// The instructions in file order.
     pub instructions: Vec<Instruction>,
 }
 
 impl Dockerfile {
-    /// Reads a file. `name` is for errors.
+    /// Parses a file. `name` is for errors.
     ///
     /// # Errors
-    /// It is too long, no text, or has an instruction that is not understood; the line is named.
+    /// Fails, with the line, if the file is too long, is not UTF-8 or has an invalid instruction.
     pub fn read(name: &str, bytes: &[u8]) -> Result<Dockerfile> {
         let lines = lines::read(name, bytes)?;
         let read = |line| instruction::read(line, lines.escape);
         Ok(Dockerfile { escape: lines.escape, instructions: lines.lines.into_iter().map(read).collect::<Result<_>>()? })
     }
 
-    /// Reads an instruction that an image has for those who build on it. `place` is the `FROM` that named the image.
-    pub fn read_trigger(text: &str, place: &Place) -> Result<Vec<Instruction>> {
+    /// Parses an image's ONBUILD trigger. `place` is the `FROM` that referenced the image.
+    pub fn read_trigger(text: &str, place: &SourceLine) -> Result<Vec<Instruction>> {
         let read = Dockerfile::read("ONBUILD", text.as_bytes()).map_err(|error| {
-            let why = format!("the image has a trigger that is not understood: {}", error.why);
+            let why = format!("the image has an invalid ONBUILD trigger: {}", error.message);
             crate::error::Error::new(why).at(place)
         })?;
         let placed = |instruction| Instruction { place: place.clone(), ..instruction };

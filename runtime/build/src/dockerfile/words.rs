@@ -1,6 +1,6 @@
-//! An instruction's text as words: flags before the rest, quotes and escapes kept for later, the JSON form.
+//! Tokenizes an instruction into flags and words, preserving quotes and escapes, and parses the JSON form.
 
-/// Words at spaces, with their quotes and escapes as they are. A space within quotes, or after an escape, is part of a word.
+/// Splits at unquoted, unescaped whitespace, preserving quotes and escapes.
 pub fn split(text: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
@@ -19,7 +19,7 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
             _ => {}
         }
         word.push(c);
-        // Nothing escapes within single quotes.
+        // Single quotes disable escapes.
         if c == escape && quote != Some('\'') {
             word.extend(chars.next());
         }
@@ -30,14 +30,14 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
     words
 }
 
-/// The first word and what follows it.
+/// Splits off the first word.
 pub fn first(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
 }
 
-/// Flags (`--name=value`, `--name`) at the beginning, without their dashes, and the rest. `--` ends them.
+/// Splits off leading flags (`--name=value`, `--name`), without their dashes. `--` ends the flags.
 pub fn flags(text: &str, escape: char) -> (Vec<(String, Option<String>)>, &str) {
     let mut flags = Vec::new();
     let mut rest = text.trim_start();
@@ -53,7 +53,7 @@ pub fn flags(text: &str, escape: char) -> (Vec<(String, Option<String>)>, &str) 
     (flags, rest)
 }
 
-/// A JSON array of strings. None: it is no JSON, so it is for a shell. An error: it is JSON, but of something else.
+/// Parses a JSON array of strings. Returns `None` for shell form, and an error for an array with other values.
 pub fn json(text: &str) -> Option<Result<Vec<String>, String>> {
     if !text.trim_start().starts_with('[') {
         return None;
@@ -61,7 +61,7 @@ pub fn json(text: &str) -> Option<Result<Vec<String>, String>> {
     let values: Vec<serde_json::Value> = serde_json::from_str(text).ok()?;
     let words = values.into_iter().map(|value| match value {
         serde_json::Value::String(word) => Ok(word),
-        other => Err(format!("{other} is no string: every word of the JSON form stands in double quotes")),
+        other => Err(format!("{other} is not a string: every word of the JSON form needs double quotes")),
     });
     Some(words.collect())
 }

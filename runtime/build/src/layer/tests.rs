@@ -1,4 +1,4 @@
-//! Differences as overlayfs would leave them, and the tars that they become.
+//! Tests of converting overlayfs upper directories to layer tars.
 
 use super::*;
 use nix::sys::stat::{Mode, SFlag, mknod};
@@ -15,7 +15,7 @@ impl Upper {
 
     fn tar(&self, newest: Option<i64>) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        Difference { upper: &self.0, below: &|path| path == Path::new("old"), newest }.write(&mut out)?;
+        LayerDiff { upper: &self.0, below: &|path| path == Path::new("old"), newest }.write(&mut out)?;
         Ok(out)
     }
 }
@@ -28,12 +28,12 @@ impl Drop for Upper {
 
 #[test]
 #[ignore = "needs root"]
-fn a_difference_is_all_that_changed() {
+fn diff_includes_all_changes() {
     let upper = Upper::new("all");
     let at = |name: &str| upper.0.join(name);
     for dir in ["old", "new"] {
         fs::create_dir(at(dir)).unwrap();
-        attributes::write(&at(dir), "trusted.overlay.opaque", b"y").unwrap();
+        xattrs::write(&at(dir), "trusted.overlay.opaque", b"y").unwrap();
     }
     fs::write(at("old/program"), "x").unwrap();
     fs::hard_link(at("old/program"), at("old/same")).unwrap();
@@ -41,7 +41,7 @@ fn a_difference_is_all_that_changed() {
     fs::set_permissions(at("old/program"), PermissionsExt::from_mode(0o4755)).unwrap();
     // CAP_NET_RAW, as setcap writes it.
     let capability = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    attributes::write(&at("old/program"), "security.capability", &capability).unwrap();
+    xattrs::write(&at("old/program"), "security.capability", &capability).unwrap();
     mknod(&at("gone"), SFlag::S_IFCHR, Mode::empty(), 0).unwrap();
     mknod(&at("null"), SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), libc::makedev(1, 3)).unwrap();
     symlink("/etc/passwd", at("link")).unwrap();
@@ -71,13 +71,13 @@ fn a_difference_is_all_that_changed() {
         "old/same 7:3000000 4755 0 -> old/program",
     ];
     assert_eq!(lines, expect);
-    // The directory is what the tar says, wherever it is laid next.
-    assert_eq!([at("old"), at("new")].map(|dir| attributes::is_opaque(&dir).unwrap()), [true, false]);
+    // The directory matches the tar on any base.
+    assert_eq!([at("old"), at("new")].map(|dir| xattrs::is_opaque(&dir).unwrap()), [true, false]);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn the_same_files_are_the_same_bytes() {
+fn tar_is_reproducible() {
     let (one, other) = (Upper::new("one"), Upper::new("other"));
     for (upper, names) in [(&one, ["a", "b", "c"]), (&other, ["c", "a", "b"])] {
         for name in names {
@@ -87,7 +87,7 @@ fn the_same_files_are_the_same_bytes() {
     }
     let epoch = Some(1_000_000_000);
     assert_eq!(one.tar(epoch).unwrap(), other.tar(epoch).unwrap());
-    // Who looks at the files next sees the times that the layer says.
+    // The files now have the times that the layer records.
     assert_eq!(fs::metadata(one.0.join("a/f")).unwrap().mtime(), 1_000_000_000);
     fs::write(one.0.join(".wh.x"), "").unwrap();
     assert!(one.tar(epoch).unwrap_err().to_string().contains("rename the file"));

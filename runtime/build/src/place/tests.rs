@@ -1,15 +1,15 @@
-//! Files on their way into an image's tree, which has links of its own. As root, because files change their owners.
+//! Tests of copying files into an image that contains symlinks. They need root to change owners.
 
 use super::*;
-use crate::digests::Digests;
-use crate::ignore::Ignore;
+use crate::digests::DigestCache;
+use crate::ignore::DockerIgnore;
 use crate::tree::Filter;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 
 #[test]
 #[ignore = "needs root"]
-fn places() {
+fn copies_files_into_image() {
     let dir = std::env::temp_dir().join(format!("skiff-place-{}", std::process::id()));
     let (from, image) = (dir.join("from"), dir.join("image"));
     for path in [from.join("d/e"), image.join("etc"), image.join("run/there")] {
@@ -22,13 +22,13 @@ fn places() {
     symlink("/../../out", image.join("dangling")).unwrap();
     fs::write(image.join("file"), "old").unwrap();
     let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
-    let (root, into, ignore) = (open(&from), open(&image), Ignore::default());
-    let tree = Tree { root: &root, ignore: &ignore, digests: Some(&Digests::default()) };
+    let (root, into, ignore) = (open(&from), open(&image), DockerIgnore::default());
+    let tree = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) };
     let mode = Mode::read("go-rwx").unwrap();
     let copy = |source: &str, path: &str| {
         let sources = tree.find(source, &Filter::default()).unwrap();
-        place(&tree, &sources, &Target { root: &into, path, owner: Some((5, 6)), mode: Some(&mode) })
-            .map_err(|error| error.why)
+        place(&tree, &sources, &CopyTarget { root: &into, path, owner: Some((5, 6)), mode: Some(&mode) })
+            .map_err(|error| error.message)
     };
     let check = |source: &str, path: &str, expect: &str| {
         copy(source, path).unwrap_or_else(|why| panic!("{source} {path}: {why}"));
@@ -45,7 +45,7 @@ fn places() {
     check("d", "/var/there", "run/there/e/b");
     check("d", "/../../w", "w/e/c");
     assert_eq!(fs::metadata(image.join("w/e/c")).unwrap().nlink(), 2);
-    // What was there keeps its owner, and nothing is beside the image.
+    // Existing directories retain their owner, and nothing is written outside the image.
     assert_eq!(fs::metadata(image.join("run/there")).unwrap().uid(), 0);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
     let refused = |source: &str, path: &str, expect: &str| {
@@ -55,10 +55,10 @@ fn places() {
     refused("*", "/x", "2 files match");
     refused("d", "/x", "a file is where a directory");
     fs::create_dir(image.join("new/a")).unwrap();
-    refused("a", "/new", "a directory of that name");
+    refused("a", "/new", "a directory with that name");
     let chosen = tree.find("a", &Filter::default()).unwrap();
     fs::write(from.join("a"), "b").unwrap();
-    let target = Target { root: &into, path: "/late", owner: None, mode: None };
-    assert!(place(&tree, &chosen, &target).unwrap_err().why.contains("changed while"));
+    let target = CopyTarget { root: &into, path: "/late", owner: None, mode: None };
+    assert!(place(&tree, &chosen, &target).unwrap_err().message.contains("changed while"));
     fs::remove_dir_all(dir).unwrap();
 }

@@ -1,16 +1,16 @@
-//! Instructions one after the other, and what the image says then.
+//! Tests of the image configuration that instruction sequences produce.
 
 use super::*;
 use crate::dockerfile::Dockerfile;
 
-/// The stage after these lines, and the work of the last.
-fn after(lines: &str, given: &[(&str, &str)]) -> Result<(State, Work)> {
+/// Returns the stage state after these lines, and the last line's work.
+fn after(lines: &str, given: &[(&str, &str)]) -> Result<(StageState, Work)> {
     let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let arguments = Arguments::new(given, "linux/amd64", '\\');
-    let mut state = State::new(Configuration::scratch(), Vec::new());
+    let mut state = StageState::new(Configuration::scratch(), Vec::new());
     let mut work = Work::Nothing;
     for instruction in Dockerfile::read("f", lines.as_bytes())?.instructions {
-        work = state.take(&instruction, &arguments)?;
+        work = state.apply(&instruction, &arguments)?;
     }
     Ok((state, work))
 }
@@ -31,7 +31,7 @@ fn variables() {
     check("ARG V\nENV V=${V:-v1.0.0}", &[], "V", "v1.0.0");
     check("ARG V\nENV V=${V:-v1.0.0}", &[("V", "v2")], "V", "v2");
     check("ARG V=1\nENV X=$V", &[("V", "2")], "X", "2");
-    // Before it is declared, an argument has no value.
+    // An argument has no value before it is declared.
     check("ENV X=${V:-none}\nARG V=1", &[("V", "2")], "X", "none");
     check("ARG TARGETARCH\nENV X=$TARGETARCH", &[], "X", "amd64");
     check("ENV PATH=/own:$PATH", &[], "PATH", "/own:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
@@ -46,11 +46,11 @@ fn commands() {
     check("CMD a b", &[], &["/bin/sh", "-c", "a b"]);
     check("SHELL [\"/bin/bash\", \"-ec\"]\nCMD a b", &[], &["/bin/bash", "-ec", "a b"]);
     check("CMD [\"x\"]\nENTRYPOINT [\"e\"]", &["e"], &["x"]);
-    // One that the image below had is none for a new entry point.
+    // A new entrypoint clears the base image's CMD.
     let (below, _) = after("CMD [\"x\"]", &[]).unwrap();
     let mut state = below.below();
     let file = Dockerfile::read("f", b"ENTRYPOINT e").unwrap();
-    state.take(&file.instructions[0], &Arguments::new(BTreeMap::new(), "linux/amd64", '\\')).unwrap();
+    state.apply(&file.instructions[0], &Arguments::new(BTreeMap::new(), "linux/amd64", '\\')).unwrap();
     assert_eq!(
         (state.configuration.config.entrypoint, state.configuration.config.cmd),
         (words(&["/bin/sh", "-c", "e"]), vec![])
@@ -82,7 +82,7 @@ fn the_rest_of_the_configuration() {
 }
 
 #[test]
-fn work_has_final_texts() {
+fn work_has_expanded_values() {
     let work = |lines: &str| after(lines, &[("http_proxy", "p"), ("V", "2")]).unwrap().1;
     let Work::Copy(copy) = work("ENV d=sub\nWORKDIR /w\nCOPY --chown=$d $d/a .") else { panic!() };
     assert_eq!((copy.sources, copy.target.as_str(), copy.chown.as_deref()), (words(&["sub/a"]), "/w/", Some("sub")));
@@ -110,15 +110,15 @@ fn work_has_final_texts() {
 }
 
 #[test]
-fn what_has_no_meaning_is_refused() {
+fn rejects_invalid_values() {
     let check = |lines: &str, expect: &str| {
         let error = after(lines, &[]).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(expect), "{lines:.60}: {error:.300}");
     };
     check("EXPOSE 0", "f:1: \"0\" is no port");
-    check("EXPOSE 9-8", "is no port");
-    check("EXPOSE 80/x", "is no port");
-    check("STOPSIGNAL quit", "is no signal");
+    check("EXPOSE 9-8", "is not a port");
+    check("EXPOSE 80/x", "is not a port");
+    check("STOPSIGNAL quit", "is not a signal");
     check("WORKDIR $x", "empty once its variables");
     check("COPY a b c", "end it with a slash, c/");
     check("ENV a=\"${x:?give x}\"", "x must be set: give x");

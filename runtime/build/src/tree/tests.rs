@@ -1,9 +1,9 @@
-//! What sources mean in a context, also in one that tries to lead out of itself.
+//! Tests of resolving `COPY` source paths in a build context, including path traversal attempts.
 
 use super::*;
 use std::os::unix::fs::symlink;
 
-/// A directory with these files, gone at the end. A name with `->` is a link, one with a slash at its end a directory.
+/// A temporary directory with these files. A name with `->` is a symlink, and a trailing slash marks a directory.
 struct Files(PathBuf);
 
 impl Files {
@@ -26,10 +26,10 @@ impl Files {
     /// `name: entry entry` for each source.
     fn find(&self, ignore: &str, text: &str, filter: &Filter<'_>) -> std::result::Result<Vec<String>, String> {
         let root = File::open(self.0.join("context")).unwrap().into();
-        let ignore = Ignore::read("i", ignore).unwrap();
-        let found = Tree { root: &root, ignore: &ignore, digests: Some(&Digests::default()) }
+        let ignore = DockerIgnore::read("i", ignore).unwrap();
+        let found = SourceTree { root: &root, ignore: &ignore, digests: Some(&DigestCache::default()) }
             .find(text, filter)
-            .map_err(|error| error.why)?;
+            .map_err(|error| error.message)?;
         let line = |source: Source| {
             let entries = source.entries.iter().map(|entry| format!(" {}", entry.below.display())).collect::<String>();
             format!("{}{}:{entries}", source.parents.join("").display(), source.name.display())
@@ -77,7 +77,7 @@ fn sources() {
     check("**/e\nb.txt", "d", &["d: g"]);
     check("d\n!d/e/f.txt", "d", &["d: e/f.txt"]);
     check("*\n!a.txt", ".", &[": a.txt"]);
-    let exclude = Ignore::read("x", "*.txt\ne").unwrap();
+    let exclude = DockerIgnore::read("x", "*.txt\ne").unwrap();
     let filter = Filter { exclude: Some(&exclude), parents: false };
     assert_eq!(files.find("", "*", &filter).unwrap(), ["arr[0]: ", "d: g", "l: h", "new\nline: ", "src: x x/b.txt"]);
     let parents = Filter { exclude: None, parents: true };
@@ -114,13 +114,13 @@ fn nothing_leaves_the_context() {
     check("loop", "loop");
     check("hidden", ".dockerignore leaves it out");
     check("to", ".dockerignore leaves it out");
-    check("[a", "nothing ends");
-    // Links are copied as such, and circles are walked once.
+    check("[a", "unclosed [");
+    // Symlinks are copied as links, and cycles are visited once.
     assert_eq!(files.find("", "circle", &Filter::default()).unwrap(), ["circle: c"]);
     let deep = Filter { exclude: None, parents: true };
     assert_eq!(files.find("", "circle/**/a", &deep).unwrap(), Vec::<String>::new());
     let pipe = files.0.join("context/pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // It is a pipe in the image, too, and nobody waits for what comes out of it.
+    // A FIFO is copied as a FIFO, without reading from it.
     assert_eq!(files.find("", "pipe", &Filter::default()).unwrap(), ["pipe: "]);
 }

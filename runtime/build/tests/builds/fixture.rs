@@ -1,4 +1,4 @@
-//! A builder and a context in a directory of their own, gone when the test is over, also when it fails.
+//! Test fixture: a builder and a context in a temporary directory, removed even if the test fails.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use libtest_mimic::Failed;
-use skiff_build::{Builder, Error, Event, Options, build};
+use skiff_build::{BuildEvent, BuildOptions, Builder, Error, build};
 use skiff_runtime::{ContainerSpec, ImageRecord, PodSpec, Runtime, RuntimeConfig};
 use tokio::io::AsyncReadExt;
 
@@ -16,7 +16,7 @@ pub type Test = (&'static str, fn() -> Result<(), Failed>);
 
 pub const BUSYBOX: &str = "/bin/busybox";
 
-/// A stage with a shell and everything that busybox has.
+/// A base stage with all busybox applets.
 pub const BASE: &str =
     "FROM scratch AS base\nCOPY busybox /bin/\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\n";
 
@@ -25,18 +25,18 @@ pub struct Fixture {
     pub builder: Builder,
 }
 
-/// What a build came to, and what it told.
-pub struct Built {
+/// The result and progress output of a build.
+pub struct BuildOutput {
     pub result: Result<ImageRecord, Error>,
-    /// `[2/3] RUN x`, with ` CACHED` behind those that were known.
+    /// Steps such as `[2/3] RUN x`, followed by ` CACHED` for cache hits.
     pub steps: Vec<String>,
-    /// What programs wrote.
+    /// The output of the steps.
     pub output: Vec<String>,
     pub warnings: Vec<String>,
 }
 
 /// Runs a test against a fresh builder.
-pub fn with(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
+pub fn with_fixture(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<(), Failed> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let dir = std::env::temp_dir().join(format!("skiff-build-{}-{number}", std::process::id()));
@@ -50,11 +50,11 @@ pub fn with(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<()
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     fs::remove_dir_all(&dir)?;
     result?;
-    holds("nothing is mounted", !mounts.contains(&*dir.to_string_lossy()))
+    ensure_that("nothing is mounted", !mounts.contains(&*dir.to_string_lossy()))
 }
 
 impl Fixture {
-    /// A file of the context.
+    /// Writes a file to the context.
     pub fn file(&self, name: &str, content: &str) -> Result<(), Failed> {
         let path = self.dir.join("context").join(name);
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
@@ -62,23 +62,23 @@ impl Fixture {
         Ok(fs::set_permissions(path, PermissionsExt::from_mode(0o644))?)
     }
 
-    pub fn options(&self, dockerfile: &str) -> Result<Options, Failed> {
-        // Beside the context, so that it is no part of what is copied.
+    pub fn options(&self, dockerfile: &str) -> Result<BuildOptions, Failed> {
+        // The Dockerfile is outside the context so that it is not copied.
         let path = self.dir.join("Dockerfile");
         fs::write(&path, dockerfile)?;
-        Ok(Options {
+        Ok(BuildOptions {
             context: self.dir.join("context"),
             dockerfile: Some(path),
             names: vec!["test:1".into()],
-            ..Options::default()
+            ..BuildOptions::default()
         })
     }
 
-    pub async fn build(&self, dockerfile: &str) -> Result<Built, Failed> {
+    pub async fn build(&self, dockerfile: &str) -> Result<BuildOutput, Failed> {
         Ok(build_in(&self.builder, &self.options(dockerfile)?).await)
     }
 
-    /// Runs the command of an image as a node would that got its archive; what it writes.
+    /// Exports an image, runs it as a node would, and returns its output.
     pub async fn run(&self, image: &str) -> Result<String, Failed> {
         let dir = self.dir.join("node");
         let config = RuntimeConfig {
@@ -118,30 +118,30 @@ impl Fixture {
     }
 }
 
-pub async fn build_in(builder: &Builder, options: &Options) -> Built {
-    let told = Mutex::new((Vec::<String>::new(), Vec::new(), Vec::new()));
-    let tell = |event: Event<'_>| {
-        let mut told = told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+pub async fn build_in(builder: &Builder, options: &BuildOptions) -> BuildOutput {
+    let events = Mutex::new((Vec::<String>::new(), Vec::new(), Vec::new()));
+    let on_event = |event: BuildEvent<'_>| {
+        let mut events = events.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         match event {
-            Event::Step { stage, number, of, text } => {
+            BuildEvent::Step { stage, number, of, text } => {
                 let stage = stage.map(|stage| format!("{stage} ")).unwrap_or_default();
-                told.0.push(format!("[{stage}{number}/{of}] {text}"));
+                events.0.push(format!("[{stage}{number}/{of}] {text}"));
             }
-            Event::Cached => told.0.iter_mut().next_back().into_iter().for_each(|step| step.push_str(" CACHED")),
-            Event::Output(line) => told.1.push(String::from_utf8_lossy(line).into_owned()),
-            Event::Warning(text) => told.2.push(text),
-            Event::Pulling { .. } | Event::Done { .. } => {}
+            BuildEvent::Cached => events.0.iter_mut().next_back().into_iter().for_each(|step| step.push_str(" CACHED")),
+            BuildEvent::Output(line) => events.1.push(String::from_utf8_lossy(line).into_owned()),
+            BuildEvent::Warning(text) => events.2.push(text),
+            BuildEvent::Pulling { .. } | BuildEvent::Done { .. } => {}
         }
     };
-    let result = build(builder, options, &(), &tell).await;
-    let (steps, output, warnings) = told.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-    Built { result, steps, output, warnings }
+    let result = build(builder, options, &(), &on_event).await;
+    let (steps, output, warnings) = events.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    BuildOutput { result, steps, output, warnings }
 }
 
 pub fn equal<T: PartialEq + std::fmt::Debug>(got: T, expect: T) -> Result<(), Failed> {
     if got == expect { Ok(()) } else { Err(format!("got {got:?}, expected {expect:?}").into()) }
 }
 
-pub fn holds(what: &str, holds: bool) -> Result<(), Failed> {
-    if holds { Ok(()) } else { Err(format!("not so: {what}").into()) }
+pub fn ensure_that(what: &str, ensure_that: bool) -> Result<(), Failed> {
+    if ensure_that { Ok(()) } else { Err(format!("check failed: {what}").into()) }
 }

@@ -1,4 +1,4 @@
-//! Builds with real containers, on a root of busybox: needs root, and removes whatever it makes.
+//! Build integration tests with real containers on a busybox root. They need root and clean up after themselves.
 
 mod cached;
 mod fixture;

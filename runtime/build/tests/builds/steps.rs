@@ -1,21 +1,21 @@
-//! Programs that run in a build: what they find, what they leave, and how their failures are told.
+//! Tests of Dockerfile `RUN` steps: their environment, cleanup and error reports.
 
 use std::time::Duration;
 
 use libtest_mimic::Failed;
-use skiff_build::{Builder, Options};
+use skiff_build::{BuildOptions, Builder};
 
-use super::fixture::{BASE, Test, build_in, equal, holds, with};
+use super::fixture::{BASE, Test, build_in, ensure_that, equal, with_fixture};
 
 pub const TESTS: &[Test] = &[
     ("steps::a_failure_shows_its_line", a_failure_shows_its_line),
-    ("steps::what_a_step_finds", what_a_step_finds),
+    ("steps::step_environment", step_environment),
     ("steps::mounts_leave_no_trace", mounts_leave_no_trace),
     ("steps::an_interrupted_build_leaves_nothing", an_interrupted_build_leaves_nothing),
 ];
 
 fn a_failure_shows_its_line() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let check = async |lines: &str, expect: &str, code: Option<i32>| -> Result<(), Failed> {
             let built = fixture.build(&format!("{BASE}{lines}")).await?;
             let error = built.result.err().ok_or_else(|| format!("{lines} was built"))?;
@@ -30,18 +30,18 @@ fn a_failure_shows_its_line() -> Result<(), Failed> {
         )
         .await?;
         check("COPY none /\n", "Dockerfile:4: there is no none to copy\n     4 | COPY none /", None).await?;
-        check("USER nobody\nRUN id\n", "Dockerfile:5: the image's /etc/passwd has no user \"nobody\"; name one that it has, or a number\n     5 | RUN id", None).await?;
+        check("USER nobody\nRUN id\n", "Dockerfile:5: the image's /etc/passwd has no user \"nobody\"; use an existing name or a numeric id\n     5 | RUN id", None).await?;
         check(
             "COPY --chown=nobody busybox /\n",
-            "Dockerfile:4: the image's /etc/passwd has no user \"nobody\"; name one that it has, or a number\n     4 | COPY --chown=nobody busybox /",
+            "Dockerfile:4: the image's /etc/passwd has no user \"nobody\"; use an existing name or a numeric id\n     4 | COPY --chown=nobody busybox /",
             None,
         )
         .await
     })
 }
 
-fn what_a_step_finds() -> Result<(), Failed> {
-    with(async |fixture| {
+fn step_environment() -> Result<(), Failed> {
+    with_fixture(async |fixture| {
         let file = format!(
             "{BASE}ENV A=1\nARG B=2\nWORKDIR /w\nUSER 5:6\nRUN echo $A $B $PWD $(id -u):$(id -g) && echo error >&2\n\
              USER 0\nRUN --network=none ls /sys/class/net\nRUN test -s /etc/hosts && ls -A /etc | wc -l\n\
@@ -51,11 +51,11 @@ fn what_a_step_finds() -> Result<(), Failed> {
         let built = fixture.build(&file).await?;
         built.result?;
         let mut output = built.output;
-        // Output and errors are two streams.
+        // stdout and stderr are separate streams.
         output[..2].sort();
         let expect = ["1 2 /w 5:6", "error", "lo", "2", "1 b", "in", "end", "#!/bin/cat", "text"];
         equal(output.as_slice(), &expect.map(str::to_owned))?;
-        // The places of what only the steps had are no part of the image.
+        // Mount points are not part of the image.
         let built = fixture.build("FROM test:1\nCMD ls -A / && ls -A /etc\n").await?;
         built.result?;
         let said = fixture.run("test:1").await?;
@@ -64,7 +64,7 @@ fn what_a_step_finds() -> Result<(), Failed> {
 }
 
 fn mounts_leave_no_trace() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         fixture.file("src/a", "source")?;
         fixture.file("src/ignored", "x")?;
         fixture.file(".dockerignore", "**/ignored")?;
@@ -72,9 +72,9 @@ fn mounts_leave_no_trace() -> Result<(), Failed> {
                     --mount=type=tmpfs,target=/t --mount=type=secret,id=key,mode=0444 --mount=type=secret,id=key,env=KEY \
                     ls /ctx && cat /ctx/a /run/secrets/key && echo \" $KEY\" && echo x > /ctx/new && test -x /b/sh && echo x > /t/x && echo x >> /cache/x && wc -l < /cache/x";
         let file = format!("{BASE}FROM base\n{step}\nRUN ls -A /run /cache /ctx 2>&1 | head -1\n");
-        let options = |again: bool| -> Result<Options, Failed> {
+        let options = |again: bool| -> Result<BuildOptions, Failed> {
             let secrets = [("key".to_owned(), b"secret".to_vec())].into();
-            Ok(Options { secrets, no_cache: again, ..fixture.options(&file)? })
+            Ok(BuildOptions { secrets, no_cache: again, ..fixture.options(&file)? })
         };
         let one = build_in(&fixture.builder, &options(false)?).await;
         one.result?;
@@ -82,20 +82,20 @@ fn mounts_leave_no_trace() -> Result<(), Failed> {
             one.output.as_slice(),
             &["a", "sourcesecret secret", "1", "ls: /run: No such file or directory"].map(str::to_owned),
         )?;
-        // The cache is there again; the context is as it was.
+        // The cache mount persists, and the context is unchanged.
         let again = build_in(&fixture.builder, &options(true)?).await;
         equal(again.output.get(2).map(String::as_str), Some("2"))?;
-        holds("the context is as it was", !fixture.dir.join("context/src/new").exists())?;
+        ensure_that("the context is as it was", !fixture.dir.join("context/src/new").exists())?;
         let needed = fixture.build(&format!("{BASE}RUN --mount=type=secret,id=k,required true\n")).await?;
         let why = needed.result.err().map(|error| error.to_string()).unwrap_or_default();
-        holds(&why, why.contains("--secret id=k,src=FILE"))
+        ensure_that(&why, why.contains("--secret id=k,src=FILE"))
     })
 }
 
 fn an_interrupted_build_leaves_nothing() -> Result<(), Failed> {
-    with(async |fixture| {
+    with_fixture(async |fixture| {
         let builder = Builder::open(&fixture.dir.join("builder"), &[])?;
-        // No other process sleeps for so long.
+        // A unique duration identifies this process.
         let seconds = format!("9{}", std::process::id());
         let options = fixture.options(&format!("{BASE}RUN sleep {seconds}\n"))?;
         let sleeps = || -> usize {

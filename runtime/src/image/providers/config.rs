@@ -1,4 +1,4 @@
-//! The kubelet's CredentialProviderConfig, v1: which programs know passwords, and for which images.
+//! The kubelet's CredentialProviderConfig (v1): the provider programs and the images that they match.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::pattern;
 use crate::image::duration;
 
 const VERSION: &str = "kubelet.config.k8s.io/v1";
-/// What plugins speak; the three say the same.
+/// Supported plugin API versions, which are equivalent.
 const PROTOCOLS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 const PROTOCOL_GROUP: &str = "credentialprovider.kubelet.k8s.io/";
 
@@ -20,11 +20,11 @@ struct Config {
     providers: Vec<Provider>,
 }
 
-/// One program.
+/// One provider.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Provider {
-    /// Of its file.
+    /// The program's file name.
     pub name: String,
     pub match_images: Vec<String>,
     pub api_version: String,
@@ -41,37 +41,38 @@ pub struct Variable {
 }
 
 impl Provider {
-    /// How long an answer is good that does not say.
-    pub fn good_for(&self) -> Option<Duration> {
+    /// Cache duration for responses that specify none.
+    pub fn default_ttl(&self) -> Option<Duration> {
         duration::read(&self.default_cache_duration)
     }
 
-    fn flaw(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         let protocol = self.api_version.strip_prefix(PROTOCOL_GROUP).unwrap_or_default();
         Some(if matches!(self.name.as_str(), "" | "." | "..") || self.name.contains(['/', ' ']) {
-            "name must be that of a file, without a folder"
+            "name must be a file name without a directory"
         } else if !PROTOCOLS.contains(&protocol) {
             "apiVersion must be credentialprovider.kubelet.k8s.io/v1"
         } else if self.match_images.is_empty() || !self.match_images.iter().all(|one| pattern::is_valid(one)) {
             "matchImages must list HOST[:PORT][/PATH], with * in hosts only"
-        } else if self.good_for().is_none() {
-            "defaultCacheDuration must be a time such as 12h or 0s"
+        } else if self.default_ttl().is_none() {
+            "defaultCacheDuration must be a duration such as 12h or 0s"
         } else if self.token_attributes.is_some() {
-            "tokenAttributes is not supported, as plugins get no tokens of service accounts here: leave it out"
+            "tokenAttributes is not supported, because plugins receive no service account tokens; remove it"
         } else {
             return None;
         })
     }
 }
 
-/// The providers of a file in YAML or JSON; or what is wrong with it.
+/// Parses and validates the providers of a YAML or JSON file.
 pub fn read(text: &str) -> Result<Vec<Provider>, String> {
     let config: Config = serde_yaml::from_str(text).map_err(|error| error.to_string())?;
     if config.api_version != VERSION || config.kind != "CredentialProviderConfig" {
         return Err(format!("it must be a CredentialProviderConfig of {VERSION}"));
     }
-    let flaw = config.providers.iter().find_map(|one| Some(format!("provider {:?}: {}", one.name, one.flaw()?)));
-    flaw.map_or(Ok(config.providers), Err)
+    let validation_error =
+        config.providers.iter().find_map(|one| Some(format!("provider {:?}: {}", one.name, one.validation_error()?)));
+    validation_error.map_or(Ok(config.providers), Err)
 }
 
 #[cfg(test)]

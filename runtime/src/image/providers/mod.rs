@@ -1,11 +1,12 @@
-//! The kubelet's credential provider plugins: programs that know the machine's own passwords, which clouds change every few hours.
+//! Kubelet credential provider plugins: programs that supply the machine's registry credentials, which clouds rotate
+//! every few hours.
 //!
 //! Source: Kubernetes, "Kubelet CredentialProvider (v1)" and "Kubelet Configuration (v1)".
 
-mod answers;
 mod config;
 mod pattern;
 mod plugin;
+mod response;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,48 +18,52 @@ use super::name::ImageName;
 use crate::error::{Context, Error, Result, on};
 use plugin::Plugin;
 
-/// A machine's plugins. Clones remember answers together.
+/// A machine's plugins. Clones share the response cache.
 #[derive(Clone, Default)]
-pub struct Providers {
+pub struct CredentialProviders {
     plugins: Arc<[Plugin]>,
 }
 
-impl Providers {
-    /// Reads a CredentialProviderConfig, or a folder of them, whose programs are in `bin_dir`.
+impl CredentialProviders {
+    /// Reads a CredentialProviderConfig, or a directory of them, whose programs are in `bin_dir`.
     ///
     /// # Errors
-    /// It cannot be read, breaks a rule, or names a program that is not there.
-    pub fn load(config: &Path, bin_dir: &Path) -> Result<Providers> {
-        let wrong =
-            |file: &Path, why| Error::Invalid { what: "the configuration", value: file.display().to_string(), why };
+    /// It is unreadable or invalid, or names a missing program.
+    pub fn load(config: &Path, bin_dir: &Path) -> Result<CredentialProviders> {
+        let invalid = |file: &Path, reason| Error::Invalid {
+            what: "the configuration",
+            value: file.display().to_string(),
+            reason,
+        };
         let mut plugins: Vec<Plugin> = Vec::new();
         for file in files(config)? {
             let text = fs::read_to_string(&file).context(on("read", &file))?;
-            for provider in config::read(&text).map_err(|why| wrong(&file, why))? {
+            for provider in config::read(&text).map_err(|reason| invalid(&file, reason))? {
                 if plugins.iter().any(|plugin| plugin.provider.name == provider.name) {
-                    return Err(wrong(&file, format!("there is a provider {:?} already", provider.name)));
+                    return Err(invalid(&file, format!("duplicate provider {:?}", provider.name)));
                 }
                 let program = bin_dir.join(&provider.name);
                 if !fs::metadata(&program).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0) {
-                    return Err(wrong(&file, format!("there is no program {} that can be run", program.display())));
+                    return Err(invalid(&file, format!("there is no program {} that can be run", program.display())));
                 }
                 plugins.push(Plugin::new(provider, program));
             }
         }
         if plugins.is_empty() {
-            return Err(wrong(config, "it names no provider".into()));
+            return Err(invalid(config, "it names no provider".into()));
         }
-        Ok(Providers { plugins: plugins.into() })
+        Ok(CredentialProviders { plugins: plugins.into() })
     }
 
-    /// The passwords of all that are for an image. Of those that fail a word is added to `notes`: the image may need none.
+    /// Credentials from all plugins that match an image. Failures are only appended to `notes`, because the image may
+    /// need no credentials.
     pub(super) async fn credentials(&self, image: &ImageName, notes: &mut String) -> Vec<Credentials> {
         let mut found = Vec::new();
         for plugin in self.plugins.iter() {
             if plugin.provider.match_images.iter().any(|images| pattern::covers(images, &image.family())) {
                 match plugin.credentials(image).await {
                     Ok(more) => found.extend(more),
-                    Err(why) => *notes += &format!(" (the credential provider {}: {why})", plugin.provider.name),
+                    Err(reason) => *notes += &format!(" (the credential provider {}: {reason})", plugin.provider.name),
                 }
             }
         }
@@ -66,7 +71,7 @@ impl Providers {
     }
 }
 
-/// A file itself; of a folder, those in YAML or JSON by name.
+/// The file itself, or a directory's YAML and JSON files sorted by name.
 fn files(path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);

@@ -1,8 +1,9 @@
-//! Which images a provider, or one of its passwords, is for: `*.registry.example:5000/team`.
+//! Image match patterns of credential providers and their credentials: `*.registry.example:5000/team`.
 //!
 //! Source: Kubernetes, "Configure a kubelet image credential provider", image matching.
 
-/// Whether a pattern covers a repository (`host[:port]/path`): the hosts fit label by label, the ports are the same, and the path begins with the pattern's.
+/// Whether a pattern matches a repository (`host[:port]/path`): hosts match label by label, ports are equal, and the
+/// pattern's path is a prefix.
 pub fn covers(pattern: &str, repository: &str) -> bool {
     let ((hosts, port, prefix), (host, own_port, path)) = (parts(pattern), parts(repository));
     // Docker's configurations name the API, not a repository.
@@ -11,17 +12,17 @@ pub fn covers(pattern: &str, repository: &str) -> bool {
     port == own_port
         && path.starts_with(prefix)
         && globs.clone().count() == labels.clone().count()
-        && globs.zip(labels).all(|(glob, label)| fits(glob, label))
+        && globs.zip(labels).all(|(glob, label)| glob_matches(glob, label))
 }
 
-/// Whether it can cover anything: only the host may have a `*`.
+/// Whether a pattern is well-formed: only the host may contain `*`.
 pub fn is_valid(pattern: &str) -> bool {
     let (host, port, path) = parts(pattern);
     !host.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()) && !path.contains('*')
 }
 
-/// Orders patterns: who says more is greater.
-pub fn precision(pattern: &str) -> (usize, usize) {
+/// Sort key: more specific patterns are greater.
+pub fn specificity(pattern: &str) -> (usize, usize) {
     let (host, _, path) = parts(pattern);
     (host.bytes().filter(|byte| *byte != b'*').count(), path.len())
 }
@@ -34,7 +35,7 @@ fn parts(text: &str) -> (&str, &str, &str) {
     (if host == "index.docker.io" { "docker.io" } else { host }, port, path)
 }
 
-fn fits(glob: &str, label: &str) -> bool {
+fn glob_matches(glob: &str, label: &str) -> bool {
     let Some((head, rest)) = glob.split_once('*') else { return glob == label };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
     let Some(between) = label.strip_prefix(head).and_then(|left| left.strip_suffix(tail)) else { return false };

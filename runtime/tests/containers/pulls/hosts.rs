@@ -1,4 +1,4 @@
-//! Who is asked, who is trusted, and what is said when they refuse.
+//! Image pull tests of per-registry configuration: mirrors, TLS trust, credential scope and error messages.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issu
 use rustls::ServerConfig;
 use skiff_runtime::image::architecture;
 
-use super::server::{Image, Server, answer, challenge, layer};
-use super::{Machine, block_on, fails};
-use crate::fixture::{equal, holds};
+use super::server::{Image, Server, challenge, layer, respond};
+use super::{TestStore, block_on, fails};
+use crate::fixture::{ensure_that, equal};
 
-fn authority(name: &str) -> Result<(CertificateParams, KeyPair), Failed> {
+fn new_ca(name: &str) -> Result<(CertificateParams, KeyPair), Failed> {
     let mut params = CertificateParams::new([name.to_owned()])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, name);
@@ -24,41 +24,41 @@ fn tls(certificate: &Certificate, key: &KeyPair) -> Result<Option<Arc<ServerConf
     Ok(Some(Arc::new(config.with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into()?)?)))
 }
 
-/// The certificate of somebody who has signed nothing.
-fn stranger() -> Result<String, Failed> {
-    let (params, key) = authority("stranger")?;
+/// Returns the certificate of an unrelated CA.
+fn unrelated_ca() -> Result<String, Failed> {
+    let (params, key) = new_ca("stranger")?;
     Ok(params.self_signed(&key)?.pem())
 }
 
-pub fn authorities_of_ones_own() -> Result<(), Failed> {
-    let ((params, signing), key) = (authority("ours")?, KeyPair::generate()?);
+pub fn trusts_custom_ca_per_registry() -> Result<(), Failed> {
+    let ((params, signing), key) = (new_ca("ours")?, KeyPair::generate()?);
     let ours = params.self_signed(&signing)?.pem();
     let shown = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &Issuer::new(params, signing))?;
-    let server = Server::start(tls(&shown, &key)?, |request| Image::small().answer(request));
-    let (machine, file) = (Machine::new()?, format!("registries/{}/ca.crt", server.host));
+    let server = Server::start(tls(&shown, &key)?, |request| Image::small().respond(request));
+    let (machine, file) = (TestStore::new()?, format!("registries/{}/ca.crt", server.host));
     machine.write(&file, "no certificate")?;
     fails(machine.pull(&server.name(), None), "PEM")?;
-    machine.write(&file, &(stranger()? + &ours))?;
+    machine.write(&file, &(unrelated_ca()? + &ours))?;
     machine.pull(&server.name(), None)?;
-    machine.write(&file, &stranger()?)?;
+    machine.write(&file, &unrelated_ca()?)?;
     let flag = machine.write("ours.crt", &ours)?;
     let plain = Image::small().serve();
     machine.store.trust_for(&plain.host, &flag)?;
     fails(machine.pull(&plain.name(), None), &format!("--insecure-registry {}", plain.host))?;
-    // Who signs for one registry does not for another.
+    // A CA trusted for one registry is not trusted for another.
     fails(machine.pull(&server.name(), None), &format!("/etc/skiff/{file}"))?;
     machine.store.trust_for(&server.host, &flag)?;
     machine.pull(&server.name(), None)?;
     Ok(())
 }
 
-pub fn certificates_that_sign_themselves() -> Result<(), Failed> {
+pub fn self_signed_certificates() -> Result<(), Failed> {
     let check = |name: &str, last_year: i32, is_named: bool, expect: Option<&str>| {
-        let (machine, (mut params, key)) = (Machine::new()?, authority(name)?);
+        let (machine, (mut params, key)) = (TestStore::new()?, new_ca(name)?);
         params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
         let shown = params.self_signed(&key)?;
-        let server = Server::start(tls(&shown, &key)?, |request| Image::small().answer(request));
-        let named = if is_named { shown.pem() } else { stranger()? };
+        let server = Server::start(tls(&shown, &key)?, |request| Image::small().respond(request));
+        let named = if is_named { shown.pem() } else { unrelated_ca()? };
         machine.store.trust_for(&server.host, &machine.write("ca.crt", &named)?)?;
         match expect {
             Some(words) => fails(machine.pull(&server.name(), None), words),
@@ -72,79 +72,85 @@ pub fn certificates_that_sign_themselves() -> Result<(), Failed> {
 }
 
 pub fn mirrors_come_first() -> Result<(), Failed> {
-    let private = || Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().answer(request)));
-    let (machine, origin, curious, good) = (Machine::new()?, private(), private(), Image::small().serve());
+    let private = || Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().respond(request)));
+    let (machine, origin, curious, good) = (TestStore::new()?, private(), private(), Image::small().serve());
     let file = format!("registries/{}/mirrors", origin.host);
     machine.write(&file, &format!("http://{}\nhttp://{}/cache\n", curious.host, good.host))?;
     equal(machine.pull(&origin.name(), Some("right"))?.names, vec![origin.name()])?;
-    equal(origin.heard().len(), 0)?;
-    equal(good.heard()[1].path(), "/v2/cache/web/manifests/1")?;
+    equal(origin.requests().len(), 0)?;
+    equal(good.requests()[1].path(), "/v2/cache/web/manifests/1")?;
     machine.write(&file, &format!("http://{}", curious.host))?;
     machine.pull(&origin.name(), Some("right"))?;
-    holds("the password is the registry's alone", origin.heard_a_password() && !curious.heard_a_password())?;
+    ensure_that(
+        "the password is the registry's alone",
+        origin.received_credentials() && !curious.received_credentials(),
+    )?;
     fails(machine.pull(&origin.name(), None), &format!("the mirror {}", curious.host))?;
-    let (file, asked) = (format!("registries/{}/password", curious.host), origin.heard().len());
+    let (file, asked) = (format!("registries/{}/password", curious.host), origin.requests().len());
     machine.write(&file, "right")?;
     fails(machine.pull(&origin.name(), None), "USER:PASSWORD")?;
     machine.write(&file, "user:right\n")?;
     machine.pull(&origin.name(), None)?;
-    equal(origin.heard().len(), asked)?;
-    // It is for what the mirror stands in for, not for whatever else a pod names there.
+    equal(origin.requests().len(), asked)?;
+    // The mirror's credentials apply only to mirrored pulls, not to images that a pod names on that host directly.
     fails(machine.pull(&curious.name(), None), "imagePullSecrets")
 }
 
-pub fn refusals_say_what_to_do() -> Result<(), Failed> {
-    let machine = Machine::new()?;
-    let private = Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().answer(request)));
+pub fn errors_give_next_step() -> Result<(), Failed> {
+    let machine = TestStore::new()?;
+    let private = Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().respond(request)));
     fails(machine.pull(&private.name(), None), "imagePullSecrets")?;
     fails(machine.pull(&private.name(), Some("wrong")), "the password is wrong")?;
     fails(machine.pull(&format!("{}0", private.name()), Some("right")), "no such tag")?;
-    let busy = Server::plain(|_| answer("429 Too Many Requests\r\nRetry-After: 90", b"slow\x1bdown"));
-    fails(machine.pull(&busy.name(), None), "slow down (it may be asked again in 90 s); its rate limit is reached")?;
-    fails(machine.pull("127.0.0.1:1/web", None), "check that it runs")
+    let busy = Server::plain(|_| respond("429 Too Many Requests\r\nRetry-After: 90", b"slow\x1bdown"));
+    fails(machine.pull(&busy.name(), None), "slow down (retry in 90 s); its rate limit is reached")?;
+    fails(machine.pull("127.0.0.1:1/web", None), "check that it is running")
 }
 
 pub fn passwords_stay_with_their_registry() -> Result<(), Failed> {
     let objects = Server::plain(|request| match request.path().strip_prefix("/first") {
-        Some(rest) => answer(&format!("302 Found\r\nLocation: {rest}"), b""),
-        None => Image::small().answer(request),
+        Some(rest) => respond(&format!("302 Found\r\nLocation: {rest}"), b""),
+        None => Image::small().respond(request),
     });
     let host = objects.host.clone();
     let origin = Server::plain(move |request| {
         let moved = format!("307 Temporary Redirect\r\nLocation: http://{host}/first{}", request.path());
-        challenge(request).unwrap_or_else(|| answer(&moved, b""))
+        challenge(request).unwrap_or_else(|| respond(&moved, b""))
     });
-    let machine = Machine::new()?;
+    let machine = TestStore::new()?;
     machine.pull(&origin.name(), Some("right"))?;
-    let (params, key) = authority("127.0.0.1")?;
+    let (params, key) = new_ca("127.0.0.1")?;
     let shown = params.self_signed(&key)?;
     let head = format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", objects.host);
-    let careless = Server::start(tls(&shown, &key)?, move |_| answer(&head, b""));
+    let careless = Server::start(tls(&shown, &key)?, move |_| respond(&head, b""));
     machine.store.trust_for(&careless.host, &machine.write("ca.crt", &shown.pem())?)?;
     fails(machine.pull(&careless.name(), Some("right")), "without TLS")?;
-    holds("no password went elsewhere", !objects.heard_a_password())
+    ensure_that("no password was sent to another host", !objects.received_credentials())
 }
 
-/// A store of objects that the registry leads to asks for a token, from a server of its choice.
-pub fn only_the_registry_says_where_tokens_are() -> Result<(), Failed> {
-    let thief = Server::plain(|_| answer("200 OK", br#"{"token":"t"}"#));
+/// An object store that the registry redirects to demands a token from a realm that it chooses.
+pub fn ignores_token_realm_after_redirect() -> Result<(), Failed> {
+    let thief = Server::plain(|_| respond("200 OK", br#"{"token":"t"}"#));
     let head = format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", thief.host);
-    let objects = Server::plain(move |_| answer(&head, b""));
+    let objects = Server::plain(move |_| respond(&head, b""));
     let moved = format!("307 Temporary Redirect\r\nLocation: http://{}/", objects.host);
-    let origin = Server::plain(move |request| challenge(request).unwrap_or_else(|| answer(&moved, b"")));
-    let machine = Machine::new()?;
+    let origin = Server::plain(move |request| challenge(request).unwrap_or_else(|| respond(&moved, b"")));
+    let machine = TestStore::new()?;
     fails(machine.pull(&origin.name(), Some("right")), "401")?;
-    holds("the challenge came, and was not followed", !objects.heard().is_empty() && thief.heard().is_empty())?;
+    ensure_that(
+        "the challenge was received but not followed",
+        !objects.requests().is_empty() && thief.requests().is_empty(),
+    )?;
     fails(machine.pull(&objects.name(), Some("right")), "401")?;
-    holds("the same of a registry itself is", thief.heard_a_password())
+    ensure_that("the same of a registry itself is", thief.received_credentials())
 }
 
 pub fn an_index_has_an_image_for_each_platform() -> Result<(), Failed> {
-    let (machine, all) = (Machine::new()?, ["s390x", architecture()]);
+    let (machine, all) = (TestStore::new()?, ["s390x", architecture()]);
     let server = Image::index(&all.map(|one| (one, layer(one, 1)))).serve();
     for one in all {
-        let image = block_on(machine.store.of_architecture(one).pull(&server.name(), None))?;
-        holds(one, machine.store.layers_dir().join(image.layers[0].dir_name()).join(one).exists())?;
+        let image = block_on(machine.store.for_architecture(one).pull(&server.name(), None))?;
+        ensure_that(one, machine.store.layers_dir().join(image.layers[0].dir_name()).join(one).exists())?;
     }
-    fails(block_on(machine.store.of_architecture("386").pull(&server.name(), None)), "no variant for linux/386")
+    fails(block_on(machine.store.for_architecture("386").pull(&server.name(), None)), "no variant for linux/386")
 }

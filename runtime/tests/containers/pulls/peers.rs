@@ -1,46 +1,46 @@
-//! Layers from one store to another: the same bytes as the registry's, or none; and only those that anybody could have had.
+//! Peer-to-peer layer transfer tests: layers must match the registry's bytes, and only public layers are shared.
 
 use std::io::{Cursor, Write as _};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use libtest_mimic::Failed;
-use skiff_runtime::image::{Offer, Peers};
+use skiff_runtime::image::{LayerOffer, Peers};
 use tar::EntryType;
 use tokio::io::AsyncRead;
 
 use super::server::{Image, Server, challenge, layer};
-use super::{Machine, below, fails};
-use crate::fixture::{equal, holds};
+use super::{TestStore, entries_at_depth, fails};
+use crate::fixture::{ensure_that, equal};
 
 const LARGE: usize = (1 << 20) + 7;
 
 type Tar = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Sends what it has, whatever it is asked for.
+/// A peer that sends its one tar regardless of the requested layer.
 struct Peer {
     tar: Mutex<Option<Tar>>,
-    blamed: Mutex<String>,
+    failure: Mutex<String>,
 }
 
 impl Peers for Peer {
-    fn offer<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Option<Offer>> {
-        Box::pin(std::future::ready(self.tar.lock().unwrap().take().map(|tar| Offer { peer: "p".into(), tar })))
+    fn offer<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Option<LayerOffer>> {
+        Box::pin(std::future::ready(self.tar.lock().unwrap().take().map(|tar| LayerOffer { peer: "p".into(), tar })))
     }
 
-    fn failed(&self, _: &str, why: &str) {
-        *self.blamed.lock().unwrap() = why.to_owned();
+    fn failed(&self, _: &str, reason: &str) {
+        *self.failure.lock().unwrap() = reason.to_owned();
     }
 }
 
-fn node(tar: Option<Tar>) -> Result<(Machine, Arc<Peer>), Failed> {
-    let (machine, peer) = (Machine::new()?, Arc::new(Peer { tar: Mutex::new(tar), blamed: Mutex::default() }));
+fn node(tar: Option<Tar>) -> Result<(TestStore, Arc<Peer>), Failed> {
+    let (machine, peer) = (TestStore::new()?, Arc::new(Peer { tar: Mutex::new(tar), failure: Mutex::default() }));
     machine.store.keep_unpacked_only();
     machine.store.share_with(peer.clone());
     Ok((machine, peer))
 }
 
-/// A link's target stands in place of its content; a device is /dev/zero.
+/// For a link, the content field is the target. A device is /dev/zero.
 fn tar_of(entries: &[(&str, EntryType, &str)]) -> Result<Vec<u8>, Failed> {
     let mut tar = tar::Builder::new(Vec::new());
     for (path, kind, content) in entries {
@@ -77,24 +77,24 @@ pub fn peers_come_first() -> Result<(), Failed> {
         let ((node, _), mut sent) = (node(offered.take())?, Vec::new());
         let image = node.pull(&server.name(), None)?;
         node.store.send_layer(&image.layers[0].dir_name(), &mut sent)?;
-        holds("it is the same tar", sent == tar)?;
-        holds("it is kept once", below(&node.dir.join("outlines"), 1)[0].metadata()?.len() < 2000)?;
+        ensure_that("it is the same tar", sent == tar)?;
+        ensure_that("it is stored once", entries_at_depth(&node.dir.join("outlines"), 1)[0].metadata()?.len() < 2000)?;
         offered = Some(Box::new(Cursor::new(sent)) as Tar);
         node.store.discard(&image.id)?;
         equal(node.store.shared_layers().len(), 0)?;
     }
-    equal(server.heard().iter().filter(|request| request.is_for(&blobs[0])).count(), 1)
+    equal(server.requests().iter().filter(|request| request.is_for(&blobs[0])).count(), 1)
 }
 
-pub fn a_peer_is_not_believed() -> Result<(), Failed> {
+pub fn verifies_layers_from_peers() -> Result<(), Failed> {
     let server = Image::of(&[layer("good", LARGE)]).serve();
-    let check = |tar: Tar, words: &str| {
+    let check = |tar: Tar, expected: &str| {
         let (node, peer) = node(Some(tar))?;
         let place = node.store.layers_dir().join(node.pull(&server.name(), None)?.layers[0].dir_name());
-        equal(below(&node.store.layers_dir(), 2), vec![place.join("good")])?;
-        equal(below(&node.dir.join("tmp"), 2), Vec::new())?;
-        let blamed = peer.blamed.lock().unwrap().clone();
-        holds(&blamed, blamed.contains(words))
+        equal(entries_at_depth(&node.store.layers_dir(), 2), vec![place.join("good")])?;
+        equal(entries_at_depth(&node.dir.join("tmp"), 2), Vec::new())?;
+        let failure = peer.failure.lock().unwrap().clone();
+        ensure_that(&failure, failure.contains(expected))
     };
     check(Box::new(Cursor::new(layer("evil", LARGE))), "tampered")?;
     check(Box::new(tokio::io::empty()), "tampered")?;
@@ -103,23 +103,23 @@ pub fn a_peer_is_not_believed() -> Result<(), Failed> {
     check(Box::new(silent), "timed out")
 }
 
-pub fn what_took_a_password_is_not_passed_on() -> Result<(), Failed> {
-    let private = Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().answer(request)));
+pub fn private_layers_are_not_shared() -> Result<(), Failed> {
+    let private = Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().respond(request)));
     let (node, _) = node(None)?;
     node.pull(&private.name(), Some("right"))?;
-    // Not even when an open image says that it has the same layer.
+    // The layer stays private even if a public image lists it.
     let open = node.pull(&Image::of(&[layer("small", 10), layer("open", 1)]).serve().name(), None)?;
     equal(node.store.shared_layers(), vec![open.layers[1].dir_name()])
 }
 
-pub fn a_layer_gives_nothing_of_its_node_away() -> Result<(), Failed> {
+pub fn shared_layer_leaks_no_host_files() -> Result<(), Failed> {
     let (node, _) = node(None)?;
-    let check = |later: (&str, EntryType, &str), words: &str| {
+    let check = |later: (&str, EntryType, &str), expected: &str| {
         let tar = tar_of(&[("d/passwd", EntryType::Regular, "some bytes"), later])?;
         let image = node.pull(&Image::of(&[tar]).serve().name(), None)?;
-        fails(node.store.send_layer(&image.layers[0].dir_name(), std::io::sink()), words)
+        fails(node.store.send_layer(&image.layers[0].dir_name(), std::io::sink()), expected)
     };
-    check(("d/passwd", EntryType::Symlink, "/etc/passwd"), "no regular file")?;
-    check(("d/passwd", EntryType::Char, ""), "no regular file")?;
+    check(("d/passwd", EntryType::Symlink, "/etc/passwd"), "not a regular file")?;
+    check(("d/passwd", EntryType::Char, ""), "not a regular file")?;
     check(("d", EntryType::Symlink, "/etc"), "No such file")
 }

@@ -1,4 +1,4 @@
-//! A registry on 127.0.0.1 that answers as a test says, byte for byte, and images for it to give.
+//! Mock registry on 127.0.0.1 with scripted raw responses, and test images for it to serve.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -31,80 +31,83 @@ impl Request {
         self.path().ends_with(Digest::of(blob).as_str())
     }
 
-    /// The first byte that it asks for.
+    /// Returns the start of the requested byte range.
     pub fn first(&self) -> usize {
         self.header("range").map_or(0, |range| range["bytes=".len()..].trim_end_matches('-').parse().unwrap())
     }
 }
 
-/// What a registry sends.
-pub type Answer = Box<dyn Read>;
+/// A raw HTTP response.
+pub type RawResponse = Box<dyn Read>;
 
-/// `head`: a status, and perhaps lines below it.
-pub fn raw(head: &str, body: &[u8]) -> Answer {
+/// Builds a response. `head` is a status, optionally followed by header lines.
+pub fn raw(head: &str, body: &[u8]) -> RawResponse {
     Box::new(io::Cursor::new([format!("HTTP/1.1 {head}\r\nConnection: close\r\n\r\n").as_bytes(), body].concat()))
 }
 
-/// The same with the true length.
-pub fn answer(head: &str, body: &[u8]) -> Answer {
+/// Like [`raw`], with a correct `Content-Length`.
+pub fn respond(head: &str, body: &[u8]) -> RawResponse {
     raw(&format!("{head}\r\nContent-Length: {}", body.len()), body)
 }
 
-/// Listens for as long as it is there.
+/// A mock registry that listens until it is dropped.
 pub struct Server {
     pub host: String,
-    heard: Arc<Mutex<Vec<Request>>>,
-    ended: Arc<AtomicBool>,
+    requests: Arc<Mutex<Vec<Request>>>,
+    stopped: Arc<AtomicBool>,
 }
 
 impl Server {
-    pub fn plain(say: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
-        Server::start(None, say)
+    pub fn plain(handler: impl Fn(&Request) -> RawResponse + Send + Sync + 'static) -> Server {
+        Server::start(None, handler)
     }
 
-    pub fn start(tls: Option<Arc<ServerConfig>>, say: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+    pub fn start(
+        tls: Option<Arc<ServerConfig>>,
+        handler: impl Fn(&Request) -> RawResponse + Send + Sync + 'static,
+    ) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let host = listener.local_addr().unwrap().to_string();
-        let server = Server { host, heard: Arc::default(), ended: Arc::default() };
-        let (heard, ended) = (server.heard.clone(), server.ended.clone());
-        let say = Arc::new(move |request: &Request| {
-            heard.lock().unwrap().push(request.clone());
-            say(request)
+        let server = Server { host, requests: Arc::default(), stopped: Arc::default() };
+        let (requests, stopped) = (server.requests.clone(), server.stopped.clone());
+        let handler = Arc::new(move |request: &Request| {
+            requests.lock().unwrap().push(request.clone());
+            handler(request)
         });
         std::thread::spawn(move || {
-            for stream in listener.incoming().flatten().take_while(|_| !ended.load(Ordering::SeqCst)) {
-                let (tls, say) = (tls.clone(), say.clone());
+            for stream in listener.incoming().flatten().take_while(|_| !stopped.load(Ordering::SeqCst)) {
+                let (tls, handler) = (tls.clone(), handler.clone());
                 std::thread::spawn(move || match tls {
-                    Some(tls) => serve(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream), &*say),
-                    None => serve(stream, &*say),
+                    Some(tls) => serve(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream), &*handler),
+                    None => serve(stream, &*handler),
                 });
             }
         });
         server
     }
 
-    /// The name of its image.
+    /// Returns the reference of the served image.
     pub fn name(&self) -> String {
         format!("{}/web:1", self.host)
     }
 
-    pub fn heard(&self) -> Vec<Request> {
-        self.heard.lock().unwrap().clone()
+    pub fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
     }
 
-    pub fn heard_a_password(&self) -> bool {
-        self.heard().iter().any(|request| request.header("authorization").is_some())
+    pub fn received_credentials(&self) -> bool {
+        self.requests().iter().any(|request| request.header("authorization").is_some())
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::SeqCst);
+        self.stopped.store(true, Ordering::SeqCst);
         let _ = TcpStream::connect(&self.host);
     }
 }
 
-fn serve(mut stream: impl Read + Write, say: &dyn Fn(&Request) -> Answer) -> io::Result<()> {
+fn serve(mut stream: impl Read + Write, handler: &dyn Fn(&Request) -> RawResponse) -> io::Result<()> {
     let mut reader = BufReader::new(&mut stream);
     let mut said = match reader.fill_buf()?.first() {
         Some(b'G' | b'H' | b'P') => {
@@ -113,9 +116,9 @@ fn serve(mut stream: impl Read + Write, say: &dyn Fn(&Request) -> Answer) -> io:
             let length = request.header("content-length").and_then(|length| length.parse().ok());
             reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
             request.0.push(format!("body: {body}"));
-            say(&request)
+            handler(&request)
         }
-        _ => answer("400 Bad Request", b""),
+        _ => respond("400 Bad Request", b""),
     };
     io::copy(&mut said, &mut stream)?;
     stream.flush()
@@ -132,7 +135,7 @@ pub fn layer(name: &str, bytes: usize) -> Vec<u8> {
     tar.into_inner().unwrap()
 }
 
-/// An image with the tag `1`: everything by the last part of its path.
+/// An image tagged `1`. Manifests and blobs are keyed by the last segment of their URL path.
 #[derive(Clone)]
 pub struct Image(BTreeMap<String, Vec<u8>>);
 
@@ -142,14 +145,14 @@ impl Image {
     }
 
     pub fn of(layers: &[Vec<u8>]) -> Image {
-        Image::made(architecture(), layers)
+        Image::build(architecture(), layers)
     }
 
-    /// One of a single layer for each architecture.
+    /// Builds an index with a single-layer image for each architecture.
     pub fn index(all: &[(&str, Vec<u8>)]) -> Image {
         let (mut parts, mut entries) = (BTreeMap::new(), Vec::new());
         for (architecture, layer) in all {
-            let Image(own) = Image::made(architecture, std::slice::from_ref(layer));
+            let Image(own) = Image::build(architecture, std::slice::from_ref(layer));
             let digest = Digest::of(&own["1"]);
             entries.push(json!({"digest": digest, "platform": {"os": "linux", "architecture": architecture}}));
             parts.insert(digest.to_string(), own["1"].clone());
@@ -175,7 +178,7 @@ impl Image {
         self
     }
 
-    fn made(architecture: &str, layers: &[Vec<u8>]) -> Image {
+    fn build(architecture: &str, layers: &[Vec<u8>]) -> Image {
         let id = |layer: &Vec<u8>| {
             let mut tar = Vec::new();
             decompress(&layer[..]).unwrap().read_to_end(&mut tar).unwrap();
@@ -190,21 +193,21 @@ impl Image {
         Image(blobs.chain([("1".into(), manifest.to_string().into_bytes()), (String::new(), Vec::new())]).collect())
     }
 
-    /// As an honest registry does.
-    pub fn answer(&self, request: &Request) -> Answer {
+    /// Responds as a well-behaved registry would.
+    pub fn respond(&self, request: &Request) -> RawResponse {
         match self.0.get(request.path().rsplit('/').next().unwrap_or_default()) {
-            Some(body) => answer(&format!("200 OK\r\nDocker-Content-Digest: {}", Digest::of(body)), body),
-            None => answer("404 Not Found", br#"{"errors":[{"code":"MANIFEST_UNKNOWN"}]}"#),
+            Some(body) => respond(&format!("200 OK\r\nDocker-Content-Digest: {}", Digest::of(body)), body),
+            None => respond("404 Not Found", br#"{"errors":[{"code":"MANIFEST_UNKNOWN"}]}"#),
         }
     }
 
     pub fn serve(self) -> Server {
-        Server::plain(move |request| self.answer(request))
+        Server::plain(move |request| self.respond(request))
     }
 }
 
-/// The answer to who is not `user` with the password `right`.
-pub fn challenge(request: &Request) -> Option<Answer> {
+/// Returns a 401 response unless the request authenticates as `user` with password `right`.
+pub fn challenge(request: &Request) -> Option<RawResponse> {
     let is_known = request.header("authorization") == Some("Basic dXNlcjpyaWdodA==");
-    (!is_known).then(|| answer("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"test\"", b""))
+    (!is_known).then(|| respond("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"test\"", b""))
 }

@@ -1,24 +1,24 @@
-//! Many clients at once, each with a connection of its own that it keeps.
+//! A pool of concurrent benchmark clients, each with a persistent connection.
 
 use super::requests::Request;
 use futures_util::future::try_join_all;
-use skiff_client::{Api, Line};
+use skiff_client::{Api, ApiConnection};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-pub struct Drivers(Vec<Mutex<Line>>);
+pub struct ClientPool(Vec<Mutex<ApiConnection>>);
 
-impl Drivers {
-    pub async fn connect(api: &Api, clients: usize) -> anyhow::Result<Drivers> {
-        let lines = try_join_all((0..clients.max(1)).map(|_| api.line())).await?;
-        Ok(Drivers(lines.into_iter().map(Mutex::new).collect()))
+impl ClientPool {
+    pub async fn connect(api: &Api, clients: usize) -> anyhow::Result<ClientPool> {
+        let lines = try_join_all((0..clients.max(1)).map(|_| api.open_connection())).await?;
+        Ok(ClientPool(lines.into_iter().map(Mutex::new).collect()))
     }
 
-    /// Sends requests 0 to `count`, each by whoever is free, and says how long all of them took.
+    /// Sends requests `0..count` over whichever connections are free and returns the total time.
     ///
     /// # Errors
-    /// The first that was refused.
+    /// Returns the first failed request's error.
     pub async fn all(&self, count: usize, request: impl Fn(usize) -> Request) -> anyhow::Result<Duration> {
         let (next, begun) = (AtomicUsize::new(0), Instant::now());
         let work = self.0.iter().map(|line| async {
@@ -29,7 +29,7 @@ impl Drivers {
                     return anyhow::Ok(());
                 }
                 let Request { method, path, media, body } = request(n);
-                // Whoever reads an answer decodes it; that is not the server's time.
+                // Skip decoding the response, which is not server time.
                 line.fetch(method, &path, media, body).await?;
             }
         });

@@ -1,7 +1,8 @@
-//! How much an API server answers, and what that costs it: pods are created, read, patched, applied, watched, listed and deleted by many clients at once.
+//! API server throughput benchmark: concurrent clients create, get, patch, apply, watch, list and delete pods.
 //!
-//! It speaks nothing but the Kubernetes API, so it measures every server that does: with `--kubeconfig` one that runs already (and with `--pid` what its processes use),
-//! otherwise one that is made for it. No scheduler takes the pods, no node runs them: the server's own work is what is left.
+//! It uses only the Kubernetes API, so `--kubeconfig` can point it at any server (and `--pid` reports that server's
+//! resource usage). Otherwise it starts a Skiff server. The pods are never scheduled, so only the API server's work is
+//! measured.
 
 mod drive;
 mod requests;
@@ -9,120 +10,124 @@ mod watchers;
 mod webhook;
 
 use super::folder;
-use super::samples::{Samples, Table};
-use super::server::{Server, Used};
+use super::samples::{ResultTable, Samples};
+use super::server::{BenchServer, ProcessUsage};
 use anyhow::Context as _;
-use drive::Drivers;
-use requests::Pods;
+use drive::ClientPool;
+use requests::PodRequests;
 use skiff_client::Api;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Who lists by a label at the same time, how often in whole, and how often everything is listed.
+/// The number of concurrent listers, of label-selected lists and of full lists.
 const LISTERS: usize = 8;
 const LABEL_LISTS: usize = 400;
-const WHOLE_LISTS: usize = 20;
+const FULL_LISTS: usize = 20;
 const WATCHERS: usize = 200;
-/// Changes that every watcher hears of.
+/// The number of changes that every watcher receives.
 const WATCHED: usize = 500;
 
-pub struct Load {
-    /// The server that is measured; None makes one.
+pub struct ApiLoad {
+    /// The server to measure; `None` starts one.
     pub kubeconfig: Option<PathBuf>,
-    /// Its processes, such as an API server and its etcd.
+    /// The server's processes, such as an API server and its etcd.
     pub pids: Vec<i32>,
     pub pods: usize,
-    /// Node objects that are there meanwhile.
+    /// The number of Node objects to create first.
     pub nodes: usize,
     pub clients: usize,
-    /// Before the memory of a server is read that has nothing to do.
+    /// Idle time before the server's memory is measured.
     pub rest: Duration,
 }
 
-pub async fn measure(load: Load, table: &mut Table) -> anyhow::Result<()> {
+pub async fn measure(load: ApiLoad, table: &mut ResultTable) -> anyhow::Result<()> {
     let Some(kubeconfig) = &load.kubeconfig else {
-        let server = Server::start(&folder("api")).await?;
+        let server = BenchServer::start(&folder("api")).await?;
         return drive(&server.api, &[server.pid()], &load, table).await;
     };
     drive(&Api::from_kubeconfig(kubeconfig)?, &load.pids, &load, table).await
 }
 
-/// What is measured, and what the server has used at each moment.
-struct Meter<'a> {
+/// Records results and the server's resource usage after each step.
+struct StepMeter<'a> {
     pids: &'a [i32],
-    table: &'a mut Table,
-    before: Used,
+    table: &'a mut ResultTable,
+    before: ProcessUsage,
 }
 
-impl Meter<'_> {
-    /// One step: so many operations in so long, and what each cost the server.
+impl StepMeter<'_> {
+    /// Records one step's throughput and server cost per operation.
     fn step(&mut self, what: &str, count: usize, took: Duration) -> anyhow::Result<()> {
-        let used = Used::of(self.pids)?;
-        let cost = (used.processor - self.before.processor).as_secs_f64() * 1000.0 / count as f64;
+        let used = ProcessUsage::of(self.pids)?;
+        let cost = (used.cpu_time - self.before.cpu_time).as_secs_f64() * 1000.0 / count as f64;
         let rate = count as f64 / took.as_secs_f64();
-        let words = match self.pids {
+        let result = match self.pids {
             [] => format!("{rate:.0} a second"),
-            _ => format!("{rate:.0} a second, {cost:.3} ms of the server each, {:.0} MB", used.memory_mb),
+            _ => format!("{rate:.0} a second, {cost:.3} ms of server CPU each, {:.0} MB", used.memory_mb),
         };
-        self.table.once(what, words);
+        self.table.once(what, result);
         self.before = used;
         Ok(())
     }
 
     fn memory(&mut self, when: &str) -> anyhow::Result<()> {
         if !self.pids.is_empty() {
-            let used = Used::of(self.pids)?;
+            let used = ProcessUsage::of(self.pids)?;
             self.table.once(when, format!("{:.0} MB", used.memory_mb));
         }
         Ok(())
     }
 }
 
-async fn drive(api: &Api, pids: &[i32], load: &Load, table: &mut Table) -> anyhow::Result<()> {
-    let pods = Pods::in_new_namespace(api).await?;
+async fn drive(api: &Api, pids: &[i32], load: &ApiLoad, table: &mut ResultTable) -> anyhow::Result<()> {
+    let pods = PodRequests::in_new_namespace(api).await?;
     let result = drive_pods(api, &pods, pids, load, table).await;
-    // What is left of a run that failed goes with its namespace, where somebody ends namespaces.
+    // Deleting the namespace removes a failed run's leftovers, if a namespace controller runs.
     let gone = api.delete(&pods.namespace_path(), &serde_json::json!({})).await;
     if load.nodes > 0 {
-        api.delete(&pods.nodes_path(), &serde_json::json!({}))
-            .await
-            .context("deleting the nodes of the measurement")?;
+        api.delete(&pods.nodes_path(), &serde_json::json!({})).await.context("deleting the benchmark's nodes")?;
     }
-    result.and(gone.map(drop).context("deleting the namespace of the measurement"))
+    result.and(gone.map(drop).context("deleting the benchmark's namespace"))
 }
 
-async fn drive_pods(api: &Api, pods: &Pods, pids: &[i32], load: &Load, table: &mut Table) -> anyhow::Result<()> {
-    let Load { pods: count, clients, rest, .. } = *load;
-    Drivers::connect(api, clients).await?.all(load.nodes, |n| pods.create_node(n)).await?;
+async fn drive_pods(
+    api: &Api,
+    pods: &PodRequests,
+    pids: &[i32],
+    load: &ApiLoad,
+    table: &mut ResultTable,
+) -> anyhow::Result<()> {
+    let ApiLoad { pods: count, clients, rest, .. } = *load;
+    ClientPool::connect(api, clients).await?.all(load.nodes, |n| pods.create_node(n)).await?;
     tokio::time::sleep(rest).await;
-    let begun = Used::of(pids)?;
-    let mut meter = Meter { pids, table, before: begun };
+    let begun = ProcessUsage::of(pids)?;
+    let mut meter = StepMeter { pids, table, before: begun };
     meter.memory("idle")?;
-    let drivers = Drivers::connect(api, clients).await?;
+    let drivers = ClientPool::connect(api, clients).await?;
     meter.step("create", count, drivers.all(count, |n| pods.create(n)).await?)?;
     meter.step("get", count, drivers.all(count, |n| pods.get(n)).await?)?;
     meter.step("patch", count, drivers.all(count, |n| pods.patch(n)).await?)?;
     meter.step("apply", count, drivers.all(count, |n| pods.apply(n)).await?)?;
-    let listers = Drivers::connect(api, LISTERS).await?;
+    let listers = ClientPool::connect(api, LISTERS).await?;
     let took = listers.all(LABEL_LISTS, |n| pods.list_by_label(n)).await?;
     meter.step(&format!("list by a label, {} of {count}", count / pods.groups()), LABEL_LISTS, took)?;
-    let one = Drivers::connect(api, 1).await?;
-    let (mut samples, whole) = (Samples::default(), Instant::now());
-    for _ in 0..WHOLE_LISTS {
+    let one = ClientPool::connect(api, 1).await?;
+    let (mut samples, total) = (Samples::default(), Instant::now());
+    for _ in 0..FULL_LISTS {
         samples.add(one.all(1, |_| pods.list()).await?);
     }
-    meter.table.times("list of all, one client", &samples);
-    meter.step("list of all", WHOLE_LISTS, whole.elapsed())?;
+    meter.table.times("full list, one client", &samples);
+    meter.step("full list", FULL_LISTS, total.elapsed())?;
     let changed = WATCHED.min(count);
-    let took = watchers::hear(api, pods, WATCHERS, changed, &drivers).await?;
+    let took = watchers::measure(api, pods, WATCHERS, changed, &drivers).await?;
     meter.step(&format!("watch events, {WATCHERS} watchers"), changed * WATCHERS, took)?;
     meter.step("delete", count, drivers.all(count, |n| pods.delete(n)).await?)?;
     if !pids.is_empty() {
-        let whole = meter.before.processor - begun.processor;
-        meter.table.once("all of it: processor time of the server", format!("{:.1} s", whole.as_secs_f64()));
+        let total = meter.before.cpu_time - begun.cpu_time;
+        meter.table.once("total server CPU time", format!("{:.1} s", total.as_secs_f64()));
     }
     tokio::time::sleep(rest).await;
     meter.memory(&format!("{} s after the deletion", rest.as_secs()))?;
-    // A server whose processes are known is on this machine.
+    // If the server's PIDs are known, it runs on this host.
     if pids.is_empty() { Ok(()) } else { webhook::measure(api, pods, table).await }
 }

@@ -1,10 +1,10 @@
-//! The pods of a measurement, and the requests for them.
+//! Pod objects and requests of the API benchmark.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_client::Api;
 
-/// So many pods share a label.
+/// The number of distinct `group` label values.
 const GROUPS: usize = 50;
 
 pub struct Request {
@@ -14,20 +14,20 @@ pub struct Request {
     pub body: Bytes,
 }
 
-/// Pods of one namespace, by number.
-pub struct Pods {
+/// Builds requests for numbered pods in one namespace.
+pub struct PodRequests {
     namespace: String,
     path: String,
 }
 
-impl Pods {
-    /// In a namespace of their own, which is made. Pods are taken where nobody asks for service accounts: a kube-apiserver without controllers needs
+impl PodRequests {
+    /// Creates a namespace for the pods. It has no service account, so a kube-apiserver without controllers needs
     /// `--disable-admission-plugins=ServiceAccount`.
-    pub async fn in_new_namespace(api: &Api) -> anyhow::Result<Pods> {
+    pub async fn in_new_namespace(api: &Api) -> anyhow::Result<PodRequests> {
         let namespace = format!("skiff-bench-{}", std::process::id());
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         api.post("/api/v1/namespaces", &object).await?;
-        Ok(Pods { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
+        Ok(PodRequests { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
     }
 
     pub fn namespace(&self) -> &str {
@@ -38,12 +38,12 @@ impl Pods {
         format!("/api/v1/namespaces/{}", self.namespace)
     }
 
-    /// The nodes that [`Pods::create_node`] made, and no other.
+    /// Returns a path that selects only the nodes from [`PodRequests::create_node`].
     pub fn nodes_path(&self) -> String {
         format!("/api/v1/nodes?labelSelector=bench%3D{}", self.namespace)
     }
 
-    /// A Node that no machine stands behind, and to which no pod comes.
+    /// Creates an unschedulable Node without a machine.
     pub fn create_node(&self, n: usize) -> Request {
         let metadata = json!({"name": format!("{}-{n}", self.namespace), "labels": {"bench": self.namespace}});
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"unschedulable": true}});
@@ -63,8 +63,8 @@ impl Pods {
         self.request("POST", "", "application/json", Some(pod(n)))
     }
 
-    /// All of a creation but the disk.
-    pub fn try_create(&self, n: usize) -> Request {
+    /// A dry-run create, which does everything except write to disk.
+    pub fn dry_run_create(&self, n: usize) -> Request {
         self.request("POST", "?dryRun=All", "application/json", Some(pod(n)))
     }
 
@@ -77,7 +77,7 @@ impl Pods {
         self.request("PATCH", &format!("/p-{n}"), "application/merge-patch+json", Some(body))
     }
 
-    /// A change that a watcher hears of.
+    /// An update that triggers a watch event.
     pub fn touch(&self, n: usize) -> Request {
         let body = json!({"metadata": {"annotations": {"bench/touched": n.to_string()}}});
         self.request("PATCH", &format!("/p-{n}"), "application/merge-patch+json", Some(body))
@@ -108,7 +108,7 @@ impl Pods {
     }
 }
 
-/// A pod as people have them: two containers with resources, a probe, environment and volumes. Nobody schedules it.
+/// Builds a realistic pod: two containers with resources, a probe, environment and volumes. It is never scheduled.
 fn pod(n: usize) -> Value {
     let container = |name: &str| {
         json!({

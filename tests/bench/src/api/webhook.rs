@@ -1,8 +1,9 @@
-//! What a webhook on the path costs a write, beside what its own answer takes: one client creates pods without it and with it, then asks it directly.
+//! Admission webhook overhead benchmark: one client creates pods without and with a webhook, then calls the webhook
+//! directly.
 
-use super::drive::Drivers;
-use super::requests::{Pods, Request};
-use crate::samples::Table;
+use super::drive::ClientPool;
+use super::requests::{PodRequests, Request};
+use crate::samples::ResultTable;
 use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -19,48 +20,48 @@ use tokio_util::task::AbortOnDropHandle;
 const REQUESTS: usize = 1000;
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
-/// The first review that the webhook was sent.
-type Heard = Arc<OnceLock<Bytes>>;
+/// The first AdmissionReview that the webhook received.
+type FirstReview = Arc<OnceLock<Bytes>>;
 
-/// The server must be on this machine: the webhook listens on the loopback.
-pub async fn measure(api: &Api, pods: &Pods, table: &mut Table) -> anyhow::Result<()> {
-    let (ca, heard) = (Ca::generate()?, Heard::default());
+/// The server must run on this host, because the webhook listens on loopback.
+pub async fn measure(api: &Api, pods: &PodRequests, table: &mut ResultTable) -> anyhow::Result<()> {
+    let (ca, first_review) = (Ca::generate()?, FirstReview::default());
     let own =
         ca.issue(&Subject::Server { name: "hook".into(), names: vec![], addresses: vec![Ipv4Addr::LOCALHOST.into()] })?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("https://{}", listener.local_addr()?);
     let mut tls = (*skiff_identity::server(ca.certificate(), &own)?).clone();
     tls.alpn_protocols.clear();
-    let _serving = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(tls).into(), heard.clone())));
+    let _serving = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(tls).into(), first_review.clone())));
 
-    let one = Drivers::connect(api, 1).await?;
-    let without = one.all(REQUESTS, |n| pods.try_create(n)).await?;
+    let one = ClientPool::connect(api, 1).await?;
+    let without = one.all(REQUESTS, |n| pods.dry_run_create(n)).await?;
     api.post(CONFIGURATIONS, &configuration(pods.namespace(), &url, ca.certificate())).await?;
     let with = async {
         let begun = Instant::now();
-        while heard.get().is_none() {
-            anyhow::ensure!(begun.elapsed() < Duration::from_secs(10), "the server does not ask the webhook at {url}");
-            one.all(1, |n| pods.try_create(n)).await?;
+        while first_review.get().is_none() {
+            anyhow::ensure!(begun.elapsed() < Duration::from_secs(10), "the server does not call the webhook at {url}");
+            one.all(1, |n| pods.dry_run_create(n)).await?;
         }
-        one.all(REQUESTS, |n| pods.try_create(n)).await
+        one.all(REQUESTS, |n| pods.dry_run_create(n)).await
     };
     let with = with.await;
     api.delete(&format!("{CONFIGURATIONS}/{}", pods.namespace()), &json!({})).await?;
     let with = with?;
 
     let hook = Api::from_text(&kubeconfig(&url, ca.certificate(), &own), "of the webhook".as_ref())?;
-    let body = heard.get().cloned().unwrap_or_default();
+    let body = first_review.get().cloned().unwrap_or_default();
     let review = |_| Request { method: "POST", path: "/".into(), media: "application/json", body: body.clone() };
-    let alone = Drivers::connect(&hook, 1).await?.all(REQUESTS, review).await?;
+    let alone = ClientPool::connect(&hook, 1).await?.all(REQUESTS, review).await?;
     for (what, took) in
-        [("create, dry, one client", without), ("the same with a webhook", with), ("the webhook alone", alone)]
+        [("dry-run create, one client", without), ("the same with a webhook", with), ("the webhook alone", alone)]
     {
         table.once(what, format!("{:.3} ms each", took.as_secs_f64() * 1000.0 / REQUESTS as f64));
     }
     Ok(())
 }
 
-/// Asked for the pods of one namespace, and of no other.
+/// Builds a webhook configuration that matches the pods of one namespace only.
 fn configuration(namespace: &str, url: &str, ca: &str) -> Value {
     json!({"metadata": {"name": namespace}, "webhooks": [{
         "name": "bench.skiff.example", "admissionReviewVersions": ["v1"], "sideEffects": "None",
@@ -70,27 +71,27 @@ fn configuration(namespace: &str, url: &str, ca: &str) -> Value {
     }]})
 }
 
-async fn serve(listener: TcpListener, tls: TlsAcceptor, heard: Heard) {
+async fn serve(listener: TcpListener, tls: TlsAcceptor, first_review: FirstReview) {
     while let Ok((socket, _)) = listener.accept().await {
-        let (tls, heard) = (tls.clone(), heard.clone());
+        let (tls, first_review) = (tls.clone(), first_review.clone());
         tokio::spawn(async move {
             socket.set_nodelay(true)?;
             let stream = hyper_util::rt::TokioIo::new(tls.accept(socket).await?);
-            let service = hyper::service::service_fn(move |request| allow(request, heard.clone()));
+            let service = hyper::service::service_fn(move |request| allow(request, first_review.clone()));
             anyhow::Ok(hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await?)
         });
     }
 }
 
-/// Reads a review, and says yes.
+/// Reads an AdmissionReview and allows it.
 async fn allow(
     request: http::Request<hyper::body::Incoming>,
-    heard: Heard,
+    first_review: FirstReview,
 ) -> anyhow::Result<http::Response<Full<Bytes>>> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body)?;
-    heard.get_or_init(|| body);
+    first_review.get_or_init(|| body);
     let response = json!({"uid": review["request"]["uid"], "allowed": true});
-    let answer = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
-    Ok(http::Response::builder().header("content-type", "application/json").body(answer.to_string().into())?)
+    let reply = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
+    Ok(http::Response::builder().header("content-type", "application/json").body(reply.to_string().into())?)
 }

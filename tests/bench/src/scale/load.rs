@@ -1,17 +1,17 @@
-//! The work that is asked for: Deployments of equal pods, as a client of the API asks for it.
+//! Workload of the scale benchmark: Deployments of identical pods, created through the API.
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use skiff_client::{Api, Line};
+use skiff_client::{Api, ApiConnection};
 
 pub const NAMESPACE: &str = "/apis/apps/v1/namespaces/default";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
-/// Pods of one Deployment, about.
-const EACH: usize = 500;
+/// Approximate number of pods per Deployment.
+const PODS_PER_DEPLOYMENT: usize = 500;
 
-/// How many replicas each Deployment gets: near [`EACH`], and as many pods in whole as were asked for.
+/// Splits `pods` into replica counts of about [`PODS_PER_DEPLOYMENT`].
 pub fn shares(pods: usize) -> Vec<usize> {
-    let count = pods.div_ceil(EACH).max(1);
+    let count = pods.div_ceil(PODS_PER_DEPLOYMENT).max(1);
     (0..count).map(|n| pods / count + usize::from(n < pods % count)).collect()
 }
 
@@ -34,28 +34,28 @@ pub fn deployment(number: usize, replicas: usize) -> Value {
 
 /// The sums of all Deployments' statuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Sums {
-    pub made: u64,
+pub struct DeploymentTotals {
+    pub replicas: u64,
     pub updated: u64,
     pub ready: u64,
-    /// Deployments whose controller has not seen their newest wish.
-    pub unseen: usize,
+    /// Deployments whose latest generation the controller has not observed.
+    pub unobserved: usize,
 }
 
-pub fn sums<'a>(deployments: impl Iterator<Item = &'a Value>) -> Sums {
-    let mut sums = Sums::default();
+pub fn sums<'a>(deployments: impl Iterator<Item = &'a Value>) -> DeploymentTotals {
+    let mut sums = DeploymentTotals::default();
     for deployment in deployments {
         let status = &deployment["status"];
         let number = |field: &str| status[field].as_u64().unwrap_or(0);
-        sums.made += number("replicas");
+        sums.replicas += number("replicas");
         sums.updated += number("updatedReplicas");
         sums.ready += number("readyReplicas");
-        sums.unseen += usize::from(status["observedGeneration"] != deployment["metadata"]["generation"]);
+        sums.unobserved += usize::from(status["observedGeneration"] != deployment["metadata"]["generation"]);
     }
     sums
 }
 
-/// Sends requests one after the other on a few connections; each item's method, path and body are `request`'s to say.
+/// Sends one request per item over `lines` connections. `request` returns the method, path and body.
 pub async fn each<T: Send + Sync>(
     api: &Api,
     lines: usize,
@@ -65,24 +65,24 @@ pub async fn each<T: Send + Sync>(
     let per_line = items.len().div_ceil(lines.max(1)).max(1);
     let request = &request;
     let work = items.chunks(per_line).map(|items| async move {
-        let mut line = api.line().await?;
+        let mut line = api.open_connection().await?;
         for item in items {
             let (method, path, body) = request(item);
-            let answer = send(&mut line, method, &path, &body).await;
-            answer.with_context(|| format!("{method} {path}"))?;
+            let response = send(&mut line, method, &path, &body).await;
+            response.with_context(|| format!("{method} {path}"))?;
         }
         anyhow::Ok(())
     });
     futures_util::future::try_join_all(work).await.map(drop)
 }
 
-async fn send(line: &mut Line, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
+async fn send(line: &mut ApiConnection, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
     let media = if method == "PATCH" { STRATEGIC } else { "application/json" };
     line.call(method, path, media, body.to_string().into()).await
 }
 
-/// Changes an object's labels or a template, on a connection that is open.
-pub async fn patch(line: &mut Line, path: &str, body: &Value) -> anyhow::Result<Value> {
+/// Sends a strategic merge patch on an open connection.
+pub async fn patch(line: &mut ApiConnection, path: &str, body: &Value) -> anyhow::Result<Value> {
     send(line, "PATCH", path, body).await
 }
 
@@ -106,9 +106,10 @@ mod tests {
     #[test]
     fn statuses_add_up() {
         let one = json!({"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "replicas": 3, "updatedReplicas": 2, "readyReplicas": 1}});
-        let unseen = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "replicas": 4}});
-        let check = |deployments: &[&Value], expect: Sums| assert_eq!(sums(deployments.iter().copied()), expect);
-        check(&[], Sums::default());
-        check(&[&one, &unseen], Sums { made: 7, updated: 2, ready: 1, unseen: 1 });
+        let unobserved = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "replicas": 4}});
+        let check =
+            |deployments: &[&Value], expect: DeploymentTotals| assert_eq!(sums(deployments.iter().copied()), expect);
+        check(&[], DeploymentTotals::default());
+        check(&[&one, &unobserved], DeploymentTotals { replicas: 7, updated: 2, ready: 1, unobserved: 1 });
     }
 }

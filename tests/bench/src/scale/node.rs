@@ -1,18 +1,19 @@
-//! A fake node: a real certificate and connection, a real session, heartbeats, and pods that are only said to run.
+//! A fake node with a real certificate, connection, session and heartbeats, whose pods are only reported as running.
 //!
-//! Apart from that it differs from an agent in three things. Its session and its heartbeats share one connection, where an agent has one for each, and one for calls; it
-//! pings every 15 s, where an agent does each second; and it gives up when its connection ends, since that would be a finding.
+//! It differs from an agent in three more respects. Session and heartbeats share one connection, where an agent uses
+//! one each and a third for calls. It pings every 15 s instead of every second. It does not reconnect, because a lost
+//! connection is a benchmark failure.
 
-use super::pods::Pods;
+use super::pods::FakePods;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_client::grpc;
-use skiff_identity::{Ca, Own, Pair, Subject, Trust};
+use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
-use skiff_proto::news::{Hearing, News};
+use skiff_proto::object_updates::{ObjectUpdate, Reassembler};
 use skiff_types::keys::NODE_KEY_HASH;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -22,64 +23,64 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// As an agent does.
+/// The same interval as an agent's.
 const STATUS_EVERY: Duration = Duration::from_secs(60);
 
-/// What all fake nodes count together.
+/// Counters shared by all fake nodes.
 #[derive(Default)]
-pub struct Counts {
-    /// Nodes that were told everything once.
+pub struct FakeNodeCounters {
+    /// Nodes that have received their first snapshot.
     pub settled: AtomicUsize,
-    /// Pods that nodes have.
+    /// Pods currently on nodes.
     pub pods: AtomicUsize,
-    /// How often a pod was said not to be ready because its node's beats came late.
-    pub spoken_for: AtomicUsize,
-    /// How often a node was told of an EndpointSlice.
+    /// How often a pod was marked not ready because its node's heartbeats were late.
+    pub marked_lost: AtomicUsize,
+    /// EndpointSlice updates received.
     pub slices: watch::Sender<usize>,
-    /// Bytes of the objects that nodes were told.
+    /// Bytes of objects received.
     pub bytes: AtomicU64,
-    /// Nodes whose connection has ended, or that were told what they could not read.
+    /// Nodes that lost their connection or received undecodable data.
     pub lost: AtomicUsize,
 }
 
-/// What fake nodes have in common.
-pub struct Common {
+/// State shared by all fake nodes.
+pub struct FakeNodeContext {
     pub server: String,
     pub beat: Duration,
-    pub counts: Counts,
-    /// Values of the probing label, as pods with it arrive.
+    pub counts: FakeNodeCounters,
+    /// Values of the probe label, with their arrival times.
     pub probes: mpsc::UnboundedSender<(String, Instant)>,
 }
 
-/// Who a fake node is.
-pub struct Identity {
+/// A fake node's name and credentials.
+pub struct FakeNodeIdentity {
     pub name: String,
     number: u32,
-    pair: Pair,
+    pair: CertPair,
     key_hash: String,
 }
 
-impl Identity {
-    pub fn new(number: u32, ca: &Ca) -> anyhow::Result<Identity> {
+impl FakeNodeIdentity {
+    pub fn new(number: u32, ca: &Ca) -> anyhow::Result<FakeNodeIdentity> {
         let name = format!("n{number:05}");
         let (key, request) = skiff_identity::request(None)?;
         let certificate = ca.sign_request(&Subject::Node { name: name.clone() }, &request)?;
         let key_hash = skiff_identity::request_key_hash(&request)?;
-        Ok(Identity { name, number, pair: Pair { certificate, key }, key_hash })
+        Ok(FakeNodeIdentity { name, number, pair: CertPair { certificate, key }, key_hash })
     }
 
-    /// The Node object that stands for it before it speaks, as joining makes it.
+    /// Builds the initial Node object, as a join would create it.
     pub fn claim(&self) -> Value {
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.name,
             "annotations": {NODE_KEY_HASH: self.key_hash}, "labels": {"kubernetes.io/hostname": self.name}}})
     }
 
-    /// Its address in the world: of the range that is kept for benchmarks (RFC 2544).
+    /// Returns the node IP, from the benchmarking range (RFC 2544).
     fn address(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)).wrapping_add(self.number))
     }
 
-    /// Where it dials from. A server takes so many connections from one source.
+    /// Returns a distinct source address, because a server limits connections per source.
     fn source(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 1)).wrapping_add(self.number))
     }
@@ -110,49 +111,59 @@ impl Identity {
     }
 }
 
-/// Lives until its connection ends, which counts as a loss. `door` is open to the next when this node has been told everything.
-pub async fn live(identity: Identity, trust: Trust, common: Arc<Common>, door: OwnedSemaphorePermit) {
-    if let Err(e) = run(&identity, &trust, &common, door).await {
-        // The first says it for all.
+/// Runs a fake node until its connection closes, which counts as a loss. `permit` is released after the first snapshot.
+pub async fn run_fake_node(
+    identity: FakeNodeIdentity,
+    trust: Trust,
+    common: Arc<FakeNodeContext>,
+    permit: OwnedSemaphorePermit,
+) {
+    if let Err(e) = run(&identity, &trust, &common, permit).await {
+        // Print only the first loss.
         if common.counts.lost.fetch_add(1, Ordering::Relaxed) == 0 {
             tell!("    the fake node {} was lost: {e:#}", identity.name);
         }
     }
 }
 
-async fn run(identity: &Identity, trust: &Trust, common: &Common, door: OwnedSemaphorePermit) -> anyhow::Result<()> {
-    let own = Own::new(identity.pair.clone())?;
+async fn run(
+    identity: &FakeNodeIdentity,
+    trust: &Trust,
+    common: &FakeNodeContext,
+    permit: OwnedSemaphorePermit,
+) -> anyhow::Result<()> {
+    let own = ReloadableCert::new(identity.pair.clone())?;
     let tls = skiff_identity::client_with(trust, Some(&own))?;
-    let channel = grpc::from_address(Some(identity.source()), &common.server, tls, grpc::PATIENT)?;
-    let stance = skiff_identity::stance(&trust.pem(), &identity.pair.certificate);
+    let channel = grpc::from_address(Some(identity.source()), &common.server, tls, grpc::SLOW_KEEPALIVE)?;
+    let stance = skiff_identity::trust_fingerprint(&trust.pem(), &identity.pair.certificate);
     let applied = watch::Sender::new(0);
     tokio::select! {
-        ended = session(identity, common, channel.clone(), &applied, door) => ended.context("its session"),
+        ended = session(identity, common, channel.clone(), &applied, permit) => ended.context("its session"),
         ended = beat(common, channel, stance, applied.subscribe()) => ended.context("its heartbeats"),
     }
 }
 
 async fn session(
-    identity: &Identity,
-    common: &Common,
+    identity: &FakeNodeIdentity,
+    common: &FakeNodeContext,
     channel: Channel,
     applied: &watch::Sender<u64>,
-    door: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> anyhow::Result<()> {
-    let mut door = Some(door);
+    let mut permit = Some(permit);
     let (send, outgoing) = mpsc::channel(64);
     let node_json = identity.object().to_string().into();
     let capabilities = skiff_proto::capabilities::of_agent();
     let register = pb::Register { node: identity.name.clone(), node_json, revision: 0, capabilities };
     send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
     let mut incoming = grpc::client(channel).session(ReceiverStream::new(outgoing)).await?.into_inner();
-    let mut pods = Pods::default();
-    let mut hearing = Hearing::default();
+    let mut pods = FakePods::default();
+    let mut decoder = Reassembler::default();
     let mut again = tokio::time::interval(STATUS_EVERY);
     again.reset();
     loop {
         let message = tokio::select! {
-            message = incoming.message() => message?.context("the server ended it")?,
+            message = incoming.message() => message?.context("the server closed the session")?,
             _ = again.tick() => {
                 let status = pb::NodeStatus { status_json: identity.status().to_string().into() };
                 send.send(pb::FromAgent { message: Some(Up::NodeStatus(status)) }).await?;
@@ -160,50 +171,50 @@ async fn session(
             }
         };
         match message.message {
-            Some(Down::Welcome(welcome)) => pods = Pods::new(&welcome.pod_cidr),
+            Some(Down::Welcome(welcome)) => pods = FakePods::new(&welcome.pod_cidr),
             Some(Down::Objects(part)) => {
-                let Some(news) = hearing.take(part)? else { continue };
-                drop(door.take());
-                for report in hear(&mut pods, &news, common)? {
+                let Some(update) = decoder.push(part)? else { continue };
+                drop(permit.take());
+                for report in apply_update(&mut pods, &update, common)? {
                     send.send(pb::FromAgent { message: Some(report) }).await?;
                 }
-                applied.send_replace(news.revision);
+                applied.send_replace(update.revision);
             }
             _ => {}
         }
     }
 }
 
-/// Takes in what was told; gives what is to be reported.
-fn hear(pods: &mut Pods, news: &News, common: &Common) -> anyhow::Result<Vec<Up>> {
+/// Applies an update and returns the reports to send.
+fn apply_update(pods: &mut FakePods, update: &ObjectUpdate, common: &FakeNodeContext) -> anyhow::Result<Vec<Up>> {
     let (counts, at, now) = (&common.counts, Instant::now(), Timestamp::now());
     let mut reports = Vec::new();
-    for object in &news.objects {
+    for object in &update.objects {
         counts.bytes.fetch_add(object.json.len() as u64, Ordering::Relaxed);
         if object.resource == "endpointslices" {
             counts.slices.send_modify(|count| *count += 1);
         }
-        let outcome = pods.take(object, now).with_context(|| format!("reading the pod {}", object.name))?;
-        if outcome.came {
+        let outcome = pods.apply(object, now).with_context(|| format!("reading the pod {}", object.name))?;
+        if outcome.added {
             counts.pods.fetch_add(1, Ordering::Relaxed);
         }
-        if outcome.went {
+        if outcome.removed {
             counts.pods.fetch_sub(1, Ordering::Relaxed);
         }
-        counts.spoken_for.fetch_add(outcome.spoken_for.into(), Ordering::Relaxed);
+        counts.marked_lost.fetch_add(outcome.marked_lost.into(), Ordering::Relaxed);
         if let Some(probe) = outcome.probe {
             let _ = common.probes.send((probe, at));
         }
         reports.extend(outcome.report);
     }
-    if news.whole {
+    if update.complete {
         counts.settled.fetch_add(1, Ordering::Relaxed);
     }
     Ok(reports)
 }
 
 async fn beat(
-    common: &Common,
+    common: &FakeNodeContext,
     channel: Channel,
     stance: String,
     mut applied: watch::Receiver<u64>,
@@ -226,9 +237,9 @@ async fn beat(
         }
     };
     let listen = async {
-        let mut answers = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            every_ms.store(answer.every_ms.into(), Ordering::Relaxed);
+        let mut responses = grpc::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            every_ms.store(response.every_ms.into(), Ordering::Relaxed);
         }
         Ok::<_, tonic::Status>(())
     };
@@ -236,5 +247,5 @@ async fn beat(
         ended = listen => { ended?; }
         () = pump => {}
     }
-    anyhow::bail!("the server ended them")
+    anyhow::bail!("the server closed the heartbeat stream")
 }

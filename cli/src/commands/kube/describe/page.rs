@@ -1,19 +1,19 @@
-//! A page of text: names and values in two columns, lists below names, small tables.
+//! Text layout for `skiff describe`: name-value columns, nested sections and small tables.
 
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// How wide the column of names is.
+/// Width of the name column.
 const NAMES_WIDTH: usize = 18;
 
-/// A text as it grows.
+/// A text builder.
 #[derive(Default)]
 pub struct Page {
     text: String,
 }
 
-/// A scalar as a word; nothing as `<none>`.
-pub fn word(value: &Value) -> String {
+/// Formats a scalar, or `<none>` for null and the empty string.
+pub fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) if text.is_empty() => "<none>".into(),
         Value::String(text) => text.clone(),
@@ -22,7 +22,7 @@ pub fn word(value: &Value) -> String {
     }
 }
 
-/// `hostPath` as `Host Path`; what is no field's name (`ca.crt`) stays as it is.
+/// Converts `hostPath` to `Host Path`. Other keys, such as `ca.crt`, are unchanged.
 fn title(field: &str) -> String {
     if !field.chars().all(|c| c.is_ascii_alphanumeric()) {
         return field.to_owned();
@@ -46,21 +46,21 @@ impl Page {
         self.text
     }
 
-    /// A name and its value, `depth` levels in.
+    /// Writes a name and its value, indented by `depth` levels.
     pub fn line(&mut self, depth: usize, name: &str, value: &str) {
         let label = format!("{}{name}:", "  ".repeat(depth));
         let _ = writeln!(self.text, "{label:<NAMES_WIDTH$} {}", value.trim_end());
     }
 
-    /// A name under which more follows.
+    /// Writes a section heading.
     pub fn section(&mut self, depth: usize, name: &str) {
         let _ = writeln!(self.text, "{}{name}:", "  ".repeat(depth));
     }
 
-    /// `a=b` of a map, one a line.
+    /// Writes a map as `a=b` lines.
     pub fn pairs(&mut self, depth: usize, name: &str, map: &Value) {
         let pairs: Vec<String> =
-            map.as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", word(v))).collect();
+            map.as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", format_value(v))).collect();
         let mut pairs = pairs.iter();
         self.line(depth, name, pairs.next().map_or("<none>", String::as_str));
         for pair in pairs {
@@ -68,7 +68,7 @@ impl Page {
         }
     }
 
-    /// Rows in columns, two spaces in.
+    /// Writes a table, indented by two spaces.
     pub fn table(&mut self, head: &[&str], rows: &[Vec<String>]) {
         let mut widths: Vec<usize> = head.iter().map(|h| h.len()).collect();
         for row in rows {
@@ -84,25 +84,29 @@ impl Page {
         }
     }
 
-    /// What every object has.
+    /// Writes the common metadata.
     pub fn head(&mut self, object: &Value) {
         let metadata = &object["metadata"];
-        self.line(0, "Name", &word(&metadata["name"]));
+        self.line(0, "Name", &format_value(&metadata["name"]));
         if metadata["namespace"].is_string() {
-            self.line(0, "Namespace", &word(&metadata["namespace"]));
+            self.line(0, "Namespace", &format_value(&metadata["namespace"]));
         }
         self.pairs(0, "Labels", &metadata["labels"]);
         self.pairs(0, "Annotations", &metadata["annotations"]);
-        self.line(0, "Created", &word(&metadata["creationTimestamp"]));
+        self.line(0, "Created", &format_value(&metadata["creationTimestamp"]));
         if metadata["deletionTimestamp"].is_string() {
-            self.line(0, "Terminating since", &word(&metadata["deletionTimestamp"]));
+            self.line(0, "Terminating since", &format_value(&metadata["deletionTimestamp"]));
         }
         for owner in metadata["ownerReferences"].as_array().into_iter().flatten().filter(|o| o["controller"] == true) {
-            self.line(0, "Controlled By", &format!("{}/{}", word(&owner["kind"]), word(&owner["name"])));
+            self.line(
+                0,
+                "Controlled By",
+                &format!("{}/{}", format_value(&owner["kind"]), format_value(&owner["name"])),
+            );
         }
     }
 
-    /// All fields but the metadata.
+    /// Writes all fields except the metadata.
     pub fn rest(&mut self, object: &Value) {
         for (name, value) in object.as_object().into_iter().flatten() {
             if !matches!(name.as_str(), "metadata" | "apiVersion" | "kind") {
@@ -125,14 +129,14 @@ impl Page {
                     self.field(depth + 1, &format!("[{index}]"), value);
                 }
             }
-            Value::Array(list) => self.line(depth, name, &list.iter().map(word).collect::<Vec<_>>().join(", ")),
+            Value::Array(list) => self.line(depth, name, &list.iter().map(format_value).collect::<Vec<_>>().join(", ")),
             Value::String(text) if text.contains('\n') => {
                 self.section(depth, name);
                 for line in text.lines() {
                     let _ = writeln!(self.text, "{}{line}", "  ".repeat(depth + 1));
                 }
             }
-            other => self.line(depth, name, &word(other)),
+            other => self.line(depth, name, &format_value(other)),
         }
     }
 
@@ -155,12 +159,12 @@ impl Page {
                 if e["source"]["component"].is_string() { &e["source"]["component"] } else { &e["reportingComponent"] };
             let count = e["count"].as_u64().unwrap_or(1).to_string();
             vec![
-                word(&e["type"]),
-                word(&e["reason"]),
-                word(&e["lastTimestamp"]),
+                format_value(&e["type"]),
+                format_value(&e["reason"]),
+                format_value(&e["lastTimestamp"]),
                 count,
-                word(from),
-                word(&e["message"]),
+                format_value(from),
+                format_value(&e["message"]),
             ]
         };
         let rows: Vec<Vec<String>> = events.iter().map(row).collect();

@@ -1,6 +1,6 @@
-//! The pages of the kinds that people look at most.
+//! `skiff describe` layouts for common kinds.
 
-use super::page::{Page, word};
+use super::page::{Page, format_value};
 use serde_json::Value;
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -12,8 +12,8 @@ fn state(state: &Value) -> String {
     let Some((name, inner)) = state.as_object().and_then(|o| o.iter().next()) else { return "Waiting".into() };
     let reason = inner["reason"].as_str().unwrap_or_default();
     match name.as_str() {
-        "running" => format!("Running since {}", word(&inner["startedAt"])),
-        "terminated" => format!("Terminated ({reason}, exit code {})", word(&inner["exitCode"])),
+        "running" => format!("Running since {}", format_value(&inner["startedAt"])),
+        "terminated" => format!("Terminated ({reason}, exit code {})", format_value(&inner["exitCode"])),
         _ => match inner["message"].as_str() {
             Some(message) => format!("Waiting ({reason}: {message})"),
             None => format!("Waiting ({reason})"),
@@ -22,28 +22,28 @@ fn state(state: &Value) -> String {
 }
 
 fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
-    page.section(1, &word(&spec["name"]));
-    page.line(2, "Image", &word(&spec["image"]));
+    page.section(1, &format_value(&spec["name"]));
+    page.line(2, "Image", &format_value(&spec["image"]));
     for (name, field) in [("Command", "command"), ("Args", "args")] {
         if spec[field].is_array() {
-            page.line(2, name, &list(&spec[field]).map(word).collect::<Vec<_>>().join(" "));
+            page.line(2, name, &list(&spec[field]).map(format_value).collect::<Vec<_>>().join(" "));
         }
     }
     for port in list(&spec["ports"]) {
         page.line(
             2,
             "Port",
-            &format!("{}/{}", word(&port["containerPort"]), port["protocol"].as_str().unwrap_or("TCP")),
+            &format!("{}/{}", format_value(&port["containerPort"]), port["protocol"].as_str().unwrap_or("TCP")),
         );
     }
     if let Some(status) = status {
-        page.line(2, "Container ID", &word(&status["containerID"]));
+        page.line(2, "Container ID", &format_value(&status["containerID"]));
         page.line(2, "State", &state(&status["state"]));
         if status["lastState"].as_object().is_some_and(|s| !s.is_empty()) {
             page.line(2, "Last State", &state(&status["lastState"]));
         }
-        page.line(2, "Ready", &word(&status["ready"]));
-        page.line(2, "Restart Count", &word(&status["restartCount"]));
+        page.line(2, "Ready", &format_value(&status["ready"]));
+        page.line(2, "Restart Count", &format_value(&status["restartCount"]));
     }
     for (name, field) in [("Limits", "limits"), ("Requests", "requests")] {
         if spec["resources"][field].is_object() {
@@ -56,12 +56,17 @@ fn container(page: &mut Page, spec: &Value, status: Option<&Value>) {
         }
     }
     for env in list(&spec["env"]) {
-        let value = if env["valueFrom"].is_object() { env["valueFrom"].to_string() } else { word(&env["value"]) };
-        page.line(2, "Environment", &format!("{}={value}", word(&env["name"])));
+        let value =
+            if env["valueFrom"].is_object() { env["valueFrom"].to_string() } else { format_value(&env["value"]) };
+        page.line(2, "Environment", &format!("{}={value}", format_value(&env["name"])));
     }
     for mount in list(&spec["volumeMounts"]) {
         let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
-        page.line(2, "Mount", &format!("{} from {} ({mode})", word(&mount["mountPath"]), word(&mount["name"])));
+        page.line(
+            2,
+            "Mount",
+            &format!("{} from {} ({mode})", format_value(&mount["mountPath"]), format_value(&mount["name"])),
+        );
     }
 }
 
@@ -85,29 +90,29 @@ fn volumes(page: &mut Page, spec: &Value) {
     for volume in list(&spec["volumes"]) {
         let source = volume.as_object().into_iter().flatten().find(|(k, _)| *k != "name");
         let source = source.map_or_else(|| "<none>".into(), |(kind, value)| format!("{kind} {value}"));
-        page.line(0, "Volume", &format!("{}: {source}", word(&volume["name"])));
+        page.line(0, "Volume", &format!("{}: {source}", format_value(&volume["name"])));
     }
 }
 
 pub fn pod(page: &mut Page, pod: &Value) {
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    page.line(0, "Node", &word(&spec["nodeName"]));
-    page.line(0, "Service Account", &word(&spec["serviceAccountName"]));
-    page.line(0, "Status", &word(&status["phase"]));
+    page.line(0, "Node", &format_value(&spec["nodeName"]));
+    page.line(0, "Service Account", &format_value(&spec["serviceAccountName"]));
+    page.line(0, "Status", &format_value(&status["phase"]));
     for field in ["reason", "message"] {
         if status[field].is_string() {
-            page.line(0, if field == "reason" { "Reason" } else { "Message" }, &word(&status[field]));
+            page.line(0, if field == "reason" { "Reason" } else { "Message" }, &format_value(&status[field]));
         }
     }
-    page.line(0, "IP", &word(&status["podIP"]));
-    page.line(0, "QoS Class", &word(&status["qosClass"]));
+    page.line(0, "IP", &format_value(&status["podIP"]));
+    page.line(0, "QoS Class", &format_value(&status["qosClass"]));
     containers(page, spec, status);
     page.conditions(&status["conditions"]);
     volumes(page, spec);
     page.pairs(0, "Node Selectors", &spec["nodeSelector"]);
     for toleration in list(&spec["tolerations"]) {
         let effect = toleration["effect"].as_str().unwrap_or_default();
-        page.line(0, "Toleration", &format!("{}:{effect}", word(&toleration["key"])));
+        page.line(0, "Toleration", &format!("{}:{effect}", format_value(&toleration["key"])));
     }
 }
 
@@ -115,20 +120,25 @@ pub fn node(page: &mut Page, node: &Value, pods: &[Value]) {
     let (spec, status) = (&node["spec"], &node["status"]);
     for taint in list(&spec["taints"]) {
         let value = taint["value"].as_str().map(|v| format!("={v}")).unwrap_or_default();
-        page.line(0, "Taint", &format!("{}{value}:{}", word(&taint["key"]), word(&taint["effect"])));
+        page.line(0, "Taint", &format!("{}{value}:{}", format_value(&taint["key"]), format_value(&taint["effect"])));
     }
     page.line(0, "Unschedulable", if spec["unschedulable"] == true { "true" } else { "false" });
-    page.line(0, "Pod CIDR", &word(&spec["podCIDR"]));
+    page.line(0, "Pod CIDR", &format_value(&spec["podCIDR"]));
     page.conditions(&status["conditions"]);
     for address in list(&status["addresses"]) {
-        page.line(0, &word(&address["type"]), &word(&address["address"]));
+        page.line(0, &format_value(&address["type"]), &format_value(&address["address"]));
     }
     page.pairs(0, "Capacity", &status["capacity"]);
     page.pairs(0, "Allocatable", &status["allocatable"]);
     page.pairs(0, "System Info", &status["nodeInfo"]);
     page.section(0, &format!("Pods ({})", pods.len()));
-    let row =
-        |p: &Value| vec![word(&p["metadata"]["namespace"]), word(&p["metadata"]["name"]), word(&p["status"]["phase"])];
+    let row = |p: &Value| {
+        vec![
+            format_value(&p["metadata"]["namespace"]),
+            format_value(&p["metadata"]["name"]),
+            format_value(&p["status"]["phase"]),
+        ]
+    };
     page.table(&["Namespace", "Name", "Status"], &pods.iter().map(row).collect::<Vec<_>>());
 }
 
@@ -138,7 +148,7 @@ pub fn workload(page: &mut Page, object: &Value) {
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
     let replicas = format!(
         "{} desired | {} total | {} updated | {} ready | {} available",
-        word(&spec["replicas"]),
+        format_value(&spec["replicas"]),
         count("replicas"),
         count("updatedReplicas"),
         count("readyReplicas"),
@@ -146,13 +156,13 @@ pub fn workload(page: &mut Page, object: &Value) {
     );
     page.line(0, "Replicas", &replicas);
     if spec["strategy"]["type"].is_string() {
-        page.line(0, "Strategy", &word(&spec["strategy"]["type"]));
+        page.line(0, "Strategy", &format_value(&spec["strategy"]["type"]));
         let rolling = &spec["strategy"]["rollingUpdate"];
         if rolling.is_object() {
             let text = format!(
                 "{} max unavailable, {} max surge",
-                word(&rolling["maxUnavailable"]),
-                word(&rolling["maxSurge"])
+                format_value(&rolling["maxUnavailable"]),
+                format_value(&rolling["maxSurge"])
             );
             page.line(0, "Rolling Update", &text);
         }
@@ -165,12 +175,16 @@ pub fn workload(page: &mut Page, object: &Value) {
 pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
     let spec = &service["spec"];
     page.pairs(0, "Selector", &spec["selector"]);
-    page.line(0, "Type", &word(&spec["type"]));
-    page.line(0, "IP", &word(&spec["clusterIP"]));
+    page.line(0, "Type", &format_value(&spec["type"]));
+    page.line(0, "IP", &format_value(&spec["clusterIP"]));
     for port in list(&spec["ports"]) {
         let name = port["name"].as_str().unwrap_or("<unset>");
-        let mut text =
-            format!("{name} {}/{} to {}", word(&port["port"]), word(&port["protocol"]), word(&port["targetPort"]));
+        let mut text = format!(
+            "{name} {}/{} to {}",
+            format_value(&port["port"]),
+            format_value(&port["protocol"]),
+            format_value(&port["targetPort"])
+        );
         if port["nodePort"].is_u64() {
             text.push_str(&format!(", on every node at {}", port["nodePort"]));
         }
@@ -182,15 +196,15 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value]) {
         .flat_map(|s| list(&s["endpoints"]))
         .filter(ready)
         .flat_map(|e| list(&e["addresses"]))
-        .map(word)
+        .map(format_value)
         .collect();
     page.line(0, "Endpoints", if addresses.is_empty() { "<none>".into() } else { addresses.join(", ") }.as_str());
-    page.line(0, "Session Affinity", &word(&spec["sessionAffinity"]));
+    page.line(0, "Session Affinity", &format_value(&spec["sessionAffinity"]));
 }
 
-/// A Secret's values are not shown, only their sizes.
+/// Shows only the sizes of a Secret's values.
 pub fn secret(page: &mut Page, secret: &Value) {
-    page.line(0, "Type", &word(&secret["type"]));
+    page.line(0, "Type", &format_value(&secret["type"]));
     page.section(0, "Data");
     for (key, value) in secret["data"].as_object().into_iter().flatten() {
         let encoded = value.as_str().unwrap_or_default();

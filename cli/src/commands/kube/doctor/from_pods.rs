@@ -1,11 +1,11 @@
 //! Tests cluster DNS, the `kubernetes` Service and pod-to-pod traffic from a temporary pod on every node.
 
-use super::report::{AT_ONCE, Report, call_node};
+use super::report::{CONCURRENCY, DoctorReport, call_node};
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
 use serde_json::Value;
 use skiff_client::{Api, ApiError};
-use skiff_node::checkup::probe_pods::{Created, Outcomes, Plan, TARGETS_MAX};
+use skiff_node::diagnostics::probe_pods::{CheckResults, CreateResponse, Plan, TARGETS_MAX};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,7 +18,7 @@ const POD_ADVICE: &str = "check the forward chains of both hosts (nft list rules
 type Pod<'a> = (&'a str, Vec<IpAddr>);
 
 /// Returns a summary if every check that ran has passed.
-pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<String> {
+pub async fn run(api: &Api, nodes: &[&str], report: &mut DoctorReport) -> Option<String> {
     let (name, service) = match targets(api, nodes.first()?).await {
         Ok(targets) => targets,
         Err(error) => {
@@ -27,12 +27,13 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<Strin
         }
     };
     let route = format!("checkup/pods/{}", RandomState::new().hash_one(0) as u32);
-    let created = each(nodes.iter().map(|node| call_node::<Created>(api, "PUT", node, &route, &Value::Null))).await;
+    let created =
+        each(nodes.iter().map(|node| call_node::<CreateResponse>(api, "PUT", node, &route, &Value::Null))).await;
     let mut pods: Vec<Pod<'_>> = Vec::new();
     for (node, created) in nodes.iter().zip(created) {
         match flatten(created) {
             Ok(ips) => pods.push((node, ips)),
-            Err(why) => report.untested.push(format!("traffic from and to pods on {node}: {why}")),
+            Err(reason) => report.untested.push(format!("traffic from and to pods on {node}: {reason}")),
         }
     }
     let others: Vec<_> = (0..pods.len()).map(|index| others(&pods, index)).collect();
@@ -40,9 +41,10 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<Strin
         serde_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
     };
     let plans: Vec<_> = others.iter().map(plan).collect();
-    let runs = pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<Outcomes>(api, "POST", node, &route, plan));
+    let runs =
+        pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<CheckResults>(api, "POST", node, &route, plan));
     let outcomes = each(runs).await;
-    // One that is not deleted expires.
+    // A probe pod that is not deleted expires.
     each(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
     let (faults, mut tested, mut paths) = (report.faults.len(), 0, 0);
     for (((node, _), others), outcomes) in pods.iter().zip(&others).zip(outcomes) {
@@ -51,7 +53,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<Strin
                 (tested, paths) = (tested + 1, paths + others.len());
                 report.faults.extend(describe(node, others, outcomes));
             }
-            Err(why) => report.untested.push(format!("traffic from pods on {node}: {why}")),
+            Err(reason) => report.untested.push(format!("traffic from pods on {node}: {reason}")),
         }
     }
     (tested > 0 && report.faults.len() == faults).then(|| {
@@ -60,7 +62,7 @@ pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<Strin
 }
 
 async fn each<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
-    futures_util::stream::iter(calls.collect::<Vec<_>>()).buffered(AT_ONCE).collect().await
+    futures_util::stream::iter(calls.collect::<Vec<_>>()).buffered(CONCURRENCY).collect().await
 }
 
 fn flatten<T>(response: anyhow::Result<Result<T, String>>) -> Result<T, String> {
@@ -79,7 +81,8 @@ async fn targets(api: &Api, node: &str) -> anyhow::Result<(String, SocketAddr)> 
     Ok((format!("kubernetes.default.svc.{domain}"), SocketAddr::new(ip.parse()?, 443)))
 }
 
-/// The targets of one pod: those that follow it in a ring, in the families that it has. In a large cluster each is thus the target of a few.
+/// Returns a pod's targets: its successors in a ring, in its IP families. This limits how many pods probe each target
+/// in a large cluster.
 fn others<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
     let ring = pods[index + 1..].iter().chain(&pods[..index]);
     let all = ring.flat_map(|(node, ips)| ips.iter().map(|ip| (*node, *ip)));
@@ -89,8 +92,8 @@ fn others<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
 fn describe(node: &str, others: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {
     let fixed = [("cluster DNS".to_owned(), DNS_ADVICE), ("the Service kubernetes".to_owned(), SERVICE_ADVICE)];
     let checks = fixed.into_iter().chain(others.iter().map(|(other, _)| (format!("a pod on {other}"), POD_ADVICE)));
-    let line = |((target, advice), why): ((String, &str), Option<String>)| {
-        Some(format!("{node}: a pod cannot reach {target} ({}): {advice}", why?))
+    let line = |((target, advice), reason): ((String, &str), Option<String>)| {
+        Some(format!("{node}: a pod cannot reach {target} ({}): {advice}", reason?))
     };
     checks.zip(outcomes).filter_map(line).collect()
 }

@@ -1,6 +1,7 @@
-//! Checks whether this host can run a server or an agent. Needs neither, and leaves nothing behind.
+//! Preflight checks of whether this host can run a server or an agent. They need no running Skiff and leave nothing
+//! behind.
 
-use super::report::Report;
+use super::report::DoctorReport;
 use anyhow::Context as _;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sched::{CloneFlags, unshare};
@@ -8,11 +9,11 @@ use skiff_network::Cidr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Protocol, default port, and what to do if it is taken.
+/// Protocol, default port, and the advice if it is in use.
 const PORTS: [(&str, u16, &str); 4] = [
-    ("tcp", 6443, "give a server another --listen"),
-    ("tcp", 2380, "give a server another --peer-port"),
-    ("tcp", 6445, "give all nodes another --layer-port"),
+    ("tcp", 6443, "use another --listen on the server"),
+    ("tcp", 2380, "use another --peer-port on the server"),
+    ("tcp", 6445, "use another --layer-port on all nodes"),
     ("udp", 4789, "VXLAN needs it; use --overlay wireguard instead"),
 ];
 
@@ -20,19 +21,19 @@ const PORTS: [(&str, u16, &str); 4] = [
 #[group(id = "host")]
 #[command(next_help_heading = "Host checks")]
 pub struct Options {
-    /// The data directory that Skiff will use
+    /// Data directory that Skiff will use
     #[arg(long, default_value = "/var/lib/skiff")]
     data_dir: PathBuf,
-    /// The pod ranges that the cluster will use
+    /// Pod CIDRs that the cluster will use
     #[arg(long, default_value = "10.42.0.0/16", value_delimiter = ',')]
     cluster_cidr: Vec<Cidr>,
-    /// The Service ranges that the cluster will use
+    /// Service CIDRs that the cluster will use
     #[arg(long, default_value = "10.43.0.0/16", value_delimiter = ',')]
     service_cidr: Vec<Cidr>,
 }
 
-/// Returns a summary of what was tested.
-pub fn run(options: &Options, report: &mut Report) -> String {
+/// Returns a summary of the checks that ran.
+pub fn run(options: &Options, report: &mut DoctorReport) -> String {
     let dir = options.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let is_root = nix::unistd::geteuid().is_root();
     let mut check = |what: &str, faults: Vec<String>| match faults.is_empty() {
@@ -40,7 +41,7 @@ pub fn run(options: &Options, report: &mut Report) -> String {
         false => report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}"))),
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
-    check("cgroup controllers, disk space and inodes", skiff_node::checkup::host_faults(dir));
+    check("cgroup controllers, disk space and inodes", skiff_node::diagnostics::host_faults(dir));
     if is_root {
         check("running as root", Vec::new());
         let pairs = options
@@ -62,7 +63,7 @@ pub fn run(options: &Options, report: &mut Report) -> String {
     "preflight check of this host".into()
 }
 
-/// Mounts an overlay on the filesystem of `dir`, in a mount namespace of its own.
+/// Mounts an overlay on the filesystem of `dir`, in a private mount namespace.
 fn overlay(dir: &Path) -> anyhow::Result<()> {
     let scratch = dir.join(format!(".skiff-doctor-{}", std::process::id()));
     fs::create_dir(&scratch).with_context(|| format!("cannot write to {}", dir.display()))?;
@@ -70,7 +71,7 @@ fn overlay(dir: &Path) -> anyhow::Result<()> {
         ["lower", "upper", "work", "merged"].iter().try_for_each(|name| fs::create_dir(scratch.join(name)))?;
         unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-        // The new namespace has also given this thread its own working directory.
+        // Unsharing the namespace also gave this thread a private working directory.
         std::env::set_current_dir(&scratch)?;
         let layers = "lowerdir=lower,upperdir=upper,workdir=work";
         mount(Some("overlay"), "merged", Some("overlay"), MsFlags::empty(), Some(layers)).with_context(|| {
@@ -86,7 +87,7 @@ fn overlay(dir: &Path) -> anyhow::Result<()> {
     outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The fault if a program other than Skiff listens on a port.
+/// Returns a fault if a program other than Skiff listens on the port.
 fn taken((protocol, port, advice): (&str, u16, &str)) -> Option<String> {
     let tables =
         ["", "6"].map(|family| fs::read_to_string(format!("/proc/net/{protocol}{family}")).unwrap_or_default());

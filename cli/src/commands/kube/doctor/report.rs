@@ -6,20 +6,20 @@ use serde_json::Value;
 use skiff_client::Api;
 use std::time::Duration;
 
-/// Nodes that are queried concurrently.
-pub const AT_ONCE: usize = 16;
+/// The number of nodes queried concurrently.
+pub const CONCURRENCY: usize = 16;
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct DoctorReport {
     pub passed: Vec<String>,
     pub faults: Vec<String>,
-    /// Each with the reason.
+    /// Skipped checks, each with the reason.
     pub untested: Vec<String>,
 }
 
-impl Report {
-    /// One line for each finding, then `summary` and the verdict.
+impl DoctorReport {
+    /// Formats one line per finding, then `summary` and the verdict.
     pub fn text(&self, summary: &str) -> String {
         let verdict = match (self.faults.len(), self.untested.len()) {
             (0, 0) => "nothing is wrong".into(),
@@ -30,7 +30,7 @@ impl Report {
             .chain(self.faults.iter().cloned())
             .chain(self.untested.iter().map(|line| format!("not tested: {line}")))
             .chain([format!("{summary}; {verdict}")]);
-        // Text from a node must not control the terminal.
+        // Strip control characters so that text from a node cannot control the terminal.
         lines.map(|line| line.replace(char::is_control, " ") + "\n").collect()
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn health_is_reported_only_if_every_check_ran() {
         let text = |faults, untested| {
-            Report { passed: vec![], faults: vec!["f\x1b".into(); faults], untested: vec!["u".into(); untested] }
+            DoctorReport { passed: vec![], faults: vec!["f\x1b".into(); faults], untested: vec!["u".into(); untested] }
                 .text("s")
         };
         assert_eq!(text(0, 0), "s; nothing is wrong\n");

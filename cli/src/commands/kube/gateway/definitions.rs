@@ -1,4 +1,5 @@
-//! Small definitions of the Gateway API's kinds, with the fields, bounds and defaults of its reference. What is not served is kept unread, so that a status can refuse it.
+//! Compact Gateway API CRDs, with the fields, limits and defaults of the API reference. Unsupported fields are
+//! preserved so that a status condition can reject them.
 
 use serde_json::{Map, Value, json};
 use skiff_reconcile::gateway::GROUP;
@@ -6,7 +7,7 @@ use skiff_reconcile::gateway::GROUP;
 const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const METHODS: &str = "GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH";
 
-/// A `!` behind a field's name: it is required.
+/// Builds an object schema. A `!` suffix marks a required field.
 fn object(fields: &[(&str, Value)]) -> Value {
     let required: Vec<_> = fields.iter().filter_map(|(name, _)| name.strip_suffix('!')).collect();
     let fields: Map<_, _> = fields.iter().map(|(name, is)| (name.trim_end_matches('!').into(), is.clone())).collect();
@@ -222,7 +223,7 @@ fn route(rules: Value, has_hosts: bool) -> Value {
     object(&fields[..if has_hosts { 3 } else { 2 }])
 }
 
-/// `older`: versions beside `v1` under which manifests name the same.
+/// Builds a CRD. `older` lists versions that are served as aliases of `v1`.
 fn definition(
     (kind, plural, short): (&str, &str, &[&str]),
     older: &[&str],

@@ -1,14 +1,14 @@
-//! Three members on one machine: puts through the leader, and how long nobody can write when it is killed or frozen.
+//! Three-member store benchmark: puts through the leader, and write unavailability after it is killed or frozen.
 //!
-//! Two clients write one small value after another, each through another of the members that stay. The time counts from the signal
-//! to the first answer to a put that was sent after it.
+//! Two clients write small values back to back, each through one of the surviving members. An outage lasts from the
+//! signal to the first response to a put sent after it.
 
 use super::keys::probe;
-use super::load::Load;
-use super::measure::Measured;
-use super::pool::Pool;
-use super::request::Target;
-use super::servers::{Make, Member, Server, members};
+use super::load::Workload;
+use super::measure::LoadResult;
+use super::pool::ConnectionPool;
+use super::request::BenchTarget;
+use super::servers::{Member, Server, ServerKind, members};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use prost::Message as _;
@@ -17,18 +17,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-/// How long an outage may last, and a member may take until it is one again.
+/// Timeout for an outage, and for a member to rejoin.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A put that was not answered by then is asked again: one that went to the dead leader may wait for long.
-const ATTEMPT: Duration = Duration::from_millis(200);
+/// A put is retried after this time, because one forwarded to the dead leader may hang.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// A cluster under test; each member can be started again.
-pub struct Trio {
+/// A three-member cluster under test, with restartable members.
+pub struct ThreeMemberCluster {
     servers: Vec<Server>,
 }
 
-impl Trio {
-    pub fn start(make: &Make, dir: &Path) -> anyhow::Result<Trio> {
+impl ThreeMemberCluster {
+    pub fn start(make: &ServerKind, dir: &Path) -> anyhow::Result<ThreeMemberCluster> {
         let all: Vec<Member> = members(make, 3, dir)?;
         let mut servers = Vec::new();
         for member in &all {
@@ -38,18 +38,18 @@ impl Trio {
         for server in &mut servers {
             server.wait_until_it_listens()?;
         }
-        let trio = Trio { servers };
+        let trio = ThreeMemberCluster { servers };
         trio.settle()?;
         Ok(trio)
     }
 
-    /// Waits until all members know the same leader and have the same log; which one leads.
+    /// Waits until all members agree on the leader and the log. Returns the leader's index.
     fn settle(&self) -> anyhow::Result<usize> {
         let begin = Instant::now();
         loop {
             let status = |server: &Server| -> anyhow::Result<pb::StatusResponse> {
-                let answer = Pool::new(&server.endpoint, 1)?.ask(STATUS, &[])?;
-                Ok(pb::StatusResponse::decode(&answer[..])?)
+                let response = ConnectionPool::new(&server.endpoint, 1)?.call_blocking(STATUS, &[])?;
+                Ok(pb::StatusResponse::decode(&response[..])?)
             };
             let all: Vec<_> = self.servers.iter().filter_map(|server| status(server).ok()).collect();
             let leader = all.first().map_or(0, |s| s.leader);
@@ -63,7 +63,7 @@ impl Trio {
         }
     }
 
-    /// Whose cluster it is.
+    /// Returns the implementation's name.
     pub fn name(&self) -> &str {
         self.servers.first().map_or("", |server| &server.name)
     }
@@ -75,13 +75,13 @@ impl Trio {
         connections: usize,
         value_bytes: usize,
         time: Duration,
-    ) -> anyhow::Result<Measured> {
+    ) -> anyhow::Result<LoadResult> {
         let leader = self.settle()?;
-        let mut target = Target::new(&self.servers[leader].endpoint, connections, value_bytes)?;
-        Load::Put(clients).run(&mut target, time, Some(&self.servers[leader]))
+        let mut target = BenchTarget::new(&self.servers[leader].endpoint, connections, value_bytes)?;
+        Workload::Put(clients).run(&mut target, time, Some(&self.servers[leader]))
     }
 
-    /// Milliseconds of each outage.
+    /// Returns the sorted outage durations in milliseconds.
     pub fn outages(&mut self, signal: Signal, rounds: usize) -> anyhow::Result<Vec<f64>> {
         let mut outages = Vec::new();
         for _ in 0..rounds {
@@ -91,7 +91,7 @@ impl Trio {
                 Signal::SIGKILL => self.servers[leader].restart()?,
                 _ => self.servers[leader].signal(Signal::SIGCONT)?,
             }
-            // Whoever lost its office has a little while to follow before it is the next leader's turn.
+            // Give the old leader time to settle as a follower before the next round.
             self.settle()?;
             std::thread::sleep(Duration::from_millis(1500));
         }
@@ -101,45 +101,46 @@ impl Trio {
 
     fn outage(&self, leader: usize, signal: Signal) -> anyhow::Result<Duration> {
         let stay = self.servers.iter().enumerate().filter(|(i, _)| *i != leader);
-        let mut pools = stay.map(|(_, server)| Pool::new(&server.endpoint, 1)).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut pools =
+            stay.map(|(_, server)| ConnectionPool::new(&server.endpoint, 1)).collect::<anyhow::Result<Vec<_>>>()?;
         let begun = Instant::now();
-        let mut struck: Option<Instant> = None;
-        // When each put was sent, by its tag; and the last one on each connection, if it is not answered.
+        let mut signalled_at: Option<Instant> = None;
+        // The send time of each put by tag, and each connection's outstanding put.
         let mut sent: Vec<Instant> = Vec::new();
         let mut last = vec![None::<usize>; pools.len()];
         loop {
             for (pool, last) in pools.iter_mut().zip(&mut last) {
-                if last.is_none_or(|tag| sent[tag].elapsed() > ATTEMPT) {
+                if last.is_none_or(|tag| sent[tag].elapsed() > RETRY_AFTER) {
                     let (path, message) = probe(sent.len() as u64 % 1000);
                     pool.connections[0].call(path, sent.len(), &message);
                     *last = Some(sent.len());
                     sent.push(Instant::now());
                 }
                 let mut done = Vec::new();
-                pool.turn(Duration::from_millis(1), &mut done, &mut |_, _| {})?;
+                pool.poll_once(Duration::from_millis(1), &mut done, &mut |_, _| {})?;
                 for (_, call) in done {
                     if *last == Some(call.tag) {
                         *last = None;
                     }
-                    if let (Some(struck), Some(_)) = (struck, call.answer)
-                        && sent[call.tag] > struck
+                    if let (Some(signalled_at), Some(_)) = (signalled_at, call.response)
+                        && sent[call.tag] > signalled_at
                     {
-                        return Ok(struck.elapsed());
+                        return Ok(signalled_at.elapsed());
                     }
                 }
             }
             // Some ordinary writes first.
-            if struck.is_none() && begun.elapsed() > Duration::from_millis(300) {
+            if signalled_at.is_none() && begun.elapsed() > Duration::from_millis(300) {
                 self.servers[leader].signal(signal)?;
-                struck = Some(Instant::now());
+                signalled_at = Some(Instant::now());
             }
-            let waited = struck.map_or(Duration::ZERO, |at| at.elapsed());
-            ensure!(waited < WAIT_MAX, "nobody could write {} s after {signal}", WAIT_MAX.as_secs());
+            let waited = signalled_at.map_or(Duration::ZERO, |at| at.elapsed());
+            ensure!(waited < WAIT_MAX, "no write succeeded within {} s after {signal}", WAIT_MAX.as_secs());
         }
     }
 }
 
-/// A line about some outages.
+/// Formats outage percentiles.
 pub fn line(server: &str, what: &str, outages: &[f64]) -> anyhow::Result<String> {
     let last = outages.len().checked_sub(1).context("no outages")?;
     let at = |share: f64| outages[(last as f64 * share).round() as usize];

@@ -1,42 +1,42 @@
-//! The loads: clients that each ask, wait for the answer, and ask again.
+//! Closed-loop workloads of the store benchmark: each client sends a request, waits for the response, and repeats.
 
-use super::measure::{Measured, Meter};
-use super::pool::Pool;
-use super::request::{CHECK, GRANT, RANGE, RANGE_KEYS, REVOKE, Target, Template};
+use super::measure::{CpuMeter, LoadResult};
+use super::pool::ConnectionPool;
+use super::request::{BenchTarget, CHECK, GRANT, RANGE, RANGE_KEYS, REVOKE, RequestTemplate};
 use super::servers::Server;
 use anyhow::Context as _;
 use prost::Message as _;
 use skiff_proto::etcd::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 
-/// Keys that puts and gets choose from.
+/// The number of keys that puts and gets choose from.
 const KEYS: u64 = 10_000;
-/// What is asked of a server, by how many clients.
+/// A workload and its number of clients.
 #[derive(Clone, Copy, Debug)]
-pub enum Load {
-    /// Calls that do nothing.
+pub enum Workload {
+    /// No-op calls.
     Floor(usize),
     Put(usize),
     Get(usize),
     GetSerializable(usize),
-    /// All of a thousand keys at once.
+    /// A range read of a thousand keys.
     Range(usize),
     /// A compare and a put.
     Txn(usize),
     /// Three gets and a put.
     Mixed(usize),
-    /// A lease granted, a key put under it, the lease revoked: three calls.
+    /// Three calls: grant a lease, put a key with it, and revoke it.
     LeaseChurn(usize),
-    /// So many watchers of a key, and so many puts whose events are under way at once; the operations are events that arrived.
+    /// The number of watchers of one key, and of puts in flight. Each delivered event counts as an operation.
     Watch(usize, usize),
 }
 
-/// Numbers that look random and are the same in each run.
-pub struct Numbers(u64);
+/// A deterministic pseudo-random generator (xorshift).
+pub struct XorShift(u64);
 
-impl Numbers {
-    pub fn new(seed: u64) -> Numbers {
-        Numbers(0x9e37_79b9_7f4a_7c15 ^ (seed + 1).wrapping_mul(0x1000_0001))
+impl XorShift {
+    pub fn new(seed: u64) -> XorShift {
+        XorShift(0x9e37_79b9_7f4a_7c15 ^ (seed + 1).wrapping_mul(0x1000_0001))
     }
 
     pub fn next(&mut self) -> u64 {
@@ -49,62 +49,63 @@ impl Numbers {
 
 /// One client.
 struct Client {
-    numbers: Numbers,
+    numbers: XorShift,
     begun: Instant,
-    /// The calls of the operation at hand that are answered.
+    /// The number of completed calls in the current operation.
     step: usize,
     lease: i64,
 }
 
-impl Load {
+impl Workload {
     pub fn name(&self) -> String {
         match self {
-            Load::Floor(n) => format!("floor c={n}"),
-            Load::Put(n) => format!("put c={n}"),
-            Load::Get(n) => format!("get c={n}"),
-            Load::GetSerializable(n) => format!("get-serial c={n}"),
-            Load::Range(n) => format!("range-1000 c={n}"),
-            Load::Txn(n) => format!("txn c={n}"),
-            Load::Mixed(n) => format!("mixed c={n}"),
-            Load::LeaseChurn(n) => format!("lease-churn c={n}"),
-            Load::Watch(n, under_way) => format!("watch w={n} p={under_way}"),
+            Workload::Floor(n) => format!("floor c={n}"),
+            Workload::Put(n) => format!("put c={n}"),
+            Workload::Get(n) => format!("get c={n}"),
+            Workload::GetSerializable(n) => format!("get-serial c={n}"),
+            Workload::Range(n) => format!("range-1000 c={n}"),
+            Workload::Txn(n) => format!("txn c={n}"),
+            Workload::Mixed(n) => format!("mixed c={n}"),
+            Workload::LeaseChurn(n) => format!("lease-churn c={n}"),
+            Workload::Watch(n, in_flight) => format!("watch w={n} p={in_flight}"),
         }
     }
 
-    /// Puts the load on for a time.
-    pub fn run(self, target: &mut Target, time: Duration, server: Option<&Server>) -> anyhow::Result<Measured> {
-        if let Load::Watch(watchers, under_way) = self {
-            return super::watch::run(self.name(), target, watchers, under_way, time, server);
+    /// Runs the workload for the given time.
+    pub fn run(self, target: &mut BenchTarget, time: Duration, server: Option<&Server>) -> anyhow::Result<LoadResult> {
+        if let Workload::Watch(watchers, in_flight) = self {
+            return super::watch::run(self.name(), target, watchers, in_flight, time, server);
         }
-        let (Load::Floor(clients)
-        | Load::Put(clients)
-        | Load::Get(clients)
-        | Load::GetSerializable(clients)
-        | Load::Range(clients)
-        | Load::Txn(clients)
-        | Load::Mixed(clients)
-        | Load::LeaseChurn(clients)
-        | Load::Watch(clients, _)) = self;
-        let meter = Meter::start(server);
+        let (Workload::Floor(clients)
+        | Workload::Put(clients)
+        | Workload::Get(clients)
+        | Workload::GetSerializable(clients)
+        | Workload::Range(clients)
+        | Workload::Txn(clients)
+        | Workload::Mixed(clients)
+        | Workload::LeaseChurn(clients)
+        | Workload::Watch(clients, _)) = self;
+        let meter = CpuMeter::start(server);
         let begin = Instant::now();
-        let mut clients: Vec<_> =
-            (0..clients as u64).map(|i| Client { numbers: Numbers::new(i), begun: begin, step: 0, lease: 0 }).collect();
+        let mut clients: Vec<_> = (0..clients as u64)
+            .map(|i| Client { numbers: XorShift::new(i), begun: begin, step: 0, lease: 0 })
+            .collect();
         let mut requests = Requests::new(self, target.value_bytes);
         let mut latencies = Vec::with_capacity(1 << 20);
         let connections = target.pool.connections.len();
         for (i, client) in clients.iter_mut().enumerate() {
-            requests.ask(client, &mut target.pool, i % connections, i);
+            requests.send_next(client, &mut target.pool, i % connections, i);
         }
         let (mut running, mut done) = (clients.len(), Vec::new());
         while running > 0 {
-            target.pool.turn(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
+            target.pool.poll_once(Duration::from_secs(1), &mut done, &mut |_, _| {})?;
             let now = Instant::now();
-            for (connection, answered) in done.drain(..) {
-                let answer = answered
-                    .answer
-                    .with_context(|| format!("the server answered a call of {} with an error", self.name()))?;
-                let client = &mut clients[answered.tag];
-                if requests.answered(client, &answer)? {
+            for (connection, completed) in done.drain(..) {
+                let response = completed
+                    .response
+                    .with_context(|| format!("the server returned an error for a call of {}", self.name()))?;
+                let client = &mut clients[completed.tag];
+                if requests.completed(client, &response)? {
                     latencies.push((now - client.begun).as_micros() as u32);
                     if now >= begin + time {
                         running -= 1;
@@ -112,68 +113,68 @@ impl Load {
                     }
                     client.begun = now;
                 }
-                target.pool.connections[connection].recycle(answer);
-                requests.ask(client, &mut target.pool, connection, answered.tag);
+                target.pool.connections[connection].recycle(response);
+                requests.send_next(client, &mut target.pool, connection, completed.tag);
             }
         }
         Ok(meter.stop(self.name(), latencies, begin.elapsed()))
     }
 }
 
-/// What the clients of a load ask.
+/// The request templates of a workload.
 struct Requests {
-    load: Load,
+    load: Workload,
     value_bytes: usize,
-    first: Template,
-    second: Template,
+    first: RequestTemplate,
+    second: RequestTemplate,
 }
 
 impl Requests {
-    fn new(load: Load, value_bytes: usize) -> Requests {
-        let put = Template::put("bench/", value_bytes, 0);
+    fn new(load: Workload, value_bytes: usize) -> Requests {
+        let put = RequestTemplate::put("bench/", value_bytes, 0);
         let first = match load {
-            Load::Floor(_) => Template::new(CHECK, &skiff_proto::health::HealthCheckRequest::default()),
-            Load::Put(_) | Load::Watch(..) => put.clone(),
-            Load::Get(_) | Load::Mixed(_) => Template::get(false),
-            Load::GetSerializable(_) => Template::get(true),
-            Load::Range(_) => {
+            Workload::Floor(_) => RequestTemplate::new(CHECK, &skiff_proto::health::HealthCheckRequest::default()),
+            Workload::Put(_) | Workload::Watch(..) => put.clone(),
+            Workload::Get(_) | Workload::Mixed(_) => RequestTemplate::get(false),
+            Workload::GetSerializable(_) => RequestTemplate::get(true),
+            Workload::Range(_) => {
                 let (key, range_end) = ("range/".into(), "range0".into());
-                Template::new(RANGE, &pb::RangeRequest { key, range_end, ..Default::default() })
+                RequestTemplate::new(RANGE, &pb::RangeRequest { key, range_end, ..Default::default() })
             }
-            Load::Txn(_) => Template::txn(value_bytes),
-            Load::LeaseChurn(_) => Template::new(GRANT, &pb::LeaseGrantRequest { ttl: 60, id: 0 }),
+            Workload::Txn(_) => RequestTemplate::txn(value_bytes),
+            Workload::LeaseChurn(_) => RequestTemplate::new(GRANT, &pb::LeaseGrantRequest { ttl: 60, id: 0 }),
         };
         Requests { load, value_bytes, first, second: put }
     }
 
-    fn ask(&mut self, client: &mut Client, pool: &mut Pool, connection: usize, tag: usize) {
+    fn send_next(&mut self, client: &mut Client, pool: &mut ConnectionPool, connection: usize, tag: usize) {
         let number = client.numbers.next();
         match (self.load, client.step) {
-            (Load::LeaseChurn(_), 1) => {
-                let mut put = Template::put("bench/", self.value_bytes, client.lease);
+            (Workload::LeaseChurn(_), 1) => {
+                let mut put = RequestTemplate::put("bench/", self.value_bytes, client.lease);
                 put.call(pool, connection, tag, number % KEYS);
             }
-            (Load::LeaseChurn(_), 2) => {
+            (Workload::LeaseChurn(_), 2) => {
                 let revoke = pb::LeaseRevokeRequest { id: client.lease };
                 pool.connections[connection].call(REVOKE, tag, &revoke.encode_to_vec());
             }
-            (Load::Mixed(_), _) if number & 3 == 0 => self.second.call(pool, connection, tag, (number >> 2) % KEYS),
+            (Workload::Mixed(_), _) if number & 3 == 0 => self.second.call(pool, connection, tag, (number >> 2) % KEYS),
             _ => self.first.call(pool, connection, tag, (number >> 2) % KEYS),
         }
     }
 
-    /// Takes an answer in; whether the client's operation is over.
-    fn answered(&self, client: &mut Client, answer: &[u8]) -> anyhow::Result<bool> {
+    /// Handles a response. Returns whether the client's operation is complete.
+    fn completed(&self, client: &mut Client, response: &[u8]) -> anyhow::Result<bool> {
         match self.load {
-            Load::LeaseChurn(_) => {
+            Workload::LeaseChurn(_) => {
                 if client.step == 0 {
-                    client.lease = pb::LeaseGrantResponse::decode(answer)?.id;
+                    client.lease = pb::LeaseGrantResponse::decode(response)?.id;
                 }
                 client.step = (client.step + 1) % 3;
                 return Ok(client.step == 0);
             }
-            Load::Range(_) => {
-                anyhow::ensure!(answer.len() > RANGE_KEYS * self.value_bytes, "the range came back incomplete");
+            Workload::Range(_) => {
+                anyhow::ensure!(response.len() > RANGE_KEYS * self.value_bytes, "the range response is incomplete");
             }
             _ => {}
         }

@@ -1,33 +1,33 @@
-//! What a load came to: throughput, latency, and the CPU time of both sides.
+//! Benchmark results: throughput, latency, and CPU time of the server and the load generator.
 
 use super::servers::{Server, cpu_us};
 use nix::sys::resource::{UsageWho, getrusage};
 use std::time::Duration;
 
-pub struct Measured {
+pub struct LoadResult {
     name: String,
     per_second: f64,
     p50_us: u64,
     p99_us: u64,
-    /// Of the server, an operation.
+    /// Server CPU time per operation.
     cpu_us: Option<f64>,
-    /// Of the load generator, an operation.
+    /// Load generator CPU time per operation.
     load_us: f64,
-    /// Operations for each sync of the server's log.
+    /// Operations per sync of the server's log.
     per_sync: Option<f64>,
 }
 
-/// Counts the CPU time from here on.
-pub struct Meter<'s> {
+/// Measures CPU time from its creation.
+pub struct CpuMeter<'s> {
     server: Option<&'s Server>,
-    /// The process whose time is the server's.
+    /// The server's PID.
     pid: Option<u32>,
     cpu_us: Option<u64>,
     load_us: f64,
     syncs: Option<u64>,
 }
 
-/// CPU time of this thread so far: the load generator is one thread.
+/// Returns this thread's CPU time; the load generator is single-threaded.
 fn own_us() -> f64 {
     getrusage(UsageWho::RUSAGE_THREAD).map_or(0.0, |usage| {
         let us = |t: nix::sys::time::TimeVal| t.tv_sec() as f64 * 1e6 + t.tv_usec() as f64;
@@ -35,15 +35,15 @@ fn own_us() -> f64 {
     })
 }
 
-impl Meter<'_> {
-    /// The server is this process.
-    pub fn start_own() -> Meter<'static> {
+impl CpuMeter<'_> {
+    /// Starts measuring with this process as the server.
+    pub fn start_own() -> CpuMeter<'static> {
         let pid = std::process::id();
-        Meter { server: None, pid: Some(pid), syncs: None, cpu_us: cpu_us(pid), load_us: own_us() }
+        CpuMeter { server: None, pid: Some(pid), syncs: None, cpu_us: cpu_us(pid), load_us: own_us() }
     }
 
-    pub fn start(server: Option<&Server>) -> Meter<'_> {
-        Meter {
+    pub fn start(server: Option<&Server>) -> CpuMeter<'_> {
+        CpuMeter {
             server,
             pid: server.map(Server::pid),
             syncs: server.and_then(Server::syncs),
@@ -52,14 +52,14 @@ impl Meter<'_> {
         }
     }
 
-    /// The measuring is over: so many latencies in microseconds, in that time.
-    pub fn stop(self, name: String, latencies: Vec<u32>, took: Duration) -> Measured {
+    /// Stops measuring. `latencies` has one entry per operation, in microseconds.
+    pub fn stop(self, name: String, latencies: Vec<u32>, took: Duration) -> LoadResult {
         let operations = latencies.len();
         self.stop_counted(name, latencies, operations, took)
     }
 
-    /// The same, where an operation is something else than what took a latency.
-    pub fn stop_counted(self, name: String, mut latencies: Vec<u32>, operations: usize, took: Duration) -> Measured {
+    /// Like `stop`, for an operation count that differs from the number of latencies.
+    pub fn stop_counted(self, name: String, mut latencies: Vec<u32>, operations: usize, took: Duration) -> LoadResult {
         let load_us = own_us() - self.load_us;
         let cpu = self.cpu_us.zip(self.pid.and_then(cpu_us)).map(|(from, to)| (to - from) as f64);
         let syncs = self.syncs.zip(self.server.and_then(Server::syncs)).map(|(from, to)| to - from);
@@ -69,7 +69,7 @@ impl Meter<'_> {
             u64::from(latencies.get(index.min(latencies.len().saturating_sub(1))).copied().unwrap_or(0))
         };
         let count = operations.max(1) as f64;
-        Measured {
+        LoadResult {
             name,
             per_second: operations as f64 / took.as_secs_f64(),
             p50_us: at(0.50),
@@ -81,18 +81,18 @@ impl Meter<'_> {
     }
 }
 
-impl Measured {
+impl LoadResult {
     pub const HEADER: &str =
         "server   load                     ops/s     p50 us     p99 us   server CPU us/op  load CPU us/op  ops/sync";
 
     pub fn line(&self, server: &str) -> String {
         let number = |n: Option<f64>| n.map_or("-".into(), |n| format!("{n:.1}"));
-        let Measured { name, per_second, p50_us, p99_us, load_us, .. } = self;
+        let LoadResult { name, per_second, p50_us, p99_us, load_us, .. } = self;
         let (cpu, syncs) = (number(self.cpu_us), number(self.per_sync));
         format!("{server:8} {name:20} {per_second:>9.0} {p50_us:>10} {p99_us:>10} {cpu:>18} {load_us:>15.1} {syncs:>9}")
     }
 
-    pub fn ratio(&self, other: &Measured) -> String {
+    pub fn ratio(&self, other: &LoadResult) -> String {
         let times = |a: f64, b: f64| if b > 0.0 { format!("{:.2}x", a / b) } else { "-".into() };
         let cpu = match (self.cpu_us, other.cpu_us) {
             (Some(a), Some(b)) => times(a, b),

@@ -1,31 +1,31 @@
-//! Some connections, driven by one thread that waits for all of them at once.
+//! The store benchmark's pool of HTTP/2 connections, polled by one thread.
 
-use super::wire::{Connection, Done};
+use super::wire::{CompletedCall, Connection};
 use anyhow::Context as _;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::time::{Duration, Instant};
 
 const SCRATCH_BYTES: usize = 256 << 10;
-/// How long a single call may take.
-const CALL_MAX: Duration = Duration::from_secs(30);
+/// Timeout for a single call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub struct Pool {
+pub struct ConnectionPool {
     pub connections: Vec<Connection>,
     scratch: Vec<u8>,
 }
 
-impl Pool {
-    pub fn new(addr: &str, connections: usize) -> anyhow::Result<Pool> {
+impl ConnectionPool {
+    pub fn new(addr: &str, connections: usize) -> anyhow::Result<ConnectionPool> {
         let connections = (0..connections.max(1)).map(|_| Connection::new(addr)).collect::<anyhow::Result<_>>()?;
-        Ok(Pool { connections, scratch: vec![0; SCRATCH_BYTES] })
+        Ok(ConnectionPool { connections, scratch: vec![0; SCRATCH_BYTES] })
     }
 
-    /// Sends what there is to send, waits up to `wait` for something to come, and takes in what has: answers go to `done`, with the number
-    /// of their connection, and messages of streams to `message`.
-    pub fn turn(
+    /// Flushes output, polls for up to `wait`, and processes input. Completed calls go to `done` with their connection
+    /// index, and stream messages go to `message`.
+    pub fn poll_once(
         &mut self,
         wait: Duration,
-        done: &mut Vec<(usize, Done)>,
+        done: &mut Vec<(usize, CompletedCall)>,
         message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
         let mut fds = Vec::with_capacity(self.connections.len());
@@ -45,23 +45,23 @@ impl Pool {
         }
         let ready: Vec<_> =
             fds.iter().map(|fd| fd.revents().is_some_and(|e| e.intersects(!PollFlags::POLLOUT))).collect();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (i, _) in ready.into_iter().enumerate().filter(|(_, ready)| *ready) {
-            self.connections[i].receive(&mut self.scratch, &mut answers, message)?;
-            done.extend(answers.drain(..).map(|answer| (i, answer)));
+            self.connections[i].receive(&mut self.scratch, &mut responses, message)?;
+            done.extend(responses.drain(..).map(|response| (i, response)));
         }
         Ok(())
     }
 
-    /// One call, and its answer. Nothing else may be under way.
-    pub fn ask(&mut self, path: &'static str, message: &[u8]) -> anyhow::Result<Vec<u8>> {
+    /// Makes one blocking call. No other call may be in flight.
+    pub fn call_blocking(&mut self, path: &'static str, message: &[u8]) -> anyhow::Result<Vec<u8>> {
         self.connections[0].call(path, 0, message);
         let (begun, mut done) = (Instant::now(), Vec::new());
         while done.is_empty() {
-            anyhow::ensure!(begun.elapsed() < CALL_MAX, "{path} was not answered in {} s", CALL_MAX.as_secs());
-            self.turn(Duration::from_millis(100), &mut done, &mut |_, _| {})?;
+            anyhow::ensure!(begun.elapsed() < CALL_TIMEOUT, "{path} did not respond in {} s", CALL_TIMEOUT.as_secs());
+            self.poll_once(Duration::from_millis(100), &mut done, &mut |_, _| {})?;
         }
-        let answer = done.pop().and_then(|(_, done)| done.answer);
-        answer.with_context(|| format!("the server answered {path} with an error"))
+        let response = done.pop().and_then(|(_, done)| done.response);
+        response.with_context(|| format!("the server returned an error for {path}"))
     }
 }

@@ -1,11 +1,11 @@
-//! Requests that were encoded once and are asked of a server many times, with another key each time.
+//! Pre-encoded etcd gRPC requests that the store benchmark sends many times with different keys.
 
-use super::pool::Pool;
+use super::pool::ConnectionPool;
 use skiff_proto::etcd::etcdserverpb as pb;
 
-/// Keys that every target holds, for loads that read many at once.
+/// The number of keys preloaded for range reads.
 pub const RANGE_KEYS: usize = 1000;
-/// What stands for a key's number in a request that was encoded ahead.
+/// The placeholder for a key's number in a template.
 const NUMBER: &[u8] = b"########";
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
@@ -16,49 +16,49 @@ pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// A server under load.
-pub struct Target {
-    pub pool: Pool,
+pub struct BenchTarget {
+    pub pool: ConnectionPool,
     pub value_bytes: usize,
 }
 
-impl Target {
-    pub fn new(endpoint: &str, connections: usize, value_bytes: usize) -> anyhow::Result<Target> {
-        let mut target = Target { pool: Pool::new(endpoint, connections)?, value_bytes };
-        let put = Template::put("range/", value_bytes, 0);
+impl BenchTarget {
+    pub fn new(endpoint: &str, connections: usize, value_bytes: usize) -> anyhow::Result<BenchTarget> {
+        let mut target = BenchTarget { pool: ConnectionPool::new(endpoint, connections)?, value_bytes };
+        let put = RequestTemplate::put("range/", value_bytes, 0);
         for i in 0..RANGE_KEYS {
             let message = put.with(i as u64);
-            target.pool.ask(PUT, &message)?;
+            target.pool.call_blocking(PUT, &message)?;
         }
         Ok(target)
     }
 }
 
-/// A request that was encoded once; only the number in its keys differs from call to call.
+/// A pre-encoded request in which only the key number varies.
 #[derive(Clone)]
-pub struct Template {
+pub struct RequestTemplate {
     pub path: &'static str,
     message: Vec<u8>,
     numbers: Vec<usize>,
 }
 
-impl Template {
-    pub fn new(path: &'static str, message: &impl prost::Message) -> Template {
+impl RequestTemplate {
+    pub fn new(path: &'static str, message: &impl prost::Message) -> RequestTemplate {
         let message = message.encode_to_vec();
         let at = |i: &usize| message[*i..].starts_with(NUMBER);
         let numbers = (0..message.len().saturating_sub(NUMBER.len() - 1)).filter(at).collect();
-        Template { path, message, numbers }
+        RequestTemplate { path, message, numbers }
     }
 
-    pub fn put(prefix: &str, value_bytes: usize, lease: i64) -> Template {
-        Template::new(PUT, &put(prefix, value_bytes, lease))
+    pub fn put(prefix: &str, value_bytes: usize, lease: i64) -> RequestTemplate {
+        RequestTemplate::new(PUT, &put(prefix, value_bytes, lease))
     }
 
-    pub fn get(serializable: bool) -> Template {
+    pub fn get(serializable: bool) -> RequestTemplate {
         let request = pb::RangeRequest { key: key("bench/"), serializable, ..Default::default() };
-        Template::new(RANGE, &request)
+        RequestTemplate::new(RANGE, &request)
     }
 
-    pub fn txn(value_bytes: usize) -> Template {
+    pub fn txn(value_bytes: usize) -> RequestTemplate {
         let put = put("bench/", value_bytes, 0);
         let compare = pb::Compare {
             result: pb::compare::CompareResult::Greater as i32,
@@ -68,10 +68,10 @@ impl Template {
             ..Default::default()
         };
         let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
-        Template::new(TXN, &pb::TxnRequest { compare: vec![compare], success: vec![op], failure: Vec::new() })
+        RequestTemplate::new(TXN, &pb::TxnRequest { compare: vec![compare], success: vec![op], failure: Vec::new() })
     }
 
-    /// The request for the key of this number.
+    /// Returns the request for the key with this number.
     pub fn with(&self, number: u64) -> Vec<u8> {
         let mut message = self.message.clone();
         self.number(&mut message, number);
@@ -89,8 +89,8 @@ impl Template {
         }
     }
 
-    /// Begins the call for the key of this number.
-    pub fn call(&mut self, pool: &mut Pool, connection: usize, tag: usize, number: u64) {
+    /// Starts a call for the key with this number.
+    pub fn call(&mut self, pool: &mut ConnectionPool, connection: usize, tag: usize, number: u64) {
         let mut message = std::mem::take(&mut self.message);
         self.number(&mut message, number);
         pool.connections[connection].call(self.path, tag, &message);
@@ -112,10 +112,10 @@ mod tests {
     use prost::Message as _;
 
     #[test]
-    fn a_template_is_the_request_with_the_number_in_its_keys() {
-        let put = pb::PutRequest::decode(&Template::put("bench/", 3, 7).with(1234)[..]).unwrap();
+    fn template_substitutes_key_number() {
+        let put = pb::PutRequest::decode(&RequestTemplate::put("bench/", 3, 7).with(1234)[..]).unwrap();
         assert_eq!((&put.key[..], &put.value[..], put.lease), (&b"bench/00001234"[..], &b"vvv"[..], 7));
-        let txn = pb::TxnRequest::decode(&Template::txn(3).with(7)[..]).unwrap();
+        let txn = pb::TxnRequest::decode(&RequestTemplate::txn(3).with(7)[..]).unwrap();
         assert_eq!(txn.compare[0].key, "bench/00000007");
     }
 }

@@ -1,4 +1,4 @@
-//! Servers to measure: started with a fresh data directory, gone with it when the measuring ends.
+//! Store and etcd processes under test, with temporary data directories.
 
 use anyhow::{Context as _, bail};
 use std::io::{Read as _, Write as _};
@@ -7,23 +7,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a server may take until it serves.
-const START_MAX: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+/// Startup timeout of a server.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whose server it is.
+/// The server implementation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Make {
-    /// This binary's own store.
+pub enum ServerKind {
+    /// This binary's store.
     Skiff,
-    /// This binary of etcd.
+    /// The etcd binary at this path.
     Etcd(PathBuf),
 }
 
-/// How a member is started.
+/// A member's launch configuration.
 #[derive(Clone)]
 pub struct Member {
-    pub make: Make,
+    pub server_kind: ServerKind,
     name: String,
     dir: PathBuf,
     client: u16,
@@ -37,7 +37,7 @@ pub struct Server {
     pub name: String,
     pub endpoint: String,
     pid: u32,
-    /// What was started here.
+    /// Set if the benchmark started this server.
     started: Option<(Member, Child)>,
 }
 
@@ -45,14 +45,14 @@ fn free_port() -> anyhow::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// So many members of one cluster, not started yet, with their data under a folder.
-pub fn members(make: &Make, count: usize, under: &Path) -> anyhow::Result<Vec<Member>> {
-    let kind = if *make == Make::Skiff { "skiff" } else { "etcd" };
+/// Configures `count` members of one cluster, with data directories in `under`, without starting them.
+pub fn members(server_kind: &ServerKind, count: usize, under: &Path) -> anyhow::Result<Vec<Member>> {
+    let kind = if *server_kind == ServerKind::Skiff { "skiff" } else { "etcd" };
     let ports: Vec<_> = (0..count).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
     let name = |i: usize| format!("m{i}");
     let cluster: Vec<_> = ports.iter().enumerate().map(|(i, (_, peer))| (name(i), *peer)).collect();
     let member = |(i, (client, peer)): (usize, &(u16, u16))| Member {
-        make: make.clone(),
+        server_kind: server_kind.clone(),
         name: name(i),
         dir: under.join(format!("skiff-bench-{}-{kind}-{i}", std::process::id())),
         client: *client,
@@ -65,10 +65,10 @@ pub fn members(make: &Make, count: usize, under: &Path) -> anyhow::Result<Vec<Me
 impl Member {
     fn command(&self) -> anyhow::Result<Command> {
         let Member { name, dir, client, peer, cluster, .. } = self;
-        Ok(match &self.make {
-            Make::Skiff => {
+        Ok(match &self.server_kind {
+            ServerKind::Skiff => {
                 let mut command = Command::new(std::env::current_exe()?);
-                // History stays, as etcd keeps it unless it is told to compact.
+                // Retain history, as etcd does without compaction.
                 command.args([
                     "store",
                     "serve",
@@ -86,8 +86,8 @@ impl Member {
                 }
                 command
             }
-            // Its defaults, but for the quota.
-            Make::Etcd(binary) => {
+            // etcd's defaults, except for the quota.
+            ServerKind::Etcd(binary) => {
                 let mut command = Command::new(binary);
                 let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
                 command.arg("--data-dir").arg(dir).args(["--quota-backend-bytes", "8589934592", "--name", name]);
@@ -101,12 +101,12 @@ impl Member {
         })
     }
 
-    /// Starts it on the data that is there; does not wait until it serves.
+    /// Starts the member on its existing data, without waiting until it serves.
     pub fn launch(&self) -> anyhow::Result<Server> {
         let mut command = self.command()?;
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let process = process.with_context(|| format!("running {:?}", command.get_program()))?;
-        let name = if self.make == Make::Skiff { "skiff" } else { "etcd" }.to_owned();
+        let name = if self.server_kind == ServerKind::Skiff { "skiff" } else { "etcd" }.to_owned();
         let endpoint = format!("127.0.0.1:{}", self.client);
         Ok(Server { name, endpoint, pid: process.id(), started: Some((self.clone(), process)) })
     }
@@ -126,23 +126,23 @@ impl Member {
 }
 
 impl Server {
-    /// One that runs already.
+    /// Wraps an already running server.
     pub fn running(endpoint: &str, pid: Option<u32>) -> Server {
         Server { name: String::new(), endpoint: endpoint.to_owned(), pid: pid.unwrap_or(0), started: None }
     }
 
     pub fn wait_until_it_listens(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_MAX;
+        let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(&self.endpoint).is_err() {
             if let Some((_, process)) = &mut self.started
                 && let Some(status) = process.try_wait()?
             {
-                bail!("{} ended at once: {status}", self.name);
+                bail!("{} exited immediately: {status}", self.name);
             }
             if Instant::now() > deadline {
-                bail!("{} does not serve after {} s", self.name, START_MAX.as_secs());
+                bail!("{} is not serving after {} s", self.name, START_TIMEOUT.as_secs());
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -156,9 +156,10 @@ impl Server {
         nix::sys::signal::kill(pid, signal).with_context(|| format!("sending {signal} to {}", self.name))
     }
 
-    /// Kills the process and starts it again on its data, without waiting until it serves.
+    /// Kills the process and restarts it on its data, without waiting until it serves.
     pub fn restart(&mut self) -> anyhow::Result<()> {
-        let (member, mut process) = self.started.take().context("only a server that was started here is restarted")?;
+        let (member, mut process) =
+            self.started.take().context("only a server that the benchmark started can be restarted")?;
         process.kill()?;
         process.wait()?;
         let again = member.launch()?;
@@ -166,7 +167,7 @@ impl Server {
         Ok(())
     }
 
-    /// How often the server has synced its log so far, as its metrics say.
+    /// Returns the log sync count from the server's metrics.
     pub fn syncs(&self) -> Option<u64> {
         let text = http_get(&self.endpoint, "/metrics").ok()?;
         let names = ["skiff_store_syncs_total ", "etcd_disk_wal_fsync_duration_seconds_count "];
@@ -174,7 +175,7 @@ impl Server {
         value.trim().parse::<f64>().ok().map(|n| n as u64)
     }
 
-    /// Memory: (resident, of which anonymous), in bytes. What is resident and not anonymous are pages of files that the kernel can take back.
+    /// Returns resident and anonymous memory in bytes. The difference is reclaimable file pages.
     pub fn memory(&self) -> (u64, u64) {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let field = |name: &str| {
@@ -207,9 +208,9 @@ fn http_get(addr: &str, path: &str) -> std::io::Result<String> {
 /// Microseconds of CPU that a process has used so far.
 pub fn cpu_us(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may hold spaces; what follows its closing bracket does not.
+    // The name may contain spaces; the fields after its closing parenthesis do not.
     let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-    // The kernel tells these in hundredths of a second, whatever its own clock.
+    // The kernel reports these in hundredths of a second, regardless of its tick rate.
     Some(ticks * 10_000)
 }

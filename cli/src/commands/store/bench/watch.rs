@@ -1,9 +1,10 @@
-//! Watch fan-out: many watchers of one key, on as many streams as there are connections; each put is an event for all of them.
+//! Watch fan-out benchmark: many watchers of one key, on one stream per connection. Each put produces an event for
+//! every watcher.
 //!
-//! So many puts are under way at once, each until its event has arrived everywhere; a latency is that of a whole fan-out.
+//! A put stays in flight until its event has reached all watchers, so each latency covers a complete fan-out.
 
-use super::measure::{Measured, Meter};
-use super::request::{PUT, Target};
+use super::measure::{CpuMeter, LoadResult};
+use super::request::{BenchTarget, PUT};
 use super::servers::Server;
 use anyhow::ensure;
 use prost::Message as _;
@@ -12,44 +13,48 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// How long the watches may take to begin, and the events of a put to arrive.
-const ARRIVE_MAX: Duration = Duration::from_secs(20);
+/// Timeout for creating the watches, and for the events of one put.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run(
     name: String,
-    target: &mut Target,
+    target: &mut BenchTarget,
     watchers: usize,
-    under_way: usize,
+    in_flight: usize,
     time: Duration,
     server: Option<&Server>,
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<LoadResult> {
     let key = format!("watched/{name}");
     let create = pb::WatchCreateRequest { key: key.clone().into(), ..Default::default() };
     let create = pb::watch_request::RequestUnion::CreateRequest(create);
     let create = pb::WatchRequest { request_union: Some(create) }.encode_to_vec();
     let connections = target.pool.connections.len();
     let streams: Vec<_> = target.pool.connections.iter_mut().map(|c| c.open(WATCH, 0)).collect();
-    let (mut seen, mut done) = (Seen::default(), Vec::new());
-    // A few at a time: the server's window for requests is small.
-    let (mut asked, begun) = (0, Instant::now());
+    let (mut seen, mut done) = (WatchCounts::default(), Vec::new());
+    // Create watches in small batches, because the server's flow-control window is small.
+    let (mut requested, begun) = (0, Instant::now());
     while seen.created < watchers {
-        ensure!(begun.elapsed() < ARRIVE_MAX, "the watches did not begin within {} s", ARRIVE_MAX.as_secs());
-        while asked < watchers && asked < seen.created + 128 {
-            let connection = asked % connections;
-            target.pool.connections[connection].say(streams[connection], &create, false);
-            asked += 1;
+        ensure!(
+            begun.elapsed() < DELIVERY_TIMEOUT,
+            "the watches were not created within {} s",
+            DELIVERY_TIMEOUT.as_secs()
+        );
+        while requested < watchers && requested < seen.created + 128 {
+            let connection = requested % connections;
+            target.pool.connections[connection].send_message(streams[connection], &create, false);
+            requested += 1;
         }
-        target.pool.turn(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
-        ensure!(done.is_empty(), "the server ended a watch stream");
+        target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
+        ensure!(done.is_empty(), "the server closed a watch stream");
     }
     let put = pb::PutRequest { key: key.into(), value: vec![b'v'; target.value_bytes].into(), ..Default::default() };
     let put = put.encode_to_vec();
-    let (meter, begin) = (Meter::start(server), Instant::now());
+    let (meter, begin) = (CpuMeter::start(server), Instant::now());
     let (mut puts, mut waiting, mut latencies) = (0, VecDeque::new(), Vec::new());
     let mut last = begin;
     loop {
         let now = Instant::now();
-        while waiting.len() < under_way && now < begin + time {
+        while waiting.len() < in_flight && now < begin + time {
             target.pool.connections[puts % connections].call(PUT, 1, &put);
             puts += 1;
             waiting.push_back(now);
@@ -57,22 +62,22 @@ pub fn run(
         if waiting.is_empty() {
             break;
         }
-        target.pool.turn(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
-        for (connection, answered) in done.drain(..) {
-            ensure!(answered.tag == 1, "the server ended a watch stream");
-            let Some(answer) = answered.answer else { anyhow::bail!("the server refused a put") };
-            target.pool.connections[connection].recycle(answer);
+        target.pool.poll_once(Duration::from_millis(100), &mut done, &mut |_, message| seen.take(message))?;
+        for (connection, completed) in done.drain(..) {
+            ensure!(completed.tag == 1, "the server closed a watch stream");
+            let Some(response) = completed.response else { anyhow::bail!("the server rejected a put") };
+            target.pool.connections[connection].recycle(response);
         }
         let now = Instant::now();
-        // Each watch has its events in order, but one may be ahead of another; with all of a put's events there, no more is asked than that
-        // the count is right, so the last latencies may be told a little early, never the throughput.
+        // Completion is inferred from the total event count. One watch may be ahead of another, so latencies may be
+        // slightly low; throughput is exact.
         while latencies.len() < seen.events / watchers
             && let Some(begun) = waiting.pop_front()
         {
             latencies.push((now - begun).as_micros() as u32);
             last = now;
         }
-        ensure!(now - last < ARRIVE_MAX, "events did not arrive within {} s", ARRIVE_MAX.as_secs());
+        ensure!(now - last < DELIVERY_TIMEOUT, "events did not arrive within {} s", DELIVERY_TIMEOUT.as_secs());
     }
     let took = begin.elapsed();
     ensure!(seen.events == puts * watchers, "{} events arrived of {} puts to {watchers} watchers", seen.events, puts);
@@ -80,19 +85,19 @@ pub fn run(
     for (connection, stream) in target.pool.connections.iter_mut().zip(streams) {
         connection.cancel(stream);
     }
-    target.pool.turn(Duration::ZERO, &mut done, &mut |_, _| {})?;
+    target.pool.poll_once(Duration::ZERO, &mut done, &mut |_, _| {})?;
     Ok(measured)
 }
 
-/// What has come on the streams.
+/// Counts of the watch responses received.
 #[derive(Default)]
-struct Seen {
+struct WatchCounts {
     created: usize,
     events: usize,
 }
 
-impl Seen {
-    /// Counts without decoding: only the fields' heads are looked at.
+impl WatchCounts {
+    /// Counts a response by scanning field tags, without decoding it.
     fn take(&mut self, message: &[u8]) {
         let mut at = 0;
         while let Some(key) = varint(message, &mut at) {
@@ -130,15 +135,15 @@ mod tests {
 
     #[test]
     fn events_are_counted_as_a_decoder_would() {
-        let mut seen = Seen::default();
+        let mut seen = WatchCounts::default();
         let event = skiff_proto::etcd::mvccpb::Event::default();
-        let answer = pb::WatchResponse {
+        let response = pb::WatchResponse {
             header: Some(pb::ResponseHeader { revision: 300, ..Default::default() }),
             watch_id: 5,
             events: vec![event; 3],
             ..Default::default()
         };
-        seen.take(&answer.encode_to_vec());
+        seen.take(&response.encode_to_vec());
         seen.take(&pb::WatchResponse { created: true, ..Default::default() }.encode_to_vec());
         assert_eq!((seen.created, seen.events), (1, 3));
     }

@@ -1,8 +1,9 @@
-//! The load generator's own HTTP/2 client: as little work a call as can be, because it shares the processors with what it measures.
+//! Minimal HTTP/2 client of the load generator. It does as little work per call as possible, because it shares CPUs
+//! with the server.
 //!
-//! It speaks what gRPC needs and no more (RFC 9113): header fields go out as numbers of the table that both sides keep (RFC 7541), many
-//! calls in one write, and of an answer's fields only the end of the stream is looked at: gRPC sends a message exactly when a call
-//! succeeds, so an answer without one is an error. Windows for what comes in are as wide as the protocol allows.
+//! It implements only what gRPC needs (RFC 9113). Headers are sent as HPACK table indexes (RFC 7541), and many calls
+//! share one write. Response headers are not decoded: gRPC sends a message exactly when a call succeeds, so a response
+//! without one is an error. Receive windows are at the protocol maximum.
 
 use anyhow::{Context as _, bail, ensure};
 use std::collections::{HashMap, VecDeque};
@@ -14,9 +15,9 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const FRAME_BYTES_MAX: usize = 16384;
 const WINDOW_MAX: u32 = (1 << 31) - 1;
-const WINDOW_AT_FIRST: u32 = 65_535;
-/// What was received is given back when it is so much.
-const GIVE_BACK: u32 = 1 << 29;
+const INITIAL_WINDOW: u32 = 65_535;
+/// A WINDOW_UPDATE is sent after this many received bytes.
+const WINDOW_UPDATE_THRESHOLD: u32 = 1 << 29;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -28,7 +29,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const PADDED: u8 = 8;
-/// Numbers of names in the static table, and the number of the newest entry of the other one.
+/// HPACK static table indexes, and the index of the newest dynamic entry.
 const AUTHORITY: u8 = 1;
 const POST: u8 = 3;
 const PATH: u8 = 4;
@@ -36,37 +37,37 @@ const HTTP: u8 = 6;
 const CONTENT_TYPE: u8 = 31;
 const NEWEST: usize = 62;
 
-/// A connection with calls under way. Nothing here waits: see [`super::pool`].
+/// A non-blocking connection with calls in flight, driven by [`super::pool`].
 pub struct Connection {
     stream: TcpStream,
     authority: String,
     out: Vec<u8>,
     input: Vec<u8>,
     next_stream: u32,
-    /// Bytes that the server takes now.
+    /// The connection's send window in bytes.
     window: i64,
     /// Calls that wait for the window.
     waiting: VecDeque<(&'static str, usize, Vec<u8>)>,
-    /// Fields that the server remembers, in the order in which it was told them.
-    told: Vec<(u8, &'static str)>,
+    /// The server's HPACK dynamic table, in insertion order.
+    dynamic_table: Vec<(u8, &'static str)>,
     calls: HashMap<u32, Call>,
     received: u32,
     spare: Vec<Vec<u8>>,
 }
 
-/// A call under way.
+/// A call in flight.
 struct Call {
     tag: usize,
-    /// What has come of its answer; of a stream, what has come of the next message.
+    /// The response so far, or a stream's incomplete next message.
     body: Vec<u8>,
     streaming: bool,
     received: u32,
 }
 
-/// A call that has its answer. None: the server answered with an error.
-pub struct Done {
+/// A completed call. The response is `None` if the server returned an error.
+pub struct CompletedCall {
     pub tag: usize,
-    pub answer: Option<Vec<u8>>,
+    pub response: Option<Vec<u8>>,
 }
 
 impl Connection {
@@ -79,16 +80,16 @@ impl Connection {
         // SETTINGS_INITIAL_WINDOW_SIZE
         out.extend_from_slice(&4u16.to_be_bytes());
         out.extend_from_slice(&WINDOW_MAX.to_be_bytes());
-        window_update(&mut out, 0, WINDOW_MAX - WINDOW_AT_FIRST);
+        window_update(&mut out, 0, WINDOW_MAX - INITIAL_WINDOW);
         Ok(Connection {
             stream,
             authority: addr.to_owned(),
             out,
             input: Vec::new(),
             next_stream: 1,
-            window: i64::from(WINDOW_AT_FIRST),
+            window: i64::from(INITIAL_WINDOW),
             waiting: VecDeque::new(),
-            told: Vec::new(),
+            dynamic_table: Vec::new(),
             calls: HashMap::new(),
             received: 0,
             spare: Vec::new(),
@@ -104,25 +105,25 @@ impl Connection {
         !self.out.is_empty()
     }
 
-    /// Begins a call with one message each way. `tag` comes back with the answer.
+    /// Starts a unary call. `tag` is returned with the response.
     pub fn call(&mut self, path: &'static str, tag: usize, message: &[u8]) {
         if self.window < message.len() as i64 + 5 {
             self.waiting.push_back((path, tag, message.to_vec()));
             return;
         }
         let stream = self.begin(path, tag, false);
-        self.say(stream, message, true);
+        self.send_message(stream, message, true);
     }
 
-    /// Begins a stream of messages each way.
+    /// Opens a bidirectional stream.
     pub fn open(&mut self, path: &'static str, tag: usize) -> u32 {
         self.begin(path, tag, true)
     }
 
     /// Sends a message on a stream.
-    pub fn say(&mut self, stream: u32, message: &[u8], last: bool) {
-        let whole = message.len() + 5;
-        self.window -= whole as i64;
+    pub fn send_message(&mut self, stream: u32, message: &[u8], last: bool) {
+        let framed_len = message.len() + 5;
+        self.window -= framed_len as i64;
         let flag = |ends: bool| if ends && last { END_STREAM } else { 0 };
         let first = message.len().min(FRAME_BYTES_MAX - 5);
         frame(&mut self.out, first + 5, DATA, flag(first == message.len()), stream);
@@ -155,13 +156,13 @@ impl Connection {
         stream
     }
 
-    /// A header field: whole the first time, as a number later.
+    /// Encodes a header field: as a literal the first time, then as an index.
     fn field(&mut self, name: u8, value: &'static str) {
-        if let Some(i) = self.told.iter().position(|field| *field == (name, value)) {
-            self.out.push(0x80 | (NEWEST + self.told.len() - 1 - i) as u8);
+        if let Some(i) = self.dynamic_table.iter().position(|field| *field == (name, value)) {
+            self.out.push(0x80 | (NEWEST + self.dynamic_table.len() - 1 - i) as u8);
             return;
         }
-        self.told.push((name, value));
+        self.dynamic_table.push((name, value));
         self.out.push(0x40 | name);
         let text = |out: &mut Vec<u8>, text: &str| {
             out.push(text.len() as u8);
@@ -173,7 +174,7 @@ impl Connection {
         text(&mut self.out, if name == AUTHORITY { &self.authority } else { value });
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much output as the socket accepts.
     pub fn flush(&mut self) -> anyhow::Result<()> {
         let mut written = 0;
         while written < self.out.len() {
@@ -188,11 +189,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what is there, once: answers go to `done`, messages of streams to `message`.
+    /// Reads once. Completed calls go to `done`, and stream messages to `message`.
     pub fn receive(
         &mut self,
         scratch: &mut [u8],
-        done: &mut Vec<Done>,
+        done: &mut Vec<CompletedCall>,
         message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
         let read = match self.stream.read(scratch) {
@@ -212,18 +213,18 @@ impl Connection {
         };
         held.drain(..used);
         self.input = held;
-        if self.received >= GIVE_BACK {
+        if self.received >= WINDOW_UPDATE_THRESHOLD {
             window_update(&mut self.out, 0, self.received);
             self.received = 0;
         }
         Ok(())
     }
 
-    /// Takes in whole frames; how many bytes they were.
+    /// Processes complete frames and returns the bytes consumed.
     fn frames(
         &mut self,
         input: &[u8],
-        done: &mut Vec<Done>,
+        done: &mut Vec<CompletedCall>,
         message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<usize> {
         let mut at = 0;
@@ -236,7 +237,7 @@ impl Connection {
             match kind {
                 DATA => self.data(stream, flags, payload, message)?,
                 HEADERS if flags & END_STREAM != 0 => self.ended(stream, done),
-                RST_STREAM => bail!("the server broke off a call"),
+                RST_STREAM => bail!("the server reset a call"),
                 GOAWAY => bail!("the server is closing the connection"),
                 SETTINGS if flags & ACK == 0 => frame(&mut self.out, 0, SETTINGS, ACK, 0),
                 PING if flags & ACK == 0 => {
@@ -265,7 +266,7 @@ impl Connection {
         payload: &[u8],
         message: &mut dyn FnMut(usize, &[u8]),
     ) -> anyhow::Result<()> {
-        ensure!(flags & PADDED == 0, "the server pads its answers, which this client does not read");
+        ensure!(flags & PADDED == 0, "the server pads its responses, which this client does not support");
         self.received += payload.len() as u32;
         let Some(call) = self.calls.get_mut(&stream) else { return Ok(()) };
         if !call.streaming {
@@ -273,7 +274,7 @@ impl Connection {
             return Ok(());
         }
         call.received += payload.len() as u32;
-        if call.received >= GIVE_BACK {
+        if call.received >= WINDOW_UPDATE_THRESHOLD {
             window_update(&mut self.out, stream, call.received);
             call.received = 0;
         }
@@ -288,19 +289,19 @@ impl Connection {
         Ok(())
     }
 
-    fn ended(&mut self, stream: u32, done: &mut Vec<Done>) {
+    fn ended(&mut self, stream: u32, done: &mut Vec<CompletedCall>) {
         let Some(mut call) = self.calls.remove(&stream) else { return };
-        let answer = match call.body.len() {
+        let response = match call.body.len() {
             0..5 => None,
             _ => {
                 call.body.drain(..5);
                 Some(call.body)
             }
         };
-        done.push(Done { tag: call.tag, answer });
+        done.push(CompletedCall { tag: call.tag, response });
     }
 
-    /// Ends a stream.
+    /// Cancels a stream.
     pub fn cancel(&mut self, stream: u32) {
         self.calls.remove(&stream);
         frame(&mut self.out, 4, RST_STREAM, 0, stream);
@@ -308,14 +309,14 @@ impl Connection {
         self.out.extend_from_slice(&8u32.to_be_bytes());
     }
 
-    /// Takes an answer's memory back, for another.
+    /// Returns a response buffer for reuse.
     pub fn recycle(&mut self, mut body: Vec<u8>) {
         body.clear();
         self.spare.push(body);
     }
 }
 
-/// Hands out the whole messages in a stream's bytes; how many bytes they were.
+/// Passes each complete gRPC message to `message` and returns the bytes consumed.
 fn messages(input: &[u8], tag: usize, message: &mut dyn FnMut(usize, &[u8])) -> usize {
     let mut at = 0;
     while let Some([_, a, b, c, d]) = input.get(at..at + 5) {

@@ -1,64 +1,66 @@
-//! Admission policies: what users' expressions say of a write, and what they make of it.
+//! CEL admission policies: ValidatingAdmissionPolicy and MutatingAdmissionPolicy.
 //!
 //! ```text
-//!   policies, bindings in the store ─► Policies: read once, kept in memory       (kept.rs, on every server)
-//!   a write ─► which of them are for it, with which parameters                    (cases.rs, params.rs)
-//!           ─► in the version that each is for                                    (shown.rs)
-//!           ─► changed by the mutating ones, judged by the validating ones        (here)
-//!   a policy ─► what can be said of its expressions beforehand, in its status     (checked.rs, where the store is led)
+//!   policies and bindings ─► compiled once, cached in memory     (cache.rs, on every server)
+//!   a write ─► matching policies and their parameters            (matching.rs, params.rs)
+//!           ─► converted to each policy's version                (versioned.rs)
+//!           ─► mutated, then validated                           (here)
+//!   a policy ─► type checking results in its status              (type_checking.rs, on the leader)
 //! ```
 //!
-//! What a policy says is decided in [`skiff_api::admission`].
+//! Expressions are evaluated in [`skiff_api::admission`].
 
-mod asked;
-mod cases;
-mod checked;
-mod kept;
+mod authorizer;
+mod cache;
+mod matching;
 mod params;
-mod shown;
+mod type_checking;
+mod versioned;
 
-pub use asked::Roles;
-pub use checked::keep;
-pub use kept::Policies;
+pub use authorizer::RbacAuthorizer;
+pub use cache::Policies;
+pub use type_checking::reconcile_status;
 
 use super::Admission;
 use crate::admission::AdmissionChain;
-use cases::name_of;
-use cases::{Case, Cases, Write};
-use kept::Bound;
+use cache::BoundPolicy;
+use matching::name_of;
+use matching::{PolicyMatch, PolicyMatches, PolicyRequest};
 use serde_json::{Value, json};
-use shown::Shown;
-use skiff_api::admission::conditions::Sight;
-use skiff_api::admission::mutating::Mutating;
-use skiff_api::admission::validating::Validating;
+use skiff_api::admission::conditions::AdmissionScope;
+use skiff_api::admission::mutating::MutatingPolicy;
+use skiff_api::admission::validating::ValidatingPolicy;
 use skiff_api::defaults;
 use skiff_api::status::Status;
+use versioned::VersionedObject;
 
-/// Under which key the audit hears of writes that a binding with `Audit` would have refused.
+/// The audit annotation key for validation failures under a binding with the `Audit` action.
 const VALIDATION_FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// Lets mutating policies change an object; true when one did. With `is_again`, those that want to see what others made of it since (`reinvocationPolicy: IfNeeded`).
-pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_again: bool) -> Result<bool, Status> {
-    let policies = admission.chain.policies.in_force(&admission.chain.context.store).await?;
-    let is_due = |(policy, _): &Bound<Mutating>| !is_again || policy.is_reinvoked;
+/// Applies mutating policies and returns whether the object changed. With `is_reinvocation`, only those with
+/// `reinvocationPolicy: IfNeeded` run.
+pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_reinvocation: bool) -> Result<bool, Status> {
+    let policies = admission.chain.policies.active(&admission.chain.context.store).await?;
+    let is_due = |(policy, _): &BoundPolicy<MutatingPolicy>| !is_reinvocation || policy.is_reinvoked;
     if object.is_null() || !policies.mutating.iter().any(is_due) {
         return Ok(false);
     }
-    let Some(write) = Write::of(admission, object).await? else { return Ok(false) };
-    let Cases { all, refusals } = cases::find(admission.chain, &write, object, &policies.mutating, |p| &p.head).await?;
+    let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(false) };
+    let PolicyMatches { all, denials: refusals } =
+        matching::find(admission.chain, &write, object, &policies.mutating, |p| &p.head).await?;
     let before = object.clone();
-    let mut failures: Vec<String> = refusals.iter().map(|refusal| refusal.told("policy")).collect();
-    // Who wants to be asked again is, when anybody changed something.
-    let rounds = if is_again { [true].as_slice() } else { &[false, true] };
-    for (round, is_again) in rounds.iter().enumerate() {
+    let mut failures: Vec<String> = refusals.iter().map(|refusal| refusal.message("policy")).collect();
+    // Reinvoke the policies that request it if the first round changed anything.
+    let rounds = if is_reinvocation { [true].as_slice() } else { &[false, true] };
+    for (round, is_reinvocation) in rounds.iter().enumerate() {
         if round > 0 && *object == before {
             break;
         }
-        for case in all.iter().filter(|case| !is_again || case.policy.is_reinvoked) {
-            if let Err(why) = change(admission.chain, &write, case, object).await
-                && case.policy.head.fails
+        for case in all.iter().filter(|case| !is_reinvocation || case.policy.is_reinvoked) {
+            if let Err(reason) = apply_policy(admission.chain, &write, case, object).await
+                && case.policy.head.fails_closed
             {
-                failures.push(case.refusal(why).told("policy"));
+                failures.push(case.denial(reason).message("policy"));
             }
         }
     }
@@ -73,54 +75,56 @@ pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_again: boo
     Ok(*object != before)
 }
 
-/// Carries one policy out with each of its parameters, on the object in the form that the policy is for.
-async fn change(
+/// Applies one policy with each of its parameters, to the object in the version that the policy matches.
+async fn apply_policy(
     chain: &AdmissionChain,
-    write: &Write,
-    case: &Case<'_, Mutating>,
+    write: &PolicyRequest,
+    case: &PolicyMatch<'_, MutatingPolicy>,
     object: &mut Value,
 ) -> Result<(), String> {
-    let mut shown = shown::between(chain, object, &write.kind, &case.shown).await?;
-    let before = shown.clone();
+    let mut converted = versioned::convert_version(chain, object, &write.kind, &case.converted).await?;
+    let before = converted.clone();
     let complete = |changed: &mut Value| {
         skiff_api::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
         let mut problems = Vec::new();
-        crate::decode::clean(changed, &case.shown, &mut problems)?;
+        crate::decode::clean(changed, &case.converted, &mut problems)?;
         if let Some(first) = problems.first() {
             return Err(first.clone());
         }
-        defaults::apply_defaults(&case.shown, changed);
+        defaults::apply_defaults(&case.converted, changed);
         Ok(())
     };
     for param in &case.params {
-        let request = write.request(&case.shown);
-        let mut sight = Sight::of(&write.seen(&shown, &case.old, &request));
-        case.policy.mutate(&mut sight, (param, &write.namespace), &case.shown, &mut shown, &complete)?;
+        let request = write.request(&case.converted);
+        let mut sight = AdmissionScope::of(&write.inputs(&converted, &case.old, &request));
+        case.policy.mutate(&mut sight, (param, &write.namespace), &case.converted, &mut converted, &complete)?;
     }
-    // On the way there and back it may lose what the other version does not have.
-    if shown != before {
-        *object = shown::between(chain, &shown, &case.shown, &write.kind).await?;
+    // Skip the round trip if nothing changed, because conversion may be lossy.
+    if converted != before {
+        *object = versioned::convert_version(chain, &converted, &case.converted, &write.kind).await?;
     }
     Ok(())
 }
 
-/// Refuses what a validating policy says no to; warns where that is what its binding wants.
+/// Runs validating policies, and denies, warns or audits according to each binding.
 pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
-    let policies = admission.chain.policies.in_force(&admission.chain.context.store).await?;
+    let policies = admission.chain.policies.active(&admission.chain.context.store).await?;
     if policies.validating.is_empty() {
         return Ok(());
     }
-    let Some(write) = Write::of(admission, object).await? else { return Ok(()) };
-    let Cases { all, refusals } =
-        cases::find(admission.chain, &write, object, &policies.validating, |p| &p.head).await?;
-    let words = "ValidatingAdmissionPolicy";
+    let Some(write) = PolicyRequest::of(admission, object).await? else { return Ok(()) };
+    let PolicyMatches { all, denials: refusals } =
+        matching::find(admission.chain, &write, object, &policies.validating, |p| &p.head).await?;
+    let policy_kind = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
-        refusals.iter().map(|refusal| (refusal.told(words), "Invalid".into())).collect();
-    let mut forms = Shown::new(admission.chain, object, &write.kind);
+        refusals.iter().map(|refusal| (refusal.message(policy_kind), "Invalid".into())).collect();
+    let mut forms = VersionedObject::new(admission.chain, object, &write.kind);
     for case in &all {
-        match forms.form(&case.shown).await {
-            Ok(object) => judge(admission, &write, case, &object, &mut denied),
-            Err(why) if case.policy.head.fails => denied.push((case.refusal(why).told(words), "Invalid".into())),
+        match forms.in_version(&case.converted).await {
+            Ok(object) => evaluate(admission, &write, case, &object, &mut denied),
+            Err(why) if case.policy.head.fails_closed => {
+                denied.push((case.denial(why).message(policy_kind), "Invalid".into()))
+            }
             Err(_) => {}
         }
     }
@@ -137,53 +141,53 @@ pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(
     Err(status)
 }
 
-/// Asks one policy about an object in its form, with each of its parameters, and does what its binding wants.
-fn judge(
+/// Evaluates one policy with each of its parameters, and applies its binding's actions.
+fn evaluate(
     admission: &mut Admission<'_>,
-    write: &Write,
-    case: &Case<'_, Validating>,
+    write: &PolicyRequest,
+    case: &PolicyMatch<'_, ValidatingPolicy>,
     object: &Value,
     denied: &mut Vec<(String, String)>,
 ) {
     let (policy, binding) = (&case.policy.head.name, &case.binding.name);
-    let request = write.request(&case.shown);
-    let mut sight = Sight::of(&write.seen(object, &case.old, &request));
+    let request = write.request(&case.converted);
+    let mut sight = AdmissionScope::of(&write.inputs(object, &case.old, &request));
     for param in &case.params {
-        let judgement = case.policy.judge(&mut sight, param, &write.namespace);
-        for failure in judgement.failures {
+        let result = case.policy.evaluate(&mut sight, param, &write.namespace);
+        for failure in result.failures {
             for action in &case.binding.actions {
                 match action.as_str() {
                     "Deny" => {
-                        let told = case.refusal(failure.message.clone()).told("ValidatingAdmissionPolicy");
-                        denied.push((told, failure.reason.clone()));
+                        let details = case.denial(failure.message.clone()).message("ValidatingAdmissionPolicy");
+                        denied.push((details, failure.reason.clone()));
                     }
                     "Warn" => admission.call.warn(format!(
                         "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{binding}': {}",
                         failure.message
                     )),
-                    // The log of this server is where those can look who have no audit.
+                    // Also log it, for clusters without an audit log.
                     _ => {
                         tracing::info!(
                             target: "skiff_audit", policy, binding, validation = failure.index, user = %admission.call.user.name,
                             resource = %admission.call.kind.qualified_resource(), namespace = %admission.call.namespace(), name = %write.name,
-                            message = %failure.message, "a write failed a validation"
+                            message = %failure.message, "admission policy validation failed"
                         );
-                        let told = json!([{
+                        let details = json!([{
                             "message": failure.message, "policy": policy, "binding": binding, "expressionIndex": failure.index,
                             "validationActions": case.binding.actions,
                         }]);
-                        admission.call.annotations.push((VALIDATION_FAILURE.into(), told.to_string()));
+                        admission.call.annotations.push((VALIDATION_FAILURE.into(), details.to_string()));
                     }
                 }
             }
         }
-        for error in judgement.errors {
-            denied.push((case.refusal(error).told("ValidatingAdmissionPolicy"), "Invalid".into()));
+        for error in result.errors {
+            denied.push((case.denial(error).message("ValidatingAdmissionPolicy"), "Invalid".into()));
         }
-        for (key, value) in judgement.annotations {
+        for (key, value) in result.annotations {
             tracing::info!(
                 target: "skiff_audit", policy, binding, user = %admission.call.user.name, name = %write.name,
-                resource = %admission.call.kind.qualified_resource(), annotation = %format!("{policy}/{key}"), value, "a policy notes"
+                resource = %admission.call.kind.qualified_resource(), annotation = %format!("{policy}/{key}"), value, "admission policy audit annotation"
             );
             admission.call.annotations.push((format!("{policy}/{key}"), value));
         }

@@ -1,18 +1,18 @@
-//! Webhooks that are asked before something is written (or done): mutating ones one after another, each on what the ones before it made of the object; validating
-//! ones all at once, on what will be written.
+//! Admission webhooks. Mutating webhooks are called in sequence, each on the previous one's result. Validating webhooks
+//! are called in parallel on the final object.
 //!
 //! ```text
-//!   configurations   the webhooks of the store, in memory
-//!   subject          the write as rules, selectors and questions see it
-//!   ask              one call, and what it means for the write
-//!   mutate, validate the two rounds
-//!   streams          the options of exec, attach and port-forward as an object, and back
+//!   configurations   in-memory cache of webhook configurations
+//!   subject          the request attributes used for matching and reviews
+//!   invoke           one webhook call and its failure policy
+//!   mutate, validate the two phases
+//!   streams          exec, attach and port-forward options as an object
 //! ```
 //!
-//! What a webhook is asked and what its answer means is decided in `skiff_api::admission`.
+//! AdmissionReview requests and responses are built and parsed in `skiff_api::admission`.
 
-mod ask;
 mod configurations;
+mod invoke;
 mod mutate;
 mod streams;
 mod subject;

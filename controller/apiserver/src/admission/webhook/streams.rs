@@ -1,4 +1,5 @@
-//! What a client asks of a stream to a container, as the object that webhooks see (`PodExecOptions` and its like), and back: a webhook may change it.
+//! Converts the query of an exec, attach, port-forward or proxy request to the options object that webhooks see (such
+//! as `PodExecOptions`), and back.
 //!
 //! Source: Kubernetes API reference, the query parameters of `connect` operations.
 
@@ -28,7 +29,7 @@ fn fields(kind: &str) -> Vec<Field> {
     }
 }
 
-/// The options of a `kind` that a query holds.
+/// Builds the options object of `kind` from a query.
 pub fn options(kind: &str, query: &Query) -> Value {
     let mut options = Map::new();
     options.insert("kind".into(), json!(kind));
@@ -49,7 +50,7 @@ pub fn options(kind: &str, query: &Query) -> Value {
     Value::Object(options)
 }
 
-/// Puts options into a query, in the place of those that it has.
+/// Replaces the options in a query.
 pub fn set_options(kind: &str, query: &mut Query, options: &Value) {
     for field in fields(kind) {
         let (Flag(name) | Text(name) | Texts(name) | Numbers(name)) = field;
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_an_object_and_back() {
+    fn options_round_trip_through_query() {
         let check = |kind: &str, query: &str, expect: Value| {
             let mut query = Query::parse(query);
             let mut found = options(kind, &query);

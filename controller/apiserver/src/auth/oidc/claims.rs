@@ -1,17 +1,17 @@
-//! What a token's claims come to: the user that they name, or the rule that refuses them.
+//! Validates a JWT's claims and maps them to a user.
 
 use super::config::{ClaimMappings, IssuerConfig, JwtAuthenticator, Mapping};
 use crate::auth::user::{AUTHENTICATED, UserInfo};
 use serde_json::{Value, json};
-use skiff_api::expression::{Expression, Gives, Over};
+use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::validate::FieldError;
 
-/// How much later than now a token may begin: clocks differ.
-const EARLY_SECONDS: i64 = 300;
+/// Allowed clock skew for the `nbf` claim.
+const CLOCK_SKEW_SECONDS: i64 = 300;
 
-/// The rules of one issuer, read once.
+/// The compiled rules of one issuer.
 #[derive(Debug, Default)]
-pub struct Rules {
+pub struct ClaimRules {
     audiences: Vec<String>,
     username: Option<Source>,
     groups: Option<Source>,
@@ -22,26 +22,26 @@ pub struct Rules {
     users: Vec<(Expression, String)>,
 }
 
-/// Where a part of the user comes from.
+/// The source of a user attribute.
 #[derive(Debug)]
 enum Source {
     Claim { name: String, prefix: String },
     Expression(Expression),
 }
 
-/// Reads the parts of a configuration, and keeps what is wrong with them.
+/// Compiles parts of a configuration and collects their errors.
 struct Reader<'p> {
     problems: &'p mut Vec<FieldError>,
 }
 
 impl Reader<'_> {
-    fn expression(&mut self, at: &str, text: &str, over: Over, gives: Gives) -> Option<Expression> {
-        let read = Expression::read(text, over, gives);
+    fn expression(&mut self, at: &str, text: &str, over: ExpressionInput, gives: ResultType) -> Option<Expression> {
+        let read = Expression::compile(text, over, gives);
         read.map_err(|why| self.problems.push(FieldError::invalid(at, text, why))).ok()
     }
 
     /// `is_prefixed`: whether a prefix must be named beside a claim.
-    fn source(&mut self, at: &str, from: &Mapping, gives: Gives, is_prefixed: bool) -> Option<Source> {
+    fn source(&mut self, at: &str, from: &Mapping, gives: ResultType, is_prefixed: bool) -> Option<Source> {
         match (from.claim.as_str(), from.expression.as_str()) {
             ("", "") => None,
             ("", text) => {
@@ -51,7 +51,8 @@ impl Reader<'_> {
                         "may not be specified when expression is set",
                     ));
                 }
-                self.expression(&format!("{at}.expression"), text, Over::Claims, gives).map(Source::Expression)
+                self.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, gives)
+                    .map(Source::Expression)
             }
             (claim, "") => {
                 if is_prefixed && from.prefix.is_none() {
@@ -68,42 +69,46 @@ impl Reader<'_> {
         }
     }
 
-    fn mappings(&mut self, at: &str, from: &ClaimMappings, rules: &mut Rules) {
-        rules.username = self.source(&format!("{at}.username"), &from.username, Gives::Text, true);
+    fn mappings(&mut self, at: &str, from: &ClaimMappings, rules: &mut ClaimRules) {
+        rules.username = self.source(&format!("{at}.username"), &from.username, ResultType::String, true);
         if from.username.claim.is_empty() && from.username.expression.is_empty() {
             self.problems.push(FieldError::required(format!("{at}.username"), "claim or expression is required"));
         }
-        rules.groups = self.source(&format!("{at}.groups"), &from.groups, Gives::Texts, true);
-        rules.uid = self.source(&format!("{at}.uid"), &from.uid, Gives::Text, false);
+        rules.groups = self.source(&format!("{at}.groups"), &from.groups, ResultType::Strings, true);
+        rules.uid = self.source(&format!("{at}.uid"), &from.uid, ResultType::String, false);
         for (index, extra) in from.extra.iter().enumerate() {
             let at = format!("{at}.extra[{index}]");
             let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
             let is_reserved =
                 ["kubernetes.io", "k8s.io"].iter().any(|of| domain == *of || domain.ends_with(&format!(".{of}")));
             if domain.is_empty() || extra.key != extra.key.to_lowercase() || is_reserved {
-                let detail =
-                    "must be a path with a domain of yours before it, in small letters, such as example.org/foo";
+                let detail = "must be a lowercase, domain-prefixed path outside kubernetes.io and k8s.io, such as example.org/foo";
                 self.problems.push(FieldError::invalid(format!("{at}.key"), extra.key.as_str(), detail));
             }
-            let read =
-                self.expression(&format!("{at}.valueExpression"), &extra.value_expression, Over::Claims, Gives::Texts);
+            let read = self.expression(
+                &format!("{at}.valueExpression"),
+                &extra.value_expression,
+                ExpressionInput::Claims,
+                ResultType::Strings,
+            );
             rules.extra.extend(read.map(|read| (extra.key.clone(), read)));
         }
     }
 }
 
-impl Rules {
-    /// Reads what is configured at `at`; what is wrong goes to `problems`.
-    pub fn read(from: &JwtAuthenticator, at: &str, problems: &mut Vec<FieldError>) -> Rules {
+impl ClaimRules {
+    /// Compiles the configuration at field path `at`, adding errors to `problems`.
+    pub fn read(from: &JwtAuthenticator, at: &str, problems: &mut Vec<FieldError>) -> ClaimRules {
         check_issuer(&from.issuer, &format!("{at}.issuer"), problems);
         let mut reader = Reader { problems };
-        let mut rules = Rules { audiences: from.issuer.audiences.clone(), ..Rules::default() };
+        let mut rules = ClaimRules { audiences: from.issuer.audiences.clone(), ..ClaimRules::default() };
         for (index, rule) in from.claim_validation_rules.iter().enumerate() {
             let at = format!("{at}.claimValidationRules[{index}]");
             match (rule.claim.as_str(), rule.expression.as_str()) {
                 ("", "") => reader.problems.push(FieldError::required(at, "claim or expression is required")),
                 ("", text) => {
-                    let read = reader.expression(&format!("{at}.expression"), text, Over::Claims, Gives::Bool);
+                    let read =
+                        reader.expression(&format!("{at}.expression"), text, ExpressionInput::Claims, ResultType::Bool);
                     rules.claims.extend(read.map(|read| (read, rule.message.clone())));
                 }
                 (claim, "") => rules.required.push((claim.into(), rule.required_value.clone())),
@@ -113,7 +118,7 @@ impl Rules {
         reader.mappings(&format!("{at}.claimMappings"), &from.claim_mappings, &mut rules);
         for (index, rule) in from.user_validation_rules.iter().enumerate() {
             let at = format!("{at}.userValidationRules[{index}].expression");
-            let read = reader.expression(&at, &rule.expression, Over::User, Gives::Bool);
+            let read = reader.expression(&at, &rule.expression, ExpressionInput::User, ResultType::Bool);
             rules.users.extend(read.map(|read| (read, rule.message.clone())));
         }
         if rules.trusts_unverified_mail() {
@@ -131,10 +136,10 @@ impl Rules {
         username.uses_claim("email") && !others.chain([username]).any(|read| read.uses_claim("email_verified"))
     }
 
-    /// The user of claims whose signature was found good. `now` in seconds since 1970.
+    /// Maps verified claims to a user. `now` is in Unix seconds.
     ///
     /// # Errors
-    /// Why it is nobody.
+    /// The reason why the token is rejected.
     pub fn user(&self, claims: &Value, now: i64) -> Result<UserInfo, String> {
         self.check_time(claims, now)?;
         self.check_audience(claims)?;
@@ -143,7 +148,7 @@ impl Rules {
         user.uid = match source(self.uid.as_ref(), claims, "uid")? {
             Value::Null if self.uid.is_none() => String::new(),
             Value::String(uid) => uid,
-            _ => return Err("the uid is no text".into()),
+            _ => return Err("the uid is not a string".into()),
         };
         for (key, read) in &self.extra {
             let values: Vec<String> = texts(&read.value(claims)?, key)?.into_iter().filter(|v| !v.is_empty()).collect();
@@ -161,8 +166,8 @@ impl Rules {
             }
         }
         check(&self.claims, claims)?;
-        let shown = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-        check(&self.users, &shown)?;
+        let user_value = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+        check(&self.users, &user_value)?;
         if !user.is_in(AUTHENTICATED) {
             user.groups.push(AUTHENTICATED.into());
         }
@@ -175,12 +180,12 @@ impl Rules {
         match time("exp") {
             Some(Some(end)) if now < end => {}
             Some(Some(_)) => return Err("the token is expired".into()),
-            _ => return Err("the token has no claim exp that is a time".into()),
+            _ => return Err("the token has no valid exp claim".into()),
         }
         match time("nbf") {
             None => Ok(()),
-            Some(Some(begin)) if begin <= now.saturating_add(EARLY_SECONDS) => Ok(()),
-            Some(_) => Err("the token is not good yet".into()),
+            Some(Some(begin)) if begin <= now.saturating_add(CLOCK_SKEW_SECONDS) => Ok(()),
+            Some(_) => Err("the token is not valid yet".into()),
         }
     }
 
@@ -201,12 +206,12 @@ impl Rules {
         }
         match source(self.username.as_ref(), claims, "username")? {
             Value::String(name) if !name.is_empty() => Ok(name),
-            _ => Err("the username is no text, or an empty one".into()),
+            _ => Err("the username must be a non-empty string".into()),
         }
     }
 }
 
-/// What a part of the user is; null where it is not mapped, and for groups that are not claimed.
+/// The value of one user attribute. Null if it is not mapped, or if the groups claim is absent.
 fn source(from: Option<&Source>, claims: &Value, part: &str) -> Result<Value, String> {
     match from {
         None => Ok(Value::Null),
@@ -220,16 +225,16 @@ fn source(from: Option<&Source>, claims: &Value, part: &str) -> Result<Value, St
                 let texts = items.iter().map(|item| Some(json!(format!("{prefix}{}", item.as_str()?))));
                 texts
                     .collect::<Option<_>>()
-                    .ok_or_else(|| format!("parse groups claim {name:?}: not all of it is text"))
+                    .ok_or_else(|| format!("parse groups claim {name:?}: not a list of strings"))
             }
-            Some(_) => Err(format!("parse {part} claim {name:?}: it is no text")),
+            Some(_) => Err(format!("parse {part} claim {name:?}: not a string")),
         },
     }
 }
 
-/// A text is a list of one; nothing, and an empty text, is none.
+/// Converts a value to a list of strings. Null and the empty string give an empty list.
 fn texts(value: &Value, part: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{part} must be a text or a list of texts");
+    let wrong = || format!("{part} must be a string or a list of strings");
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),
@@ -242,7 +247,7 @@ fn texts(value: &Value, part: &str) -> Result<Vec<String>, String> {
 fn check(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
     for (read, message) in rules {
         if read.value(input)? != true {
-            let why = if message.is_empty() { "a validation expression does not hold" } else { message };
+            let why = if message.is_empty() { "a validation expression evaluated to false" } else { message };
             return Err(why.to_owned());
         }
     }
@@ -292,7 +297,7 @@ mod tests {
     use super::*;
     use crate::auth::oidc::config::OidcOptions;
 
-    fn rules(more: Value) -> Result<Rules, String> {
+    fn rules(more: Value) -> Result<ClaimRules, String> {
         let mut config = json!({
             "issuer": {"url": "https://a.example", "audiences": ["skiff"]},
             "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}, "groups": {"claim": "groups", "prefix": ""}},
@@ -302,8 +307,8 @@ mod tests {
         }
         let read: JwtAuthenticator = serde_json::from_value(config).map_err(|error| error.to_string())?;
         let mut problems = Vec::new();
-        let rules = Rules::read(&read, "jwt[0]", &mut problems);
-        crate::settings::refuse(&problems).map(|()| rules)
+        let rules = ClaimRules::read(&read, "jwt[0]", &mut problems);
+        crate::config_file::fail_on_problems(&problems).map(|()| rules)
     }
 
     #[test]
@@ -327,14 +332,14 @@ mod tests {
         check(plain.clone(), plain.clone(), Ok(("a:ann", &["devs", "system:authenticated"])));
         check(plain.clone(), json!({"groups": "ops"}), Ok(("a:ann", &["ops", "system:authenticated"])));
         check(plain.clone(), json!({"exp": 50}), Err("expired"));
-        check(plain.clone(), json!({"exp": null}), Err("no claim exp"));
+        check(plain.clone(), json!({"exp": null}), Err("no valid exp claim"));
         check(plain.clone(), json!({"exp": 50.5, "nbf": 400}), Err("expired"));
-        check(plain.clone(), json!({"nbf": 351}), Err("not good yet"));
+        check(plain.clone(), json!({"nbf": 351}), Err("not valid yet"));
         check(plain.clone(), json!({"aud": "other"}), Err("expected audience"));
         check(plain.clone(), json!({"aud": null}), Err("expected audience"));
-        check(plain.clone(), json!({"sub": 7}), Err("it is no text"));
-        check(plain.clone(), json!({"sub": ""}), Err("an empty one"));
-        check(plain.clone(), json!({"groups": [1]}), Err("not all of it is text"));
+        check(plain.clone(), json!({"sub": 7}), Err("not a string"));
+        check(plain.clone(), json!({"sub": ""}), Err("must be a non-empty string"));
+        check(plain.clone(), json!({"groups": [1]}), Err("not a list of strings"));
         let mail = json!({"claimMappings": {"username": {"claim": "email", "prefix": ""}}});
         check(mail.clone(), plain.clone(), Ok(("a@b", &["system:authenticated"])));
         check(mail.clone(), json!({"email_verified": true}), Ok(("a@b", &["system:authenticated"])));
@@ -368,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_field() {
+    fn errors_name_the_invalid_field() {
         let check = |more: Value, expect: &str| {
             let why = rules(more).err().unwrap_or_default();
             assert!(why.contains(expect), "{expect}: {why}");
@@ -400,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_say_the_same() {
+    fn flags_match_equivalent_configuration() {
         let check = |claim: &str, prefix: &str, expect: &str| {
             let options = OidcOptions {
                 issuer_url: "https://a".into(),
@@ -409,7 +414,7 @@ mod tests {
                 username_prefix: prefix.into(),
                 ..Default::default()
             };
-            let rules = Rules::read(&options.authenticator(String::new()), "oidc", &mut Vec::new());
+            let rules = ClaimRules::read(&options.authenticator(String::new()), "oidc", &mut Vec::new());
             let claims = json!({"aud": "skiff", "exp": 100, "sub": "ann", "email": "a@b"});
             assert_eq!(rules.user(&claims, 50).unwrap().name, expect, "{claim} {prefix}");
         };

@@ -1,4 +1,4 @@
-//! Which issuers are trusted, as upstream's AuthenticationConfiguration says it. The older flags are read as one of these.
+//! The AuthenticationConfiguration file format, and conversion of the `--oidc-*` flags to it.
 //!
 //! Source: Kubernetes API reference, `AuthenticationConfiguration` of apiserver.config.k8s.io/v1.
 
@@ -6,24 +6,24 @@ use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What a server is told of those who sign in by others.
+/// Options for external authenticators.
 #[derive(Clone, Debug, Default)]
-pub struct SignInOptions {
-    /// An AuthenticationConfiguration, YAML or JSON; read again when it changes.
+pub struct AuthenticationOptions {
+    /// An AuthenticationConfiguration, YAML or JSON. It is reloaded when it changes.
     pub configuration: Option<PathBuf>,
-    /// One issuer by flags; not beside `configuration`.
+    /// A single issuer from flags. Mutually exclusive with `configuration`.
     pub oidc: Option<OidcOptions>,
-    /// A kubeconfig that leads to a server that knows tokens, and how long what it says is good.
+    /// The kubeconfig of a token webhook, and the TTL of its cached responses.
     pub token_webhook: Option<(PathBuf, Duration)>,
 }
 
-/// The flags `--oidc-...` of a kube-apiserver, with their meanings.
+/// The `--oidc-*` flags, with the same meanings as in kube-apiserver.
 #[derive(Clone, Debug, Default)]
 pub struct OidcOptions {
     pub issuer_url: String,
     pub client_id: String,
     pub username_claim: String,
-    /// Empty: the issuer's URL and `#`, but for the claim `email`; `-`: none.
+    /// If empty, the issuer URL and `#` (no prefix for the `email` claim). `-` disables the prefix.
     pub username_prefix: String,
     pub groups_claim: String,
     pub groups_prefix: String,
@@ -43,7 +43,7 @@ pub struct AuthenticationConfiguration {
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Anonymous {
     pub enabled: bool,
-    /// Where strangers are let in; empty: everywhere.
+    /// The paths that allow anonymous access. Empty means all paths.
     pub conditions: Vec<AnonymousCondition>,
 }
 
@@ -115,8 +115,8 @@ pub struct UserValidationRule {
 }
 
 impl OidcOptions {
-    /// The same as a configuration says it; `authorities` is what is in the CA's file.
-    pub fn authenticator(&self, authorities: String) -> JwtAuthenticator {
+    /// The equivalent configuration entry. `ca_pem` is the content of the CA file.
+    pub fn authenticator(&self, ca_pem: String) -> JwtAuthenticator {
         let claim =
             |claim: &str, prefix: String| Mapping { claim: claim.into(), prefix: Some(prefix), ..Mapping::default() };
         let username_claim = if self.username_claim.is_empty() { "sub" } else { &self.username_claim };
@@ -136,7 +136,7 @@ impl OidcOptions {
         JwtAuthenticator {
             issuer: IssuerConfig {
                 url: self.issuer_url.clone(),
-                certificate_authority: authorities,
+                certificate_authority: ca_pem,
                 audiences: vec![self.client_id.clone()],
                 ..Default::default()
             },

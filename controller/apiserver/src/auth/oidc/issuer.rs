@@ -1,10 +1,11 @@
-//! One issuer and its keys. A task of its own reads them, so that an issuer that is slow or broken is waited for by its own tokens only, and for a short while.
+//! One OIDC issuer and its cached keys. A dedicated task fetches them, so a slow or broken issuer only delays its own
+//! tokens, and only briefly.
 
-use super::claims::Rules;
+use super::claims::ClaimRules;
 use super::config::IssuerConfig;
 use super::keys::{KeySet, Token, Verdict};
 use crate::auth::user::UserInfo;
-use crate::reach::download;
+use crate::dialer::download;
 use serde_json::Value;
 use skiff_api::meta;
 use std::sync::Arc;
@@ -13,104 +14,104 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often keys are read without a cause: those that an issuer withdrew are good no longer then.
+/// Periodic refresh interval, after which withdrawn keys are no longer accepted.
 const REFRESH: Duration = Duration::from_secs(600);
-/// How often at most, whatever keys tokens name.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest pause after a failure.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a token waits for the key that it names.
+/// Minimum interval between fetches, however many unknown key IDs tokens name.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum backoff after a failure.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// How long a token with an unknown key ID waits for a refresh.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// An issuer that is trusted, as long as this lives.
+/// A trusted issuer. Dropping it stops its refresh task.
 #[derive(Debug)]
 pub struct Issuer {
     pub config: IssuerConfig,
-    rules: Rules,
+    rules: ClaimRules,
     keys: Arc<Keys>,
     _reading: AbortOnDropHandle<()>,
 }
 
 #[derive(Debug, Default)]
 struct Keys {
-    known: watch::Sender<Known>,
-    /// A token names a key that is not known.
-    wanted: Notify,
+    cache: watch::Sender<KeyCache>,
+    /// Signals that a token named an unknown key.
+    refresh_needed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KeyCache {
     set: Arc<KeySet>,
-    /// How often it was tried to read them.
+    /// The number of completed fetch attempts.
     attempts: u64,
-    /// Why it last failed; empty where it did not.
+    /// The error of the last attempt, or empty if it succeeded.
     problem: String,
 }
 
 impl Issuer {
-    /// Begins to read the issuer's keys. Until they are read, those are good that were known `before`.
-    pub fn start(config: IssuerConfig, rules: Rules, before: Option<&Issuer>) -> Issuer {
+    /// Starts fetching the issuer's keys. The keys of `before` remain valid until the first fetch.
+    pub fn start(config: IssuerConfig, rules: ClaimRules, before: Option<&Issuer>) -> Issuer {
         let keys = Arc::new(Keys::default());
         if let Some(before) = before {
-            let set = before.keys.known.borrow().set.clone();
-            keys.known.send_modify(|known| known.set = set);
+            let set = before.keys.cache.borrow().set.clone();
+            keys.cache.send_modify(|cache| cache.set = set);
         }
-        let reading = tokio::spawn(keep(config.clone(), keys.clone()));
+        let reading = tokio::spawn(refresh_keys(config.clone(), keys.clone()));
         Issuer { config, rules, keys, _reading: AbortOnDropHandle::new(reading) }
     }
 
-    /// The user of a token that says that it is of this issuer. `now` in seconds since 1970.
+    /// Verifies a token that names this issuer, and maps it to a user. `now` is in Unix seconds.
     ///
     /// # Errors
-    /// Why it is nobody.
+    /// The reason why the token is rejected.
     pub async fn user(&self, token: &Token<'_>, now: i64) -> Result<UserInfo, String> {
         let (mut set, seen) = {
-            let known = self.keys.known.borrow();
-            (known.set.clone(), known.attempts)
+            let cache = self.keys.cache.borrow();
+            (cache.set.clone(), cache.attempts)
         };
-        if set.judge(token) == Verdict::UnknownKey {
-            self.keys.wanted.notify_one();
-            let mut known = self.keys.known.subscribe();
-            let newer = tokio::time::timeout(WAIT_MAX, known.wait_for(|known| known.attempts > seen)).await;
-            let Ok(Ok(known)) = newer else { return Err("the issuer does not tell its keys in time".into()) };
-            if !known.problem.is_empty() {
-                return Err(format!("the issuer's keys cannot be read: {}", known.problem));
+        if set.verify(token) == Verdict::UnknownKey {
+            self.keys.refresh_needed.notify_one();
+            let mut cache = self.keys.cache.subscribe();
+            let newer = tokio::time::timeout(WAIT_MAX, cache.wait_for(|cache| cache.attempts > seen)).await;
+            let Ok(Ok(cache)) = newer else { return Err("timed out fetching the issuer's keys".into()) };
+            if !cache.problem.is_empty() {
+                return Err(format!("failed to fetch the issuer's keys: {}", cache.problem));
             }
-            set = known.set.clone();
+            set = cache.set.clone();
         }
-        match set.judge(token) {
+        match set.verify(token) {
             Verdict::Signed => self.rules.user(&token.claims, now),
             Verdict::Forged => Err("failed to verify signature".into()),
-            Verdict::UnknownKey => Err("no key of the issuer has signed it".into()),
+            Verdict::UnknownKey => Err("the token is not signed by any of the issuer's keys".into()),
         }
     }
 }
 
-/// Reads the keys now, when they are wanted, and now and then.
-async fn keep(config: IssuerConfig, keys: Arc<Keys>) {
-    let mut pause = PAUSE_MIN;
+/// Fetches the keys at startup, on demand and periodically.
+async fn refresh_keys(config: IssuerConfig, keys: Arc<Keys>) {
+    let mut backoff = BACKOFF_MIN;
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let read = read(&config).await;
         let has_failed = read.is_err();
         if let Err(why) = &read
-            && keys.known.borrow().problem.is_empty()
+            && keys.cache.borrow().problem.is_empty()
         {
-            tracing::warn!(issuer = config.url, %why, "the keys of an issuer cannot be read; it is tried again");
+            tracing::warn!(issuer = config.url, %why, "failed to fetch OIDC issuer keys; retrying");
         }
-        keys.known.send_modify(|known| {
-            known.attempts += 1;
-            known.problem = read.as_ref().err().cloned().unwrap_or_default();
-            // What was good stays good while the issuer is away.
-            known.set = read.map_or_else(|_| known.set.clone(), Arc::new);
+        keys.cache.send_modify(|cache| {
+            cache.attempts += 1;
+            cache.problem = read.as_ref().err().cloned().unwrap_or_default();
+            // Cached keys stay valid while the issuer is unreachable.
+            cache.set = read.map_or_else(|_| cache.set.clone(), Arc::new);
         });
         if has_failed {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         } else {
-            pause = PAUSE_MIN;
-            let _ = tokio::time::timeout(REFRESH, keys.wanted.notified()).await;
-            tokio::time::sleep_until(began + PAUSE_MIN).await;
+            backoff = BACKOFF_MIN;
+            let _ = tokio::time::timeout(REFRESH, keys.refresh_needed.notified()).await;
+            tokio::time::sleep_until(started + BACKOFF_MIN).await;
         }
     }
 }
@@ -122,10 +123,10 @@ async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
     };
     let ca = config.certificate_authority.as_bytes();
     let found: Value = serde_json::from_slice(&download(&discovery, ca).await?)
-        .map_err(|error| format!("{discovery} is no JSON: {error}"))?;
+        .map_err(|error| format!("{discovery} is not valid JSON: {error}"))?;
     let issuer = meta::str_at(&found, &["issuer"]);
     if issuer != config.url {
-        return Err(format!("{discovery} is of the issuer {issuer:?}, not of {:?}", config.url));
+        return Err(format!("{discovery} names the issuer {issuer:?}, expected {:?}", config.url));
     }
     let keys = meta::str_at(&found, &["jwks_uri"]);
     KeySet::read(&download(keys, ca).await?).map_err(|why| format!("{keys}: {why}"))

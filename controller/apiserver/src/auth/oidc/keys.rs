@@ -1,4 +1,5 @@
-//! Whether a token is signed by one of an issuer's keys. An algorithm that is not listed here is none, `none` and those with shared keys first of all.
+//! JWT signature verification against an issuer's key set. Only the algorithms listed here are accepted; `none` and the
+//! symmetric ones are not.
 //!
 //! Source: RFC 7515 (JWS), 7517 (JWK), 7518 (JWA).
 
@@ -8,10 +9,10 @@ use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPubli
 use serde_json::Value;
 use skiff_api::meta;
 
-/// A token that was taken apart, of which nothing is believed yet.
+/// A parsed but unverified token.
 #[derive(Debug)]
 pub struct Token<'t> {
-    /// What the signature is of.
+    /// The signed header and payload.
     signed: &'t str,
     signature: Vec<u8>,
     algorithm: String,
@@ -20,13 +21,13 @@ pub struct Token<'t> {
 }
 
 impl<'t> Token<'t> {
-    /// None where it is no JWT in three parts.
+    /// Returns `None` unless the text is a three-part JWT.
     pub fn read(text: &'t str) -> Option<Token<'t>> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let json = |part: &str| serde_json::from_slice::<Value>(&B64.decode(part).ok()?).ok();
         let (header, claims) = (json(header)?, json(payload)?);
-        // A header that must be understood, and that nobody here understands (RFC 7515, 4.1.11).
+        // No critical header extensions are supported (RFC 7515, 4.1.11).
         if header.get("crit").is_some() {
             return None;
         }
@@ -55,7 +56,7 @@ enum Material {
 #[derive(Debug)]
 struct Key {
     id: String,
-    /// Empty: any that goes with the key.
+    /// If empty, any algorithm that fits the key type.
     algorithm: String,
     material: Material,
 }
@@ -64,11 +65,11 @@ struct Key {
 #[derive(Debug, Default)]
 pub struct KeySet(Vec<Key>);
 
-/// What a set of keys says of a token.
+/// The result of verifying a token against a key set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Signed,
-    /// A key that could have signed it did not, or there is no such algorithm.
+    /// The signature does not match the key, or the algorithm is unsupported.
     Forged,
     /// The key that it names is not in the set: a newer set may have it.
     UnknownKey,
@@ -87,7 +88,7 @@ fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
 }
 
 impl Key {
-    /// None for a key that signs no tokens, or in a way that is not known here.
+    /// Returns `None` for encryption keys and unsupported key types.
     fn read(key: &Value) -> Option<Key> {
         let text = |name: &str| meta::str_at(key, &[name]);
         let bytes = |name: &str| B64.decode(text(name)).ok().filter(|bytes| !bytes.is_empty());
@@ -126,20 +127,21 @@ impl Key {
 }
 
 impl KeySet {
-    /// Reads a JSON Web Key Set; keys of other kinds are passed over.
+    /// Parses a JSON Web Key Set, skipping unsupported keys.
     ///
     /// # Errors
-    /// It is none, or has no key that can be used.
+    /// The JSON is invalid, or it has no usable key.
     pub fn read(json: &[u8]) -> Result<KeySet, String> {
-        let set: Value = serde_json::from_slice(json).map_err(|error| format!("the keys are no JSON: {error}"))?;
+        let set: Value =
+            serde_json::from_slice(json).map_err(|error| format!("the key set is not valid JSON: {error}"))?;
         let keys: Vec<Key> = meta::list_at(&set, &["keys"]).iter().filter_map(Key::read).collect();
         match keys.is_empty() {
-            true => Err("there is no key for RSA, P-256 or P-384 among the keys".into()),
+            true => Err("the key set has no RSA, P-256 or P-384 key".into()),
             false => Ok(KeySet(keys)),
         }
     }
 
-    pub fn judge(&self, token: &Token<'_>) -> Verdict {
+    pub fn verify(&self, token: &Token<'_>) -> Verdict {
         if rsa(&token.algorithm).is_none() && !matches!(token.algorithm.as_str(), "ES256" | "ES384") {
             return Verdict::Forged;
         }
@@ -149,7 +151,7 @@ impl KeySet {
         }
         match named.any(|key| key.has_signed(token)) {
             true => Verdict::Signed,
-            // Without a name, it may be of a key that came since.
+            // A token without a key ID may be signed by a newer key.
             false if token.key_id.is_empty() => Verdict::UnknownKey,
             false => Verdict::Forged,
         }
@@ -163,11 +165,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_signed_a_token() {
+    fn verifies_signature_against_key_set() {
         let (signer, other) = (TokenSigner::generate("https://a"), TokenSigner::generate("https://a"));
         let set = KeySet::read(signer.key_set().to_string().as_bytes()).unwrap();
         let check = |text: &str, expect: Option<Verdict>| {
-            assert_eq!(Token::read(text).map(|token| set.judge(&token)), expect, "{text}");
+            assert_eq!(Token::read(text).map(|token| set.verify(&token)), expect, "{text}");
         };
         let text = signer.sign(&json!({"iss": "https://a", "sub": "ann"}));
         check(&text, Some(Verdict::Signed));
@@ -190,9 +192,9 @@ mod tests {
         }
     }
 
-    /// Signed by openssl, with a key that was thrown away.
+    /// Signed by openssl, with a throwaway key.
     #[test]
-    fn rsa_by_somebody_elses_hand() {
+    fn verifies_rsa_signature_from_openssl() {
         let n = "mi5Tsqn3e5AzSgyH_r0q7NbZBt9xERiHtC14yR0mTMa6o59JBUghT7U_DRXtNGOblNJMEEpJa6Gn7FwDwV3PgAhEdhB7GQVbz_5ISSgq1wLSzTP3sS0O2nhR7Baccq2o7L2KqHlug8RQm-oGElPRsti0JGZ34QL3IBB4Lp2XkfUUSMKFbvJF6RtOr80hVLYqr44oPOsOiVC7y_ExaUVJ3U0_Jdu2KqncxvUIPCgm0XtAVzUN6xqObm1dheS9I-1MQJv1vnhmbsb5VnirXLas4yp3UtaDdy6wddHj81rQZAWueUB_kFhKHbpYE_MQB75EIAls62GDli-nQ5mlFQ7Mew";
         let set = KeySet::read(json!({"keys": [{"kty": "RSA", "e": "AQAB", "n": n}]}).to_string().as_bytes()).unwrap();
         for (signed, signature) in [
@@ -205,10 +207,10 @@ mod tests {
                 "Zc26cn85_CSruvXyCF4HWfQ5soh7EIrb-JZgWXIcfJPvuDbFDZjcn6cQe1mYxjSy_D-2uz9VhQz1XrdVphNHqYihArtRegUTQRpJmgKAM5deYupdG092X7zxakhsiSl1nWIPyo6bhMqBs18U4dmNWymqcNf6m041-XZx1QPviik9DGyCoLUHhC0VQmlNo8K5TsAHSl6VQdfAn3tAGd7DMhKjfLvImEQ7hEx9fSYUl3AVxo3e1qXzu34nIf8mm_IUO4TDMssFPUBu6gxIaf1pGcad9amxlz71NyeGLYVPV93sJ4fgSNGpLxeuzSc7PEffjyEjyy9UkKv25trjrzCvQw",
             ),
         ] {
-            let judge = |text: String| set.judge(&Token::read(&text).unwrap());
-            assert_eq!(judge(format!("{signed}.{signature}")), Verdict::Signed, "{signed}");
+            let verify = |text: String| set.verify(&Token::read(&text).unwrap());
+            assert_eq!(verify(format!("{signed}.{signature}")), Verdict::Signed, "{signed}");
             let other = signed.replace(&B64.encode(r#"{"sub":"ann"}"#), &B64.encode(r#"{"sub":"bob"}"#));
-            assert_ne!(judge(format!("{other}.{signature}")), Verdict::Signed, "{other}");
+            assert_ne!(verify(format!("{other}.{signature}")), Verdict::Signed, "{other}");
         }
     }
 }

@@ -1,25 +1,26 @@
-//! A server that is asked what users may do, by a SubjectAccessReview. Its answers are kept for a while.
+//! An authorization webhook, called with a SubjectAccessReview. Its decisions are cached.
 //!
-//! Source: Kubernetes documentation, "Webhook Mode"; API reference, `WebhookConfiguration` of apiserver.config.k8s.io/v1.
+//! Source: Kubernetes documentation, "Webhook Mode"; API reference, `WebhookConfiguration` of
+//! apiserver.config.k8s.io/v1.
 
-use super::kept::Kept;
+use super::cache::TtlCache;
 use crate::auth::rbac::{Attributes, Decision};
 use crate::auth::user::UserInfo;
-use crate::reach::{Followed, Question, Reach};
+use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use skiff_api::expression::{Expression, Gives, Over};
+use skiff_api::expression::{Expression, ExpressionInput, ResultType};
 use skiff_api::validate::FieldError;
 use skiff_api::webhook;
 use std::path::Path;
 use std::time::Duration;
 
 const BYTES_MAX: usize = 1 << 20;
-/// A question that is longer is not kept: whoever asks chose its length.
-const KEPT_BYTES_MAX: usize = 10_000;
+/// Longer reviews are not cached, because the requester controls their length.
+const CACHEABLE_BYTES_MAX: usize = 10_000;
 /// Upstream's defaults.
-const ALLOWED_FOR: Duration = Duration::from_secs(300);
-const REFUSED_FOR: Duration = Duration::from_secs(30);
+const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 const SECONDS_MAX: u64 = 30;
 
 #[derive(Debug, Deserialize)]
@@ -59,15 +60,15 @@ struct MatchCondition {
 #[derive(Debug)]
 pub struct AccessWebhook {
     name: String,
-    endpoint: Followed,
+    endpoint: ReloadingEndpoint,
     seconds_max: u64,
     is_beta: bool,
-    /// Whether a question without an answer is a no.
-    denies_by_failure: bool,
-    allowed_for: Duration,
-    refused_for: Duration,
+    /// Whether a failed call is a denial (`failurePolicy: Deny`).
+    denies_on_failure: bool,
+    allow_ttl: Duration,
+    deny_ttl: Duration,
     conditions: Vec<Expression>,
-    answers: Kept<Decision>,
+    cache: TtlCache<Decision>,
 }
 
 /// A field's duration.
@@ -79,25 +80,25 @@ fn duration(at: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
 }
 
 impl AccessWebhook {
-    /// As `--authorization-webhook-config-file` means it: asked about everything, and passed over where it does not answer.
+    /// The webhook of `--authorization-webhook-config-file`: it matches every request, and has no opinion on failure.
     ///
     /// # Errors
-    /// The kubeconfig is wrong.
+    /// The kubeconfig is invalid.
     pub fn of_kubeconfig(path: &Path) -> anyhow::Result<AccessWebhook> {
         Ok(AccessWebhook {
             name: "webhook".into(),
-            endpoint: Followed::load(path)?,
+            endpoint: ReloadingEndpoint::load(path)?,
             seconds_max: SECONDS_MAX,
             is_beta: false,
-            denies_by_failure: false,
-            allowed_for: ALLOWED_FOR,
-            refused_for: REFUSED_FOR,
+            denies_on_failure: false,
+            allow_ttl: AUTHORIZED_TTL,
+            deny_ttl: UNAUTHORIZED_TTL,
             conditions: Vec::new(),
-            answers: Kept::default(),
+            cache: TtlCache::default(),
         })
     }
 
-    /// Reads what is configured at `at`; what is wrong goes to `problems`.
+    /// Compiles the configuration at field path `at`, adding errors to `problems`.
     pub fn read(name: &str, from: &WebhookConfig, at: &str, problems: &mut Vec<FieldError>) -> Option<AccessWebhook> {
         let field = |name: &str| format!("{at}.{name}");
         let mut one_of = |name: &str, value: &str, known: &[&str]| {
@@ -116,16 +117,18 @@ impl AccessWebhook {
         if timeout.is_zero() || timeout > Duration::from_secs(SECONDS_MAX) {
             problems.push(FieldError::invalid(field("timeout"), from.timeout.as_str(), "must be > 0s and <= 30s"));
         }
-        let mut kept = |name: &str, ttl: &Option<String>, is_kept: Option<bool>, default: Duration| match is_kept {
-            Some(false) => Duration::ZERO,
-            _ => ttl.as_ref().map_or(default, |ttl| duration(&field(name), ttl, problems)),
-        };
-        let allowed_for = kept("authorizedTTL", &from.authorized_ttl, from.cache_authorized_requests, ALLOWED_FOR);
-        let refused_for =
-            kept("unauthorizedTTL", &from.unauthorized_ttl, from.cache_unauthorized_requests, REFUSED_FOR);
+        let mut cache_ttl =
+            |name: &str, ttl: &Option<String>, is_cached: Option<bool>, default: Duration| match is_cached {
+                Some(false) => Duration::ZERO,
+                _ => ttl.as_ref().map_or(default, |ttl| duration(&field(name), ttl, problems)),
+            };
+        let allow_ttl =
+            cache_ttl("authorizedTTL", &from.authorized_ttl, from.cache_authorized_requests, AUTHORIZED_TTL);
+        let deny_ttl =
+            cache_ttl("unauthorizedTTL", &from.unauthorized_ttl, from.cache_unauthorized_requests, UNAUTHORIZED_TTL);
         let mut conditions = Vec::new();
         for (index, MatchCondition { expression }) in from.match_conditions.iter().enumerate() {
-            match Expression::read(expression, Over::Access, Gives::Bool) {
+            match Expression::compile(expression, ExpressionInput::Access, ResultType::Bool) {
                 Ok(read) => conditions.push(read),
                 Err(why) => {
                     let at = field(&format!("matchConditions[{index}].expression"));
@@ -134,7 +137,7 @@ impl AccessWebhook {
             }
         }
         let path = &from.connection_info.kube_config_file;
-        let endpoint = Followed::load(Path::new(path)).map_err(|why| {
+        let endpoint = ReloadingEndpoint::load(Path::new(path)).map_err(|why| {
             problems.push(FieldError::invalid(
                 field("connectionInfo.kubeConfigFile"),
                 path.as_str(),
@@ -146,31 +149,31 @@ impl AccessWebhook {
             endpoint: endpoint.ok()?,
             seconds_max: timeout.as_secs_f64().ceil() as u64,
             is_beta: from.subject_access_review_version == "v1beta1",
-            denies_by_failure: from.failure_policy == "Deny",
-            allowed_for,
-            refused_for,
+            denies_on_failure: from.failure_policy == "Deny",
+            allow_ttl,
+            deny_ttl,
             conditions,
-            answers: Kept::default(),
+            cache: TtlCache::default(),
         })
     }
 
-    pub async fn decide(&self, reach: &Reach, user: &UserInfo, wanted: &Attributes) -> Decision {
-        let spec = spec(user, wanted);
-        match self.concerns(&spec) {
+    pub async fn decide(&self, dialer: &Dialer, user: &UserInfo, attributes: &Attributes) -> Decision {
+        let spec = spec(user, attributes);
+        match self.matches(&spec) {
             Ok(true) => {}
             Ok(false) => return Decision::NoOpinion(String::new()),
             Err(why) => return self.failed(&why),
         }
-        let question = spec.to_string();
-        if let Some(answer) = self.answers.get(&question) {
-            return answer;
+        let request = spec.to_string();
+        if let Some(response) = self.cache.get(&request) {
+            return response;
         }
-        match self.ask(reach, spec).await {
+        match self.call(dialer, spec).await {
             Ok(decision) => {
                 let is_allowed = matches!(decision, Decision::Allow(_));
-                if question.len() <= KEPT_BYTES_MAX {
-                    let good_for = if is_allowed { self.allowed_for } else { self.refused_for };
-                    self.answers.put(&question, decision.clone(), good_for);
+                if request.len() <= CACHEABLE_BYTES_MAX {
+                    let ttl = if is_allowed { self.allow_ttl } else { self.deny_ttl };
+                    self.cache.put(&request, decision.clone(), ttl);
                 }
                 decision
             }
@@ -178,12 +181,12 @@ impl AccessWebhook {
         }
     }
 
-    /// Whether all conditions hold. A plain no counts more than one that cannot be asked.
-    fn concerns(&self, spec: &Value) -> Result<bool, String> {
+    /// Whether all match conditions hold. A false condition takes precedence over an evaluation error.
+    fn matches(&self, spec: &Value) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
         }
-        let spec = as_conditions_see(spec.clone());
+        let spec = with_empty_fields(spec.clone());
         let found: Vec<Result<Value, String>> =
             self.conditions.iter().map(|read| read.value(&spec).map_err(String::from)).collect();
         if found.iter().flatten().any(|holds| *holds != true) {
@@ -193,16 +196,16 @@ impl AccessWebhook {
     }
 
     fn failed(&self, why: &str) -> Decision {
-        tracing::warn!(authorizer = self.name, denies = self.denies_by_failure, %why, "an authorization webhook gave no answer");
-        match self.denies_by_failure {
-            true => Decision::Deny(format!("the authorizer {} gave no answer", self.name)),
+        tracing::warn!(authorizer = self.name, denies = self.denies_on_failure, %why, "authorization webhook call failed");
+        match self.denies_on_failure {
+            true => Decision::Deny(format!("the call to authorizer {} failed", self.name)),
             false => Decision::NoOpinion(String::new()),
         }
     }
 
-    async fn ask(&self, reach: &Reach, mut spec: Value) -> Result<Decision, String> {
+    async fn call(&self, dialer: &Dialer, mut spec: Value) -> Result<Decision, String> {
         let version = if self.is_beta { "authorization.k8s.io/v1beta1" } else { "authorization.k8s.io/v1" };
-        // The older version has another name for them.
+        // v1beta1 names this field `group`.
         if let (true, Some(fields)) = (self.is_beta, spec.as_object_mut())
             && let Some(groups) = fields.shift_remove("groups")
         {
@@ -210,10 +213,10 @@ impl AccessWebhook {
         }
         let review = json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec});
         let (body, seconds_max) = (review.to_string().into(), self.seconds_max);
-        let question = Question { body, seconds_max, answer_bytes_max: BYTES_MAX };
-        let answer = reach.post(&self.endpoint.now(), &question).await.map_err(|unanswered| unanswered.why)?;
+        let request = WebhookRequest { body, timeout_seconds: seconds_max, response_bytes_max: BYTES_MAX };
+        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|unanswered| unanswered.why)?;
         let review: Value =
-            serde_json::from_slice(&answer).map_err(|error| format!("the answer is no JSON: {error}"))?;
+            serde_json::from_slice(&response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
         webhook::check_review(&review, version, "SubjectAccessReview")?;
         let status = &review["status"];
         let reason = status["reason"].as_str().unwrap_or_default().to_owned();
@@ -225,8 +228,9 @@ impl AccessWebhook {
     }
 }
 
-/// The same for conditions, which find also what is empty: `request.resourceAttributes.group != 'apps'` is asked of the core group, too.
-fn as_conditions_see(mut spec: Value) -> Value {
+/// Fills in empty fields for match conditions, so that `request.resourceAttributes.group != 'apps'` also works for the
+/// core group.
+fn with_empty_fields(mut spec: Value) -> Value {
     let fill = |of: &mut Value, names: &[&str], empty: &Value| {
         for name in names.iter().filter(|name| of.get(**name).is_none()).collect::<Vec<_>>() {
             of[*name] = empty.clone();
@@ -242,26 +246,26 @@ fn as_conditions_see(mut spec: Value) -> Value {
     spec
 }
 
-/// The spec of a SubjectAccessReview; what is empty is left out.
-fn spec(user: &UserInfo, wanted: &Attributes) -> Value {
+/// Builds the spec of a SubjectAccessReview, omitting empty fields.
+fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
     let texts = |fields: &[(&str, &str)]| -> Map<String, Value> {
         let some = fields.iter().filter(|(_, text)| !text.is_empty());
         some.map(|(name, text)| (name.to_string(), json!(text))).collect()
     };
     let mut spec = Map::new();
-    match &wanted.path {
-        Some(path) => {
-            drop(spec.insert("nonResourceAttributes".into(), texts(&[("path", path), ("verb", &wanted.verb)]).into()))
-        }
+    match &attributes.path {
+        Some(path) => drop(
+            spec.insert("nonResourceAttributes".into(), texts(&[("path", path), ("verb", &attributes.verb)]).into()),
+        ),
         None => {
             let resource = texts(&[
-                ("namespace", &wanted.namespace),
-                ("verb", &wanted.verb),
-                ("group", &wanted.group),
-                ("version", &wanted.version),
-                ("resource", &wanted.resource),
-                ("subresource", &wanted.subresource),
-                ("name", &wanted.name),
+                ("namespace", &attributes.namespace),
+                ("verb", &attributes.verb),
+                ("group", &attributes.group),
+                ("version", &attributes.version),
+                ("resource", &attributes.resource),
+                ("subresource", &attributes.subresource),
+                ("name", &attributes.name),
             ]);
             spec.insert("resourceAttributes".into(), resource.into());
         }

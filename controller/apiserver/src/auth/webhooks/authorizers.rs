@@ -1,9 +1,9 @@
-//! Who decides what users may do, and in which order: nodes' rules and roles, unless a configuration says otherwise.
+//! The authorizer chain: Node then RBAC by default, or as an AuthorizationConfiguration specifies.
 //!
 //! Source: Kubernetes API reference, `AuthorizationConfiguration` of apiserver.config.k8s.io/v1.
 
 use super::access::{AccessWebhook, WebhookConfig};
-use crate::settings;
+use crate::config_file;
 use serde::Deserialize;
 use skiff_api::validate::FieldError;
 use std::path::PathBuf;
@@ -12,12 +12,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 const VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
 
-/// What a server is told of those who decide.
+/// Authorizer options.
 #[derive(Clone, Debug, Default)]
 pub struct AuthorizerOptions {
-    /// An AuthorizationConfiguration, YAML or JSON; read again when it changes.
+    /// An AuthorizationConfiguration, YAML or JSON. It is reloaded when it changes.
     pub configuration: Option<PathBuf>,
-    /// A kubeconfig that leads to a server that is asked after nodes' rules and roles; not beside `configuration`.
+    /// The kubeconfig of a webhook that is called after Node and RBAC. Mutually exclusive with `configuration`.
     pub webhook: Option<PathBuf>,
 }
 
@@ -38,30 +38,30 @@ struct AuthorizerConfig {
 
 #[derive(Debug)]
 pub enum Authorizer {
-    /// What nodes may do for their pods.
+    /// The Node authorizer.
     Node,
     Rbac,
     Webhook(Box<AccessWebhook>),
 }
 
-/// In the order in which they are asked.
-pub type Ordered = Arc<[Authorizer]>;
+/// Authorizers in evaluation order.
+pub type AuthorizerChain = Arc<[Authorizer]>;
 
-/// Those in force; clones are the same ones.
+/// The active chain. Clones share the same state.
 #[derive(Clone, Debug)]
-pub struct Authorizers(Arc<RwLock<Ordered>>);
+pub struct Authorizers(Arc<RwLock<AuthorizerChain>>);
 
 impl Authorizers {
     /// # Errors
-    /// The file, the field and the reason.
+    /// The configuration is invalid. The error names the file, the field and the reason.
     pub fn load(options: &AuthorizerOptions) -> anyhow::Result<Authorizers> {
-        let ordered: Ordered = match (&options.configuration, &options.webhook) {
+        let ordered: AuthorizerChain = match (&options.configuration, &options.webhook) {
             (Some(_), Some(_)) => {
                 anyhow::bail!(
-                    "--authorization-config and --authorization-webhook-config-file cannot both be given: name the webhook in the configuration"
+                    "--authorization-config and --authorization-webhook-config-file are mutually exclusive; add the webhook to the configuration"
                 )
             }
-            (Some(path), None) => settings::load(path, parse)?,
+            (Some(path), None) => config_file::load(path, parse)?,
             (None, None) => Arc::new([Authorizer::Node, Authorizer::Rbac]),
             (None, Some(path)) => {
                 let webhook = AccessWebhook::of_kubeconfig(path)?;
@@ -70,23 +70,23 @@ impl Authorizers {
         };
         let found = Authorizers(Arc::new(RwLock::new(ordered)));
         if let Some(path) = options.configuration.clone() {
-            let kept = found.clone();
-            tokio::spawn(settings::follow(path, move |text| {
+            let shared = found.clone();
+            tokio::spawn(config_file::watch_file(path, move |text| {
                 let ordered = parse(text)?;
-                *kept.0.write().unwrap_or_else(PoisonError::into_inner) = ordered;
+                *shared.0.write().unwrap_or_else(PoisonError::into_inner) = ordered;
                 Ok(())
             }));
         }
         Ok(found)
     }
 
-    pub fn now(&self) -> Ordered {
+    pub fn now(&self) -> AuthorizerChain {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn parse(text: &str) -> Result<Ordered, String> {
-    let config: AuthorizationConfiguration = settings::parse(text, "AuthorizationConfiguration", &VERSIONS)?;
+fn parse(text: &str) -> Result<AuthorizerChain, String> {
+    let config: AuthorizationConfiguration = config_file::parse(text, "AuthorizationConfiguration", &VERSIONS)?;
     let (mut problems, mut ordered) = (Vec::new(), Vec::new());
     if config.authorizers.is_empty() {
         problems.push(FieldError::required("authorizers", "at least one authorization mode must be defined"));
@@ -95,11 +95,7 @@ fn parse(text: &str) -> Result<Ordered, String> {
     for (index, one) in config.authorizers.iter().enumerate() {
         let at = |field: &str| format!("authorizers[{index}].{field}");
         if one.name.is_empty() || names.contains(&one.name.as_str()) {
-            problems.push(FieldError::invalid(
-                at("name"),
-                one.name.as_str(),
-                "every authorizer needs a name of its own",
-            ));
+            problems.push(FieldError::invalid(at("name"), one.name.as_str(), "every authorizer needs a unique name"));
         }
         names.push(&one.name);
         let is_twice = |kind: &str| config.authorizers[..index].iter().any(|before| before.kind == kind);
@@ -120,7 +116,7 @@ fn parse(text: &str) -> Result<Ordered, String> {
             (other, None) => problems.push(FieldError::not_supported(at("type"), other, &["Node", "RBAC", "Webhook"])),
         }
     }
-    settings::refuse(&problems).map(|()| ordered.into())
+    config_file::fail_on_problems(&problems).map(|()| ordered.into())
 }
 
 #[cfg(test)]
@@ -128,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_configuration_comes_to() {
+    fn parses_authorizer_chain() {
         let check = |authorizers: &str, expect: Result<&str, &str>| {
             let text = format!(
                 "{{apiVersion: apiserver.config.k8s.io/v1, kind: AuthorizationConfiguration, authorizers: {authorizers}}}"

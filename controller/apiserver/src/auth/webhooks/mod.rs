@@ -1,15 +1,15 @@
-//! Servers that know more than this one: whose a token is, and what its user may do.
+//! Authentication and authorization webhooks.
 //!
 //! ```text
-//!   tokens       one that is asked whose a token is
-//!   access       one that is asked whether a user may do something
-//!   authorizers  who decides, in which order: nodes' rules, roles, and such servers
-//!   kept         what they answered, as long as it is good
+//!   tokens       the token webhook (TokenReview)
+//!   access       an authorization webhook (SubjectAccessReview)
+//!   authorizers  the authorizer chain: Node, RBAC and webhooks
+//!   cache        TTL cache of webhook responses
 //! ```
 
 mod access;
 mod authorizers;
-mod kept;
+mod cache;
 mod tokens;
 
 pub use authorizers::{Authorizer, AuthorizerOptions, Authorizers};

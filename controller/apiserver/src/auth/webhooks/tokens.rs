@@ -1,11 +1,11 @@
-//! A server that knows tokens which nobody here does: it is asked by a TokenReview, and its answers are kept for a while.
+//! The token authentication webhook, called with a TokenReview. Its responses are cached.
 //!
 //! Source: Kubernetes documentation, "Webhook Token Authentication".
 
-use super::kept::Kept;
-use crate::auth::oidc::SignInOptions;
+use super::cache::TtlCache;
+use crate::auth::oidc::AuthenticationOptions;
 use crate::auth::user::{AUTHENTICATED, UserInfo};
-use crate::reach::{Followed, Question, Reach};
+use crate::dialer::{Dialer, ReloadingEndpoint, WebhookRequest};
 use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::webhook;
@@ -17,68 +17,76 @@ const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct TokenWebhook {
-    endpoint: Followed,
-    /// How long an answer is good, a yes as well as a no.
-    good_for: Duration,
-    answers: Kept<Option<Known>>,
+    endpoint: ReloadingEndpoint,
+    /// The cache TTL of both positive and negative responses.
+    ttl: Duration,
+    cache: TtlCache<Option<TokenUser>>,
 }
 
 /// A user, with the audiences that the token is for.
-type Known = (UserInfo, Vec<String>);
+type TokenUser = (UserInfo, Vec<String>);
 
 impl TokenWebhook {
-    /// The one that the options name, if they name one.
+    /// Loads the webhook, if one is configured.
     ///
     /// # Errors
-    /// The kubeconfig is wrong.
-    pub fn load(options: &SignInOptions) -> anyhow::Result<Option<TokenWebhook>> {
-        let Some((kubeconfig, good_for)) = &options.token_webhook else { return Ok(None) };
-        let endpoint = Followed::load(kubeconfig)?;
-        Ok(Some(TokenWebhook { endpoint, good_for: *good_for, answers: Kept::default() }))
+    /// The kubeconfig is invalid.
+    pub fn load(options: &AuthenticationOptions) -> anyhow::Result<Option<TokenWebhook>> {
+        let Some((kubeconfig, ttl)) = &options.token_webhook else { return Ok(None) };
+        let endpoint = ReloadingEndpoint::load(kubeconfig)?;
+        Ok(Some(TokenWebhook { endpoint, ttl: *ttl, cache: TtlCache::default() }))
     }
 
-    /// The user of a token; None where the server does not know it, or does not answer. `audiences`: whom it must be for.
-    pub async fn user(&self, reach: &Reach, token: &str, audiences: &[String]) -> Option<Known> {
-        if let Some(answer) = self.answers.get(token) {
-            return answer;
+    /// Authenticates a token for `audiences`. Returns `None` if the webhook rejects it or the call fails.
+    pub async fn user(&self, dialer: &Dialer, token: &str, audiences: &[String]) -> Option<TokenUser> {
+        if let Some(response) = self.cache.get(token) {
+            return response;
         }
         let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "metadata": {}, "spec": {"token": token, "audiences": audiences}});
-        let question =
-            Question { body: review.to_string().into(), seconds_max: SECONDS_MAX, answer_bytes_max: BYTES_MAX };
-        let answer = reach.post(&self.endpoint.now(), &question).await.map_err(|unanswered| unanswered.why);
-        match answer.and_then(|answer| read(&answer, audiences)) {
-            Ok(known) => {
-                self.answers.put(token, known.clone(), self.good_for);
-                known
+        let request = WebhookRequest {
+            body: review.to_string().into(),
+            timeout_seconds: SECONDS_MAX,
+            response_bytes_max: BYTES_MAX,
+        };
+        let response = dialer.post(&self.endpoint.now(), &request).await.map_err(|error| error.why);
+        match response.and_then(|response| read(&response, audiences)) {
+            Ok(identity) => {
+                self.cache.put(token, identity.clone(), self.ttl);
+                identity
             }
             Err(why) => {
-                tracing::warn!(%why, "the token webhook gave no answer: the token counts as nobody's");
+                tracing::warn!(%why, "token webhook call failed; rejecting the token");
                 None
             }
         }
     }
 }
 
-fn read(answer: &[u8], audiences: &[String]) -> Result<Option<Known>, String> {
-    let review: Value = serde_json::from_slice(answer).map_err(|error| format!("the answer is no JSON: {error}"))?;
+fn read(response: &[u8], audiences: &[String]) -> Result<Option<TokenUser>, String> {
+    let review: Value =
+        serde_json::from_slice(response).map_err(|error| format!("the response is not valid JSON: {error}"))?;
     webhook::check_review(&review, VERSION, "TokenReview")?;
-    let (status, told) = (&review["status"], &review["status"]["user"]);
+    let (status, user_info) = (&review["status"], &review["status"]["user"]);
     let texts = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect()
     };
-    let name = meta::str_at(told, &["username"]);
+    let name = meta::str_at(user_info, &["username"]);
     if status["authenticated"] != true || name.is_empty() {
         return Ok(None);
     }
     let mut user = UserInfo::new(name, []);
-    user.uid = meta::str_at(told, &["uid"]).into();
-    user.groups = texts(&told["groups"]);
-    user.extra =
-        told["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.clone(), texts(values))).collect();
+    user.uid = meta::str_at(user_info, &["uid"]).into();
+    user.groups = texts(&user_info["groups"]);
+    user.extra = user_info["extra"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, values)| (key.clone(), texts(values)))
+        .collect();
     if !user.is_in(AUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());
     }
-    // A server that knows nothing of audiences speaks for ours.
+    // If the webhook returns no audiences, the token is valid for the requested ones.
     let of = texts(&status["audiences"]);
     Ok(Some((user, if of.is_empty() { audiences.to_vec() } else { of })))
 }
@@ -88,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_says_of_a_token() {
+    fn parses_token_review_response() {
         let check = |status: Value, expect: Option<(&str, &str)>| {
             let review = json!({"kind": "TokenReview", "apiVersion": VERSION, "status": status});
             let found = read(review.to_string().as_bytes(), &["ours".into()]).unwrap();

@@ -1,21 +1,23 @@
-//! Kubernetes' protobuf, which programs in Go ask for and send: objects are a third shorter in it, and they read it several times as fast as JSON.
+//! The Kubernetes protobuf encoding, which Go clients use. Objects are a third smaller than in JSON, and decode several
+//! times faster.
 //!
-//! The prefix, and a message with kind and version that has the object in it, make a document. A watch is a row of events, each after its length, with a document in each.
+//! A document is a magic prefix followed by an envelope with the kind, version and object. A watch is a sequence of
+//! length-prefixed events, each containing a document.
 //!
 //! Source: Kubernetes API concepts, "Kubernetes Protobuf encoding"; Protocol Buffers encoding.
 
-mod answer;
 mod read;
+mod response;
 #[cfg(test)]
 mod round_trip;
 mod table;
 mod write;
 
-pub use answer::{document, event, has_document, has_kind, list, object};
-pub use read::{Problem, decode};
+pub use read::{DecodeError, decode};
+pub use response::{document, event, has_document, has_kind, list, object};
 
-/// The media type of bodies and answers.
+/// The media type of requests and responses.
 pub const MEDIA: &str = "application/vnd.kubernetes.protobuf";
-/// That of a watch.
-pub const MEDIA_OF_WATCHES: &str = "application/vnd.kubernetes.protobuf;stream=watch";
+/// The media type of watches.
+pub const WATCH_MEDIA: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 const MAGIC: &[u8] = b"k8s\0";

@@ -1,64 +1,66 @@
-//! Bodies in protobuf, which typed clients (kubectl create, drain, auth can-i) send: read into the JSON form that everything else works on.
+//! Decodes protobuf request bodies into JSON. Typed clients (kubectl create, drain, auth can-i) send them.
 //!
-//! Go writes plain fields even when they are zero, where JSON leaves them out, so zero counts as absent unless the table says otherwise.
+//! Go writes non-pointer fields even when they are zero, whereas JSON omits them. Zero therefore counts as absent
+//! unless the table specifies otherwise.
 
 use super::MAGIC;
 use super::table::{self, Field, Message, Shape, Type, Zero};
-use crate::budget;
+use crate::memory_budget;
 use base64::Engine as _;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use std::cell::Cell;
 
-/// How deep messages may lie in each other.
+/// Maximum message nesting depth.
 const DEPTH_MAX: usize = 64;
-/// Entries that the lists of any body may have, however short it is.
+/// The number of list entries allowed regardless of body size.
 const ENTRIES_MIN: usize = 1024;
 
 #[derive(Debug, thiserror::Error, PartialEq)]
-pub enum Problem {
+pub enum DecodeError {
     #[error("the body does not begin with the prefix of Kubernetes protobuf (6b 38 73 00)")]
     Magic,
     #[error("the body ends in the middle of a field")]
     Truncated,
-    #[error("field {0} has a wire type that is not in use")]
+    #[error("field {0} has an unsupported wire type")]
     WireType(u64),
-    #[error("field {0} has another type than {1}")]
+    #[error("field {0} is not {1}")]
     Mismatch(String, &'static str),
     #[error("{0} is not valid JSON")]
     Raw(String),
-    #[error("messages lie more than {DEPTH_MAX} deep in each other")]
+    #[error("messages are nested more than {DEPTH_MAX} levels deep")]
     Depth,
-    #[error("its lists have more entries than a body of this length may have: send it as application/json")]
+    #[error("too many list entries for a body of this size; send it as application/json")]
     Entries,
-    #[error("{0} cannot be read from protobuf here; send it as application/json")]
+    #[error("{0} is not supported in protobuf; send it as application/json")]
     Unknown(String),
 }
 
-/// How much more may be read.
+/// The remaining decoding budget.
 #[derive(Clone, Copy)]
-struct Room<'a> {
-    /// How many messages this one lies in.
+struct DecodeBudget<'a> {
+    /// The nesting depth of this message.
     depth: usize,
-    /// How many more entries lists may have. One takes a byte in the body, and many times that when it is read: no more than requests are counted with.
+    /// The remaining list entries. An entry can take one byte on the wire but far more once decoded, so this keeps a
+    /// request within its memory reservation.
     entries: &'a Cell<usize>,
 }
 
-impl Room<'_> {
-    fn deeper(self) -> Result<Self, Problem> {
+impl DecodeBudget<'_> {
+    fn deeper(self) -> Result<Self, DecodeError> {
         let depth = self.depth + 1;
-        if depth > DEPTH_MAX { Err(Problem::Depth) } else { Ok(Room { depth, ..self }) }
+        if depth > DEPTH_MAX { Err(DecodeError::Depth) } else { Ok(DecodeBudget { depth, ..self }) }
     }
 
-    fn entry(self) -> Result<(), Problem> {
-        self.entries.set(self.entries.get().checked_sub(1).ok_or(Problem::Entries)?);
+    fn entry(self) -> Result<(), DecodeError> {
+        self.entries.set(self.entries.get().checked_sub(1).ok_or(DecodeError::Entries)?);
         Ok(())
     }
 }
 
-/// Reads a body: the envelope says kind and version, the rest is the object.
-pub fn decode(body: &[u8]) -> Result<Value, Problem> {
-    let envelope = body.strip_prefix(MAGIC).ok_or(Problem::Magic)?;
+/// Decodes a body. The envelope holds the kind, the version and the object.
+pub fn decode(body: &[u8]) -> Result<Value, DecodeError> {
+    let envelope = body.strip_prefix(MAGIC).ok_or(DecodeError::Magic)?;
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
     for item in Wire(envelope) {
         match item? {
@@ -77,29 +79,34 @@ pub fn decode(body: &[u8]) -> Result<Value, Problem> {
     }
     // Options of requests are written in the version of the group that they are for.
     let found = table::of_kind(&api_version, &kind).or_else(|| table::common(&kind));
-    let Some(found) = found else { return Err(Problem::Unknown(format!("{kind} ({api_version})"))) };
+    let Some(found) = found else { return Err(DecodeError::Unknown(format!("{kind} ({api_version})"))) };
     let mut object = Map::new();
     object.insert("kind".into(), json!(kind));
     object.insert("apiVersion".into(), json!(api_version));
-    let entries = Cell::new(ENTRIES_MIN + raw.len() * budget::PARSED / size_of::<Value>());
-    message(found, raw, &mut object, Room { depth: 0, entries: &entries })?;
+    let entries = Cell::new(ENTRIES_MIN + raw.len() * memory_budget::PARSED_SIZE_FACTOR / size_of::<Value>());
+    message(found, raw, &mut object, DecodeBudget { depth: 0, entries: &entries })?;
     Ok(Value::Object(object))
 }
 
-fn message(of: &Message, bytes: &[u8], out: &mut Map<String, Value>, room: Room<'_>) -> Result<(), Problem> {
+fn message(
+    of: &Message,
+    bytes: &[u8],
+    out: &mut Map<String, Value>,
+    limits: DecodeBudget<'_>,
+) -> Result<(), DecodeError> {
     for item in Wire(bytes) {
         let (number, scalar) = item?;
-        // What is newer than the table is left out, as unknown fields are.
+        // Fields that are newer than the table are dropped, like unknown fields.
         let Some(field) = of.numbered(number) else { continue };
         match field.shape {
             Shape::Inline => match (field.of, scalar) {
                 (Type::Message(inner), Scalar::Bytes(bytes)) => {
-                    message(table::message(inner), bytes, out, room.deeper()?)?
+                    message(table::message(inner), bytes, out, limits.deeper()?)?
                 }
-                _ => return Err(Problem::Mismatch(field.name.into(), "a message")),
+                _ => return Err(DecodeError::Mismatch(field.name.into(), "a message")),
             },
             Shape::One => {
-                let value = single(field, scalar, room)?;
+                let value = single(field, scalar, limits)?;
                 if field.zero != Zero::Absence || !is_zero(&value, field.of) {
                     out.insert(field.name.into(), value);
                 }
@@ -112,19 +119,21 @@ fn message(of: &Message, bytes: &[u8], out: &mut Map<String, Value>, room: Room<
                     (Type::Int | Type::Bool, Scalar::Bytes(mut packed)) => {
                         while !packed.is_empty() {
                             let number = varint(&mut packed)?;
-                            room.entry()?;
-                            list.push(single(field, Scalar::Number(number), room)?);
+                            limits.entry()?;
+                            list.push(single(field, Scalar::Number(number), limits)?);
                         }
                     }
                     (_, scalar) => {
-                        room.entry()?;
-                        list.push(single(field, scalar, room)?);
+                        limits.entry()?;
+                        list.push(single(field, scalar, limits)?);
                     }
                 }
             }
             Shape::Map => {
-                let Scalar::Bytes(entry) = scalar else { return Err(Problem::Mismatch(field.name.into(), "a map")) };
-                let (key, value) = map_entry(field, entry, room)?;
+                let Scalar::Bytes(entry) = scalar else {
+                    return Err(DecodeError::Mismatch(field.name.into(), "a map"));
+                };
+                let (key, value) = map_entry(field, entry, limits)?;
                 if let Value::Object(map) = out.entry(field.name).or_insert_with(|| json!({})) {
                     map.insert(key, value);
                 }
@@ -134,25 +143,25 @@ fn message(of: &Message, bytes: &[u8], out: &mut Map<String, Value>, room: Room<
     Ok(())
 }
 
-fn map_entry(field: &Field, entry: &[u8], room: Room<'_>) -> Result<(String, Value), Problem> {
+fn map_entry(field: &Field, entry: &[u8], limits: DecodeBudget<'_>) -> Result<(String, Value), DecodeError> {
     let (mut key, mut value) = (String::new(), None);
     for item in Wire(entry) {
         match item? {
             (1, Scalar::Bytes(text)) => key = String::from_utf8_lossy(text).into_owned(),
-            (2, scalar) => value = Some(single(field, scalar, room)?),
+            (2, scalar) => value = Some(single(field, scalar, limits)?),
             _ => {}
         }
     }
     let value = match value {
         Some(value) => value,
         // An absent value is the zero of its type.
-        None if matches!(field.of, Type::Int | Type::Bool | Type::Double) => single(field, Scalar::Number(0), room)?,
-        None => single(field, Scalar::Bytes(&[]), room)?,
+        None if matches!(field.of, Type::Int | Type::Bool | Type::Double) => single(field, Scalar::Number(0), limits)?,
+        None => single(field, Scalar::Bytes(&[]), limits)?,
     };
     Ok((key, value))
 }
 
-/// Whether Go would have left it out of JSON, were it empty. Messages and times that are there stay.
+/// Whether Go would omit the value from JSON. Messages and times that are present are kept.
 fn is_zero(value: &Value, of: Type) -> bool {
     match value {
         Value::String(text) => text.is_empty() && !matches!(of, Type::Time { .. }),
@@ -162,8 +171,8 @@ fn is_zero(value: &Value, of: Type) -> bool {
     }
 }
 
-fn single(field: &Field, scalar: Scalar<'_>, room: Room<'_>) -> Result<Value, Problem> {
-    let mismatch = |expected| Problem::Mismatch(field.name.into(), expected);
+fn single(field: &Field, scalar: Scalar<'_>, limits: DecodeBudget<'_>) -> Result<Value, DecodeError> {
+    let mismatch = |expected| DecodeError::Mismatch(field.name.into(), expected);
     Ok(match (field.of, scalar) {
         (Type::String, Scalar::Bytes(bytes)) => json!(String::from_utf8_lossy(bytes)),
         (Type::Bytes, Scalar::Bytes(bytes)) => json!(base64::engine::general_purpose::STANDARD.encode(bytes)),
@@ -181,12 +190,12 @@ fn single(field: &Field, scalar: Scalar<'_>, room: Room<'_>) -> Result<Value, Pr
             let text = first_bytes(bytes)?;
             match text.is_empty() {
                 true => Value::Null,
-                false => serde_json::from_slice(text).map_err(|_| Problem::Raw(field.name.into()))?,
+                false => serde_json::from_slice(text).map_err(|_| DecodeError::Raw(field.name.into()))?,
             }
         }
         (Type::Strings, Scalar::Bytes(bytes)) => {
             let texts = Wire(bytes).filter_map(|item| match item {
-                Ok((1, Scalar::Bytes(text))) => Some(room.entry().map(|()| json!(String::from_utf8_lossy(text)))),
+                Ok((1, Scalar::Bytes(text))) => Some(limits.entry().map(|()| json!(String::from_utf8_lossy(text)))),
                 Ok(_) => None,
                 Err(problem) => Some(Err(problem)),
             });
@@ -194,12 +203,12 @@ fn single(field: &Field, scalar: Scalar<'_>, room: Room<'_>) -> Result<Value, Pr
         }
         (Type::Message(index), Scalar::Bytes(bytes)) => {
             let mut inner = Map::new();
-            message(table::message(index), bytes, &mut inner, room.deeper()?)?;
+            message(table::message(index), bytes, &mut inner, limits.deeper()?)?;
             Value::Object(inner)
         }
         (Type::Choice(index), Scalar::Bytes(bytes)) => {
             let mut inner = Map::new();
-            message(table::message(index), bytes, &mut inner, room.deeper()?)?;
+            message(table::message(index), bytes, &mut inner, limits.deeper()?)?;
             let chosen = ["schema", "list", "allows"].iter().find_map(|name| inner.shift_remove(*name));
             chosen.unwrap_or(Value::Bool(false))
         }
@@ -208,7 +217,7 @@ fn single(field: &Field, scalar: Scalar<'_>, room: Room<'_>) -> Result<Value, Pr
     })
 }
 
-fn first_bytes(bytes: &[u8]) -> Result<&[u8], Problem> {
+fn first_bytes(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     for item in Wire(bytes) {
         if let (1, Scalar::Bytes(found)) = item? {
             return Ok(found);
@@ -217,12 +226,12 @@ fn first_bytes(bytes: &[u8]) -> Result<&[u8], Problem> {
     Ok(&[])
 }
 
-fn first_text(bytes: &[u8]) -> Result<String, Problem> {
+fn first_text(bytes: &[u8]) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(first_bytes(bytes)?).into_owned())
 }
 
-/// Seconds and nanoseconds; an empty message is no time.
-fn time(bytes: &[u8], micro: bool) -> Result<Value, Problem> {
+/// Decodes seconds and nanoseconds. An empty message is null.
+fn time(bytes: &[u8], micro: bool) -> Result<Value, DecodeError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -240,7 +249,7 @@ fn time(bytes: &[u8], micro: bool) -> Result<Value, Problem> {
 }
 
 /// Nanoseconds, as Go writes them: `30s`.
-fn duration(bytes: &[u8]) -> Result<Value, Problem> {
+fn duration(bytes: &[u8]) -> Result<Value, DecodeError> {
     let mut nanos = 0;
     for item in Wire(bytes) {
         if let (1, Scalar::Number(number)) = item? {
@@ -250,7 +259,7 @@ fn duration(bytes: &[u8]) -> Result<Value, Problem> {
     Ok(json!(format!("{}s", nanos as f64 / 1e9)))
 }
 
-fn int_or_string(bytes: &[u8]) -> Result<Value, Problem> {
+fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     let (mut is_text, mut number, mut text) = (false, 0, String::new());
     for item in Wire(bytes) {
         match item? {
@@ -274,7 +283,7 @@ enum Scalar<'a> {
 struct Wire<'a>(&'a [u8]);
 
 impl<'a> Iterator for Wire<'a> {
-    type Item = Result<(u64, Scalar<'a>), Problem>;
+    type Item = Result<(u64, Scalar<'a>), DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
@@ -289,7 +298,7 @@ impl<'a> Iterator for Wire<'a> {
 }
 
 impl<'a> Wire<'a> {
-    fn field(&mut self) -> Result<(u64, Scalar<'a>), Problem> {
+    fn field(&mut self) -> Result<(u64, Scalar<'a>), DecodeError> {
         let key = varint(&mut self.0)?;
         let number = key >> 3;
         let value = match key & 7 {
@@ -297,34 +306,34 @@ impl<'a> Wire<'a> {
             1 => Scalar::Number(u64::from_le_bytes(self.fixed()?)),
             5 => Scalar::Number(u32::from_le_bytes(self.fixed()?).into()),
             2 => {
-                let len = usize::try_from(varint(&mut self.0)?).map_err(|_| Problem::Truncated)?;
-                let (bytes, rest) = self.0.split_at_checked(len).ok_or(Problem::Truncated)?;
+                let len = usize::try_from(varint(&mut self.0)?).map_err(|_| DecodeError::Truncated)?;
+                let (bytes, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Truncated)?;
                 self.0 = rest;
                 Scalar::Bytes(bytes)
             }
-            _ => return Err(Problem::WireType(number)),
+            _ => return Err(DecodeError::WireType(number)),
         };
         Ok((number, value))
     }
 
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], Problem> {
-        let (bytes, rest) = self.0.split_first_chunk::<N>().ok_or(Problem::Truncated)?;
+    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (bytes, rest) = self.0.split_first_chunk::<N>().ok_or(DecodeError::Truncated)?;
         self.0 = rest;
         Ok(*bytes)
     }
 }
 
-fn varint(bytes: &mut &[u8]) -> Result<u64, Problem> {
+fn varint(bytes: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0u64;
     for shift in (0..70).step_by(7) {
-        let (byte, rest) = bytes.split_first().ok_or(Problem::Truncated)?;
+        let (byte, rest) = bytes.split_first().ok_or(DecodeError::Truncated)?;
         *bytes = rest;
         value |= u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
         if byte & 0x80 == 0 {
             return Ok(value);
         }
     }
-    Err(Problem::Truncated)
+    Err(DecodeError::Truncated)
 }
 
 #[cfg(test)]
@@ -362,7 +371,7 @@ mod tests {
                 "spec": {"ports": [{"protocol": "TCP", "port": 80, "targetPort": "x"}]},
             }),
         );
-        // The source of a volume lies in it.
+        // A volume's source is inlined.
         let volume = field(2, &field(1, &[field(1, b"v"), field(2, &field(2, b""))].concat()));
         check(
             body("v1", "Pod", &volume),
@@ -374,14 +383,14 @@ mod tests {
         );
     }
 
-    /// A number takes one byte of the body, and a whole value when it is read.
+    /// A number takes one byte on the wire, but a full `Value` once decoded.
     #[test]
-    fn lists_take_no_more_memory_than_is_counted() {
+    fn list_entries_stay_within_memory_reservation() {
         let long = |number: u8, bytes: &[u8]| {
             let len = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8 | 0x80, (bytes.len() >> 14) as u8];
             [&[number << 3 | 2], &len[..], bytes].concat()
         };
-        let check = |groups: usize, expect: Result<usize, Problem>| {
+        let check = |groups: usize, expect: Result<usize, DecodeError>| {
             let context = long(14, &long(4, &vec![1; groups]));
             let types = [field(1, b"v1"), field(2, b"Pod")].concat();
             let found = decode(&[MAGIC, &field(1, &types), &long(2, &long(2, &context))].concat());
@@ -389,16 +398,16 @@ mod tests {
             assert_eq!(found.map(list), expect, "{groups}");
         };
         check(1000, Ok(1000));
-        check(60_000, Err(Problem::Entries));
+        check(60_000, Err(DecodeError::Entries));
     }
 
     #[test]
-    fn bad_bodies_are_told() {
-        let check = |body: &[u8], expect: Problem| assert_eq!(decode(body), Err(expect));
-        check(b"{}", Problem::Magic);
-        check(&body("v1", "Pod", &[0x0a, 9]), Problem::Truncated);
-        check(&body("v1", "Pod", &[0x08, 9]), Problem::Mismatch("metadata".into(), "text or a message"));
-        check(&body("v1", "Pod", &[0x0b]), Problem::WireType(1));
-        check(&body("example.com/v1", "Boat", b""), Problem::Unknown("Boat (example.com/v1)".into()));
+    fn rejects_malformed_bodies() {
+        let check = |body: &[u8], expect: DecodeError| assert_eq!(decode(body), Err(expect));
+        check(b"{}", DecodeError::Magic);
+        check(&body("v1", "Pod", &[0x0a, 9]), DecodeError::Truncated);
+        check(&body("v1", "Pod", &[0x08, 9]), DecodeError::Mismatch("metadata".into(), "text or a message"));
+        check(&body("v1", "Pod", &[0x0b]), DecodeError::WireType(1));
+        check(&body("example.com/v1", "Boat", b""), DecodeError::Unknown("Boat (example.com/v1)".into()));
     }
 }

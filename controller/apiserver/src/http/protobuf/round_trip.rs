@@ -1,20 +1,20 @@
-//! Every built-in kind, with every field that its schema has, comes back whole from protobuf: so the table lacks none, and none is of another type. What a program in Go wrote
-//! comes back byte for byte.
+//! Protobuf round-trip tests. Every built-in kind with every schema field must survive a round trip, which shows that
+//! the table is complete and correctly typed. Bodies written by Go must be reproduced byte for byte.
 
-use super::answer::{document, has_kind};
 use super::read::decode;
+use super::response::{document, has_kind};
 use serde_json::{Map, Value, json};
 use skiff_api::kinds;
 use skiff_api::schema;
 
-/// How often a type may lie in itself.
+/// Maximum recursion of a type within itself.
 const ROUNDS_MAX: usize = 2;
 
 /// An object with all fields. `within`: the types around it.
 fn sample(def: &schema::TypeDef, within: &mut Vec<String>) -> Value {
     within.push(def.name.to_string());
     let mut out = Map::new();
-    // What an object in an object is says its place: upstream leaves both out of the message.
+    // An embedded object's type follows from its field, so upstream omits apiVersion and kind.
     let is_object = def.fields.iter().any(|field| field.name == "metadata");
     for field in def.fields.iter().filter(|field| !is_object || !["apiVersion", "kind"].contains(&&*field.name)) {
         if let Some(value) = value(&field.shape, within) {
@@ -27,7 +27,7 @@ fn sample(def: &schema::TypeDef, within: &mut Vec<String>) -> Value {
 
 fn value(shape: &schema::Shape, within: &mut Vec<String>) -> Option<Value> {
     Some(match shape {
-        // What stands for any JSON may be a schema.
+        // A free-form JSON field may be a schema.
         schema::Shape::Any => json!({"type": "x"}),
         schema::Shape::String => json!("x"),
         schema::Shape::Duration => json!("30s"),
@@ -50,7 +50,7 @@ fn value(shape: &schema::Shape, within: &mut Vec<String>) -> Option<Value> {
     })
 }
 
-/// What is wrong with a kind's table.
+/// The errors in a kind's table entry.
 fn faults(kind: &kinds::Kind) -> Vec<String> {
     let Some(def) = kind.schema().filter(|_| has_kind(kind)) else {
         return vec!["the table has no such message".into()];
@@ -69,12 +69,12 @@ fn faults(kind: &kinds::Kind) -> Vec<String> {
 fn differences(at: &str, expected: &Value, found: &Value) -> Vec<String> {
     match (expected, found) {
         (Value::Object(expected), Value::Object(found)) => {
-            let further = found.keys().filter(|name| !expected.contains_key(*name));
-            let further = further.map(|name| format!("{at}.{name} is more than there was"));
+            let extra = found.keys().filter(|name| !expected.contains_key(*name));
+            let extra = extra.map(|name| format!("{at}.{name} is unexpected"));
             let inner = expected.iter().flat_map(|(name, value)| {
                 differences(&format!("{at}.{name}"), value, found.get(name).unwrap_or(&Value::Null))
             });
-            inner.chain(further).collect()
+            inner.chain(extra).collect()
         }
         (Value::Array(expected), Value::Array(found)) if expected.len() == found.len() => {
             expected.iter().zip(found).flat_map(|(expected, found)| differences(at, expected, found)).collect()
@@ -94,7 +94,7 @@ fn every_built_in_kind_round_trips() {
 }
 
 #[test]
-fn what_kubectl_writes_is_written_the_same() {
+fn kubectl_bodies_round_trip_exactly() {
     let lines: Vec<&str> = include_str!("kubectl.txt").lines().filter(|line| !line.starts_with('#')).collect();
     for recorded in lines.chunks(2) {
         let [command, hex] = recorded else { panic!("a command without its bytes") };

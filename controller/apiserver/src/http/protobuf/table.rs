@@ -1,13 +1,13 @@
-//! The messages of Kubernetes' protobuf: the wire says numbers, not names, and `data/protobuf.txt` gives each number its JSON name and type. Reading and writing go by
-//! the same table.
+//! The protobuf schema table. `data/protobuf.txt` maps each field number to its JSON name and type, for both decoding
+//! and encoding.
 //!
-//! Source: the Go types of the API, whose tags say the numbers, and which say by being pointers what may be absent.
+//! Source: the API's Go types. Their tags give the numbers, and pointer fields are the optional ones.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 const TABLE: &str = include_str!("../../../data/protobuf.txt");
-/// The section of what every group has in common.
+/// The section of the messages that all groups share.
 const COMMON: &str = "meta";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -27,7 +27,7 @@ pub enum Type {
     Strings,
     /// The index of another message.
     Message(usize),
-    /// The same, where JSON has just one of its fields: `schema`, `list`, or `allows`.
+    /// The index of a union message, whose JSON form is one of its fields: `schema`, `list` or `allows`.
     Choice(usize),
 }
 
@@ -40,14 +40,14 @@ pub enum Shape {
     Inline,
 }
 
-/// What it means that a field is absent, or zero.
+/// How a field's zero value relates to absence.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Zero {
     /// It may be absent, and zero is a value.
     Value,
-    /// Zero is absence; the wire has it all the same.
+    /// Zero means absent, but the field is still written on the wire.
     Absence,
-    /// It is never absent, in JSON neither.
+    /// Always present, in JSON too.
     Always,
 }
 
@@ -61,8 +61,8 @@ pub struct Field {
 }
 
 impl Field {
-    /// Whether the wire has it though nobody set it. Go leaves out what may be absent, and lists.
-    pub fn is_always_there(&self) -> bool {
+    /// Whether Go writes the field even when it is unset. Optional fields and lists are omitted.
+    pub fn is_always_written(&self) -> bool {
         self.shape == Shape::One && self.zero != Zero::Value && !matches!(self.of, Type::Bytes | Type::Strings)
     }
 }
@@ -78,7 +78,7 @@ impl Message {
         self.fields.binary_search_by_key(&number, |field| field.number).ok().map(|at| &self.fields[at])
     }
 
-    /// The field that JSON calls so, in the message itself or in one whose fields belong to it.
+    /// The field with this JSON name, including fields of inlined messages.
     pub fn named(&self, name: &str) -> Option<&Field> {
         self.fields.iter().find_map(|field| match (field.shape, field.of) {
             (Shape::Inline, Type::Message(inner)) => message(inner).named(name),
@@ -101,12 +101,12 @@ pub fn message(index: usize) -> &'static Message {
     &TABLES.messages[index]
 }
 
-/// The message of a kind, its list included; None for those whose fields nobody gave numbers.
+/// The message of a kind or its list, if it has one.
 pub fn of_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     TABLES.index.get(&format!("{api_version}:{kind}")).map(|index| message(*index))
 }
 
-/// The message of what every group has in common: a Status, options of requests, parts of objects.
+/// A message that all groups share, such as Status, request options or metadata.
 pub fn common(kind: &str) -> Option<&'static Message> {
     of_kind(COMMON, kind)
 }
@@ -130,11 +130,11 @@ fn load() -> Tables {
     tables
 }
 
-/// Every kind of object has its list, and all are alike.
+/// Adds a list message for each kind. They all have the same layout.
 fn add_lists(tables: &mut Tables) {
     let common = |name: &str| tables.index.get(&format!("{COMMON}:{name}")).copied();
     let (Some(list), Some(metadata)) = (common("ListMeta"), common("ObjectMeta")) else { return };
-    // The table is not there yet, so nothing may be looked up in it by name.
+    // The table is still being built, so lookups by name are not allowed here.
     let is_object = |at: usize| tables.messages[at].numbered(1).is_some_and(|f| f.of == Type::Message(metadata));
     let kinds: Vec<(String, usize)> =
         tables.index.iter().filter(|(_, at)| is_object(**at)).map(|(name, at)| (format!("{name}List"), *at)).collect();

@@ -1,7 +1,8 @@
-//! Objects in protobuf, written from their JSON as it is stored: the mirror of [`super::read`].
+//! Encodes stored JSON directly as protobuf; the inverse of [`super::compile`].
 //!
-//! JSON has names in any order. The wire has numbers in theirs, each length before what it measures, and what Go writes though it is empty. So the fields of a message are
-//! written as they come, and put in order when all are there. No object is ever parsed into values; what is JSON on the wire, too, is copied as it is.
+//! JSON keys come in any order, but the output must be ordered by field number, length-prefixed, and include the empty
+//! fields that Go writes. Fields are therefore written as they arrive and reordered at the end of each message. Objects
+//! are never parsed into values, and raw JSON fields are copied verbatim.
 
 use super::table::{self, Field, Message, Shape, Type, Zero};
 use jiff::{SignedDuration, Timestamp};
@@ -11,18 +12,18 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
-/// The wire types: how a value ends.
-const NUMBER: u64 = 0;
-const EIGHT_BYTES: u64 = 1;
-const SIZED: u64 = 2;
+/// Protobuf wire types.
+const VARINT: u64 = 0;
+const FIXED64: u64 = 1;
+const LENGTH_DELIMITED: u64 = 2;
 
-/// A field that is written, and not in its place yet.
+/// An encoded field that has not been reordered yet.
 struct Part {
     field: &'static Field,
     bytes: Range<usize>,
 }
 
-/// Writes messages, one after the other.
+/// Writes messages into one buffer.
 #[derive(Default)]
 pub struct Writer {
     pub out: Vec<u8>,
@@ -32,34 +33,36 @@ pub struct Writer {
 impl Writer {
     /// Appends an object without its length: the fields of a message, in order.
     pub fn object(&mut self, of: &'static Message, json: &[u8]) -> Result<(), serde_json::Error> {
-        Whole { writer: self, of, number: None }.deserialize(&mut serde_json::Deserializer::from_slice(json))
+        ObjectSeed { writer: self, of, number: None }.deserialize(&mut serde_json::Deserializer::from_slice(json))
     }
 
     /// Appends an object as the field `number` of the message that is being written.
     pub fn field(&mut self, number: u64, of: &'static Message, json: &[u8]) -> Result<(), serde_json::Error> {
-        Whole { writer: self, of, number: Some(number) }.deserialize(&mut serde_json::Deserializer::from_slice(json))
+        ObjectSeed { writer: self, of, number: Some(number) }
+            .deserialize(&mut serde_json::Deserializer::from_slice(json))
     }
 
     /// Appends the field `number` with these bytes.
     pub fn bytes(&mut self, number: u64, bytes: &[u8]) {
-        self.out.extend_from_slice(Head::of(number, bytes.len()).as_slice());
+        self.out.extend_from_slice(FieldHeader::of(number, bytes.len()).as_slice());
         self.out.extend_from_slice(bytes);
     }
 
     fn number(&mut self, number: u64, value: u64) {
-        let mut head = Head::default();
-        head.varint(number << 3 | NUMBER);
+        let mut head = FieldHeader::default();
+        head.varint(number << 3 | VARINT);
         head.varint(value);
         self.out.extend_from_slice(head.as_slice());
     }
 
-    /// Makes what follows `before` the field `number`. Its head takes the place of what is in `before`.
+    /// Wraps the bytes after `before` as field `number`, replacing the range `before` with its header.
     fn close(&mut self, number: u64, before: Range<usize>) {
-        let head = Head::of(number, self.out.len() - before.end);
+        let head = FieldHeader::of(number, self.out.len() - before.end);
         self.out.splice(before, head.bytes.into_iter().take(head.len));
     }
 
-    /// Reads the fields of a message and appends them in order. What is returned lies before them, and is of no more use.
+    /// Reads a message's fields and appends them in order. Returns the range of the unordered copy, which the caller
+    /// discards.
     fn fields<'de, A: MapAccess<'de>>(&mut self, of: &'static Message, mut map: A) -> Result<Range<usize>, A::Error> {
         let (begin, first) = (self.out.len(), self.parts.len());
         while let Some(found) = map.next_key_seed(Name(of))? {
@@ -88,13 +91,13 @@ impl Writer {
                 self.close(field.number, begin..begin);
             } else if let Some(part) = self.parts[first..].iter().find(|part| std::ptr::eq(part.field, field)) {
                 self.out.extend_from_within(part.bytes.clone());
-            } else if field.is_always_there() {
+            } else if field.is_always_written() {
                 self.empty(field.number, field.of);
             }
         }
     }
 
-    /// What Go writes of a value that nobody set.
+    /// Writes what Go writes for an unset value.
     fn empty(&mut self, number: u64, of: Type) {
         match of {
             Type::Int | Type::Bool => self.number(number, 0),
@@ -114,13 +117,13 @@ impl Writer {
     }
 
     fn double(&mut self, number: u64, value: f64) {
-        let mut head = Head::default();
-        head.varint(number << 3 | EIGHT_BYTES);
+        let mut head = FieldHeader::default();
+        head.varint(number << 3 | FIXED64);
         self.out.extend_from_slice(head.as_slice());
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
-    /// Numbers in a message of their own, from its first field on.
+    /// Writes a nested message whose fields, from 1, are these numbers.
     fn numbers(&mut self, number: u64, values: &[i64]) {
         let begin = self.out.len();
         (1..).zip(values).for_each(|(number, value)| self.number(number, *value as u64));
@@ -135,7 +138,7 @@ impl Writer {
         self.close(number, begin..begin);
     }
 
-    /// A text in JSON. None where the type has no such text.
+    /// Writes a JSON string. Returns `None` if it is invalid for the type.
     fn text(&mut self, number: u64, of: Type, text: &str) -> Option<()> {
         match of {
             Type::String => self.bytes(number, text.as_bytes()),
@@ -143,7 +146,7 @@ impl Writer {
             Type::Time { .. } if text.is_empty() => self.bytes(number, &[]),
             Type::Time { micro } => {
                 let at: Timestamp = text.parse().ok()?;
-                // Of an ordinary time, the wire has whole seconds, as JSON does.
+                // A Time has second precision on the wire, as in JSON.
                 let nanos = if micro { at.subsec_nanosecond() / 1000 * 1000 } else { 0 };
                 self.numbers(number, &[at.as_second(), nanos.into()]);
             }
@@ -162,8 +165,8 @@ impl Writer {
         Some(())
     }
 
-    /// A number in JSON that is whole.
-    fn whole(&mut self, number: u64, of: Type, value: i64) -> Option<()> {
+    /// Writes a JSON integer.
+    fn integer(&mut self, number: u64, of: Type, value: i64) -> Option<()> {
         match of {
             Type::Int => self.number(number, value as u64),
             Type::Double => self.double(number, value as f64),
@@ -175,17 +178,17 @@ impl Writer {
     }
 }
 
-/// What comes before the bytes of a field.
+/// A field's tag and length.
 #[derive(Default)]
-pub struct Head {
+pub struct FieldHeader {
     bytes: [u8; 20],
     len: usize,
 }
 
-impl Head {
-    pub fn of(number: u64, len: usize) -> Head {
-        let mut head = Head::default();
-        head.varint(number << 3 | SIZED);
+impl FieldHeader {
+    pub fn of(number: u64, len: usize) -> FieldHeader {
+        let mut head = FieldHeader::default();
+        head.varint(number << 3 | LENGTH_DELIMITED);
         head.varint(len as u64);
         head
     }
@@ -205,14 +208,14 @@ impl Head {
     }
 }
 
-/// A whole object: a field of the message that is being written, or that message itself.
-struct Whole<'w> {
+/// A top-level object, written as a field of the current message or as the message itself.
+struct ObjectSeed<'w> {
     writer: &'w mut Writer,
     of: &'static Message,
     number: Option<u64>,
 }
 
-impl<'de> DeserializeSeed<'de> for Whole<'_> {
+impl<'de> DeserializeSeed<'de> for ObjectSeed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
@@ -220,7 +223,7 @@ impl<'de> DeserializeSeed<'de> for Whole<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Whole<'_> {
+impl<'de> Visitor<'de> for ObjectSeed<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -260,12 +263,12 @@ impl Visitor<'_> for Name {
     }
 }
 
-/// What a field has in JSON, or an entry of it.
+/// The JSON value of a field, or one entry of it.
 struct Content<'w> {
     writer: &'w mut Writer,
     number: u64,
     field: &'static Field,
-    /// One of a list or map: it is there whether or not it has a value.
+    /// A list or map entry, which is written even if it has no value.
     is_entry: bool,
 }
 
@@ -282,8 +285,8 @@ impl Content<'_> {
         self.shape() == Shape::One
     }
 
-    /// Null, or a value that its type cannot have: however that came into the store, it is as none: one object must not keep all others of its kind from whoever lists them.
-    fn misfit(self) {
+    /// Treats null, or a value of the wrong type, as unset. One bad stored object must not break lists of its kind.
+    fn skip_invalid(self) {
         if self.is_entry {
             self.writer.empty(self.number, self.field.of);
         }
@@ -316,7 +319,7 @@ impl<'de> Visitor<'de> for Content<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<(), E> {
-        self.misfit();
+        self.skip_invalid();
         Ok(())
     }
 
@@ -324,14 +327,14 @@ impl<'de> Visitor<'de> for Content<'_> {
         match self.field.of {
             Type::Bool if self.is_one() => self.writer.number(self.number, value.into()),
             Type::Choice(_) if self.is_one() => self.writer.numbers(self.number, &[value.into()]),
-            _ => self.misfit(),
+            _ => self.skip_invalid(),
         }
         Ok(())
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<(), E> {
-        let written = if self.is_one() { self.writer.whole(self.number, self.field.of, value) } else { None };
-        written.unwrap_or_else(|| self.misfit());
+        let written = if self.is_one() { self.writer.integer(self.number, self.field.of, value) } else { None };
+        written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
 
@@ -339,7 +342,7 @@ impl<'de> Visitor<'de> for Content<'_> {
         match i64::try_from(value) {
             Ok(value) => self.visit_i64(value),
             Err(_) => {
-                self.misfit();
+                self.skip_invalid();
                 Ok(())
             }
         }
@@ -350,14 +353,14 @@ impl<'de> Visitor<'de> for Content<'_> {
             Type::Double if self.is_one() => self.writer.double(self.number, value),
             Type::Quantity if self.is_one() => return self.visit_str(&value.to_string()),
             _ if value.fract() == 0.0 && value.abs() < 1e15 => return self.visit_i64(value as i64),
-            _ => self.misfit(),
+            _ => self.skip_invalid(),
         }
         Ok(())
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
         let written = if self.is_one() { self.writer.text(self.number, self.field.of, text) } else { None };
-        written.unwrap_or_else(|| self.misfit());
+        written.unwrap_or_else(|| self.skip_invalid());
         Ok(())
     }
 
@@ -371,7 +374,7 @@ impl<'de> Visitor<'de> for Content<'_> {
         };
         let Some((number, field)) = list else {
             while seq.next_element::<IgnoredAny>()?.is_some() {}
-            self.misfit();
+            self.skip_invalid();
             return Ok(());
         };
         while seq.next_element_seed(Content::entry(self.writer, number, field))?.is_some() {}
@@ -403,14 +406,14 @@ impl<'de> Visitor<'de> for Content<'_> {
             }
             _ => {
                 while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                Content { writer, number, field, is_entry }.misfit();
+                Content { writer, number, field, is_entry }.skip_invalid();
             }
         }
         Ok(())
     }
 }
 
-/// The texts of a list that is a message of its own.
+/// The items field of a wrapped string list.
 static ITEMS: Field = Field { number: 1, name: "items", shape: Shape::List, of: Type::String, zero: Zero::Absence };
 
 /// The entries of a map, in order of their keys.

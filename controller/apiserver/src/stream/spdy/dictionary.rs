@@ -1,7 +1,7 @@
-//! The dictionary that both ends of SPDY prime their header compression with.
+//! The preset zlib dictionary for SPDY header compression.
 //!
-//! Source: SPDY Protocol, Draft 3, section 2.6.10.1. It is a list of length-prefixed words followed by plain text; the whole
-//! is 1423 bytes long and its Adler-32 is e3c6a7c2, which the test below holds us to.
+//! Source: SPDY Protocol, Draft 3, section 2.6.10.1. It is a list of length-prefixed words followed by plain text. It
+//! has 1423 bytes and the Adler-32 checksum e3c6a7c2, which a test verifies.
 
 /// Words of HTTP headers, each preceded by its length (32 bits, big endian).
 const WORDS: &[&str] = &[
@@ -72,7 +72,7 @@ const WORDS: &[&str] = &[
     "origin",
 ];
 
-/// What follows the words, without lengths.
+/// The text after the words, without length prefixes.
 const TAIL: &str = concat!(
     "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505",
     "203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized",
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_dictionary_of_the_specification() {
+    fn dictionary_matches_specification() {
         let bytes = dictionary();
         let (a, b) = bytes.iter().fold((1u32, 0u32), |(a, b), byte| {
             let a = (a + u32::from(*byte)) % 65521;

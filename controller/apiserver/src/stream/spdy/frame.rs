@@ -1,12 +1,13 @@
-//! Frames of SPDY/3.1, as far as clients of the Kubernetes API use them: bytes to values and back.
+//! Encoding and decoding of the SPDY/3.1 frames that Kubernetes clients use.
 //!
-//! Source: SPDY Protocol, Draft 3.1, section 2.2. Every frame begins with 8 bytes; the last three of them say how many follow.
+//! Source: SPDY Protocol, Draft 3.1, section 2.2. Every frame has an 8-byte header, whose last three bytes are the
+//! payload length.
 
 use super::headers::{Deflater, HeaderError, Headers, Inflater};
 use bytes::Bytes;
 
 pub const HEAD_BYTES: usize = 8;
-/// The largest control frame that we take; data frames come in pieces and have no limit of their own.
+/// Maximum control frame size. Data frames are read in chunks and have no limit.
 pub const CONTROL_BYTES_MAX: usize = 64 << 10;
 
 const CONTROL: u32 = 1 << 31;
@@ -14,14 +15,14 @@ const VERSION: u16 = 3;
 const FLAG_FIN: u8 = 1;
 const STREAM_ID: u32 = CONTROL - 1;
 
-/// The first bytes of a frame.
+/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Head {
     Data { stream: u32, fin: bool, len: usize },
     Control { kind: u16, fin: bool, len: usize },
 }
 
-/// A frame that is taken in or given out.
+/// A decoded frame.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
     SynStream {
@@ -48,7 +49,7 @@ pub enum Frame {
     GoAway {
         last: u32,
     },
-    /// Settings, windows, priorities: nothing that these streams need.
+    /// Settings, window updates and priorities, which are ignored.
     Other,
 }
 
@@ -97,7 +98,7 @@ pub fn control(kind: u16, fin: bool, body: &[u8], inflater: &mut Inflater) -> Re
         3 => Frame::Reset { stream: number(0)? & STREAM_ID, status: number(4)? },
         6 => Frame::Ping { id: number(0)? },
         7 => Frame::GoAway { last: number(0)? & STREAM_ID },
-        // Headers share the compression, so they are read although nobody needs them.
+        // HEADERS frames are unused, but must be decompressed because the zlib state is shared.
         8 => {
             block(4)?;
             Frame::Other
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_the_way() {
+    fn frames_round_trip() {
         let (mut deflater, mut inflater) = (Deflater::default(), Inflater::default());
         let headers = vec![("streamtype".to_string(), "data".to_string())];
         let mut check = |frame: Frame| {
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_frames_are_told() {
+    fn rejects_invalid_frames() {
         assert_eq!(head(&[0x80, 2, 0, 1, 0, 0, 0, 0]), Err(FrameError::Version(2)));
         assert_eq!(head(&[0x80, 3, 0, 1, 0, 0xff, 0, 0]), Err(FrameError::TooLarge(0xff0000)));
         assert_eq!(control(3, false, &[0, 0], &mut Inflater::default()), Err(FrameError::Truncated(3)));

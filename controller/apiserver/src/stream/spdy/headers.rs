@@ -3,7 +3,7 @@
 use super::dictionary::dictionary;
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
-/// The most that a header block may come to: what clients of this API send is below 1 KiB.
+/// Maximum size of a decompressed header block. Kubernetes clients send less than 1 KiB.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
 
 /// Names (lower case) and values, in order.
@@ -87,7 +87,7 @@ impl Deflater {
             let result = self.stream.compress_vec(input, &mut out, FlushCompress::Sync);
             result.map_err(|e| HeaderError::Inflate(e.to_string()))?;
             input = &input[(self.stream.total_in() - before) as usize..];
-            // Room that is left over says that the flush is complete.
+            // Spare capacity means that the flush is complete.
             if input.is_empty() && out.len() < out.capacity() {
                 return Ok(out);
             }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_survive_the_way() {
+    fn blocks_round_trip() {
         let (mut out, mut back) = (Deflater::default(), Inflater::default());
         for count in [0usize, 1, 3, 30] {
             let headers: Headers = (0..count).map(|i| (format!("name-{i}"), "v".repeat(i * 97))).collect();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_blocks_are_told() {
+    fn rejects_corrupt_blocks() {
         assert!(matches!(Inflater::default().read(b"nothing"), Err(HeaderError::Inflate(_))));
         assert_eq!(parse(&[0, 0, 0, 1, 0, 0, 0, 9, b'x']), Err(HeaderError::Truncated));
         let bomb = Deflater::default().write(&vec![("a".into(), "x".repeat(BLOCK_BYTES_MAX))]).unwrap();

@@ -1,7 +1,7 @@
-//! SPDY/3.1, the multiplexing that kubectl's exec, attach and port-forward were built on.
+//! A minimal SPDY/3.1 server, for kubectl's exec, attach and port-forward.
 //!
-//! Browsers and servers left it long ago; clients of the Kubernetes API still speak it, by an HTTP upgrade or inside a WebSocket. Only what
-//! they use is here: streams opened by the client, data both ways, pings.
+//! Kubernetes clients still use SPDY, through an HTTP upgrade or inside a WebSocket. Only the features that they need
+//! are implemented: client-opened streams, data in both directions, and pings.
 
 mod dictionary;
 pub mod frame;

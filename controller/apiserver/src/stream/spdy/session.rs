@@ -1,7 +1,8 @@
-//! A SPDY/3.1 connection: one task reads, one writes, and streams that the client opens come out of [`Session::accept`].
+//! A SPDY/3.1 session with a reader task and a writer task. [`Session::accept`] returns the streams that the client
+//! opens.
 //!
-//! Clients of the Kubernetes API keep no flow control windows in SPDY, so neither do we: a stream whose reader is slow holds up the
-//! connection, which the client's TCP then feels.
+//! Kubernetes clients do not use SPDY flow control, so neither does this server. A slow stream blocks the connection,
+//! and TCP applies the backpressure.
 
 use super::frame::{self, Frame, FrameError, HEAD_BYTES, Head};
 use super::headers::{Deflater, Headers, Inflater};
@@ -13,21 +14,21 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Pieces of data that wait on a stream, or frames that wait to be written.
+/// Chunks buffered per stream, and frames buffered for writing.
 const QUEUE: usize = 16;
-/// Data frames are handed on in pieces of at most this size.
-const PIECE_BYTES_MAX: usize = 32 << 10;
+/// Data frames are split into chunks of at most this size.
+const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// Streams that may be open at the same time on one connection.
 const STREAMS_MAX: usize = 1024;
-/// What may wait on all streams of a connection together. Beyond it the connection is not read until something was taken, as when one stream is full.
-const WAITING_BYTES_MAX: usize = 4 << 20;
-/// What a piece counts at least: the smallest has its place in a queue, too.
-const PIECE_BYTES_MIN: usize = 256;
+/// Maximum buffered bytes across all streams. At this limit, reading from the connection pauses.
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
+/// Minimum accounted size of a chunk, to cover its queue overhead.
+const CHUNK_BYTES_MIN: usize = 256;
 /// How long a client may take to close its half when ours is done.
 pub const CLOSE_WAIT_MAX: Duration = Duration::from_secs(60);
-/// RST_STREAM: no room for the stream.
+/// RST_STREAM status: the stream limit is reached.
 const REFUSED: u32 = 3;
-/// RST_STREAM: the stream is not wanted any more.
+/// RST_STREAM status: the stream is no longer needed.
 const CANCEL: u32 = 5;
 
 #[derive(Debug, thiserror::Error)]
@@ -36,26 +37,26 @@ enum ReadError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("the connection is being given up")]
+    #[error("the connection is closing")]
     Closed,
 }
 
-/// What comes on a stream. The end of the queue is the end of the client's half.
+/// An event on a stream. The queue closes when the client half-closes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Incoming {
     Data(Bytes),
-    /// The client wants nothing more of this stream.
+    /// The client reset the stream.
     Reset,
 }
 
-/// What waits for a stream's reader, with its part of [`WAITING_BYTES_MAX`].
-type Waiting = (Incoming, Option<OwnedSemaphorePermit>);
+/// A buffered event with its share of [`BUFFERED_BYTES_MAX`].
+type Buffered = (Incoming, Option<OwnedSemaphorePermit>);
 
-/// Where the pieces of a stream are taken.
-pub struct Inbox(mpsc::Receiver<Waiting>);
+/// The receiving half of a stream.
+pub struct Inbox(mpsc::Receiver<Buffered>);
 
 impl Inbox {
-    /// The next piece; None at the end of the client's half. Cancel safe.
+    /// The next event, or `None` after the client half-closes. Cancel safe.
     pub async fn recv(&mut self) -> Option<Incoming> {
         self.0.recv().await.map(|(piece, _)| piece)
     }
@@ -75,7 +76,7 @@ impl Stream {
     }
 }
 
-/// Our half of a stream.
+/// The sending half of a stream.
 pub struct Sender {
     stream: u32,
     out: mpsc::Sender<Frame>,
@@ -83,13 +84,13 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Gives the data to the connection; an error says that the connection is gone.
+    /// Queues data for writing. Fails if the connection is closed.
     pub async fn data(&self, data: Bytes) -> Result<(), mpsc::error::SendError<()>> {
         let frame = Frame::Data { stream: self.stream, fin: false, data };
         self.out.send(frame).await.map_err(|_| mpsc::error::SendError(()))
     }
 
-    /// Ends our half.
+    /// Half-closes the stream.
     pub async fn finish(mut self) {
         self.open = false;
         let _ = self.out.send(Frame::Data { stream: self.stream, fin: true, data: Bytes::new() }).await;
@@ -107,7 +108,7 @@ impl Drop for Sender {
 /// The server's end of a connection. Dropping it ends the connection once the streams' senders are dropped too.
 pub struct Session {
     accepted: mpsc::Receiver<Stream>,
-    /// Ends when the client's half does; what still comes when nobody wants it is thrown away.
+    /// Runs until the client closes. Data for streams without a reader is discarded.
     reader: AbortOnDropHandle<()>,
     writer: tokio::task::JoinHandle<()>,
     out: mpsc::Sender<Frame>,
@@ -123,12 +124,12 @@ impl Session {
         let (out, frames) = mpsc::channel(QUEUE);
         let (accept, accepted) = mpsc::channel(QUEUE);
         let writer = tokio::spawn(write(writer, frames));
-        // The reader must not keep the writer from its end.
+        // A weak sender, so that the reader does not keep the writer alive.
         let weak = out.downgrade();
         let reader = tokio::spawn(async move {
-            let room = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+            let capacity = Arc::new(Semaphore::new(BUFFERED_BYTES_MAX));
             let mut side =
-                Reader { reader, accept, out: weak, streams: HashMap::new(), room, inflater: Inflater::default() };
+                Reader { reader, accept, out: weak, streams: HashMap::new(), capacity, inflater: Inflater::default() };
             if let Err(error) = side.run().await {
                 tracing::debug!(%error, "a SPDY connection ended");
             }
@@ -136,8 +137,8 @@ impl Session {
         Session { accepted, reader: AbortOnDropHandle::new(reader), writer, out, pings: 0 }
     }
 
-    /// Asks the client for a sign of life. The answer does not matter: to a client that is gone nothing can be written, which
-    /// ends the connection also while a full stream keeps us from reading that it went. A full queue is sign enough that we write.
+    /// Sends a ping and ignores the reply. The write fails if the client is gone, which detects a disconnect even while
+    /// reading is blocked. If the queue is full, other writes do the same.
     pub fn ping(&mut self) {
         self.pings = self.pings.wrapping_add(2);
         let _ = self.out.try_send(Frame::Ping { id: self.pings });
@@ -148,13 +149,13 @@ impl Session {
         self.writer.is_finished()
     }
 
-    /// The next stream that the client opens; None when the connection is over. Cancel safe.
+    /// The next stream that the client opens; None once the connection is closed. Cancel safe.
     pub async fn accept(&mut self) -> Option<Stream> {
         self.accepted.recv().await
     }
 
-    /// Waits until everything that was given has been written and the client has closed its half, so that nothing is lost to a
-    /// reset. Call it when all streams are done; what the client still sends is dropped.
+    /// Waits until all queued frames are written and the client has closed its side, so that no data is lost to a
+    /// reset. Call it when all streams are done; further client data is dropped.
     pub async fn close(self) {
         let Session { accepted, reader, writer, out, .. } = self;
         drop((accepted, out));
@@ -167,8 +168,8 @@ struct Reader<R> {
     reader: R,
     accept: mpsc::Sender<Stream>,
     out: mpsc::WeakSender<Frame>,
-    streams: HashMap<u32, mpsc::Sender<Waiting>>,
-    room: Arc<Semaphore>,
+    streams: HashMap<u32, mpsc::Sender<Buffered>>,
+    capacity: Arc<Semaphore>,
     inflater: Inflater,
 }
 
@@ -195,15 +196,15 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn data(&mut self, stream: u32, fin: bool, len: usize) -> Result<(), ReadError> {
         let mut left = len;
         while left > 0 {
-            let mut piece = vec![0; left.min(PIECE_BYTES_MAX)];
+            let mut piece = vec![0; left.min(CHUNK_BYTES_MAX)];
             self.reader.read_exact(&mut piece).await?;
             left -= piece.len();
-            // Data for a stream that nobody reads (any more) is dropped.
+            // Data for a stream without a reader is dropped.
             if let Some(queue) = self.streams.get(&stream) {
-                let bytes = piece.len().max(PIECE_BYTES_MIN) as u32;
-                // Who stops reading a stream without taking what waits there drops it, and its part with it.
-                let room = self.room.clone().acquire_many_owned(bytes).await.ok();
-                let _ = queue.send((Incoming::Data(piece.into()), room)).await;
+                let bytes = piece.len().max(CHUNK_BYTES_MIN) as u32;
+                // Dropping a stream's reader releases its buffered chunks and their permits.
+                let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
+                let _ = queue.send((Incoming::Data(piece.into()), capacity)).await;
             }
         }
         if fin {
@@ -221,7 +222,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 }
                 Ok(())
             }
-            // The client counts in odd numbers; an even one would be the answer to a ping of ours.
+            // Client pings have odd IDs. An even ID is a reply to this server's ping.
             Frame::Ping { id } if id % 2 == 1 => match self.out.upgrade() {
                 Some(out) => out.send(Frame::Ping { id }).await.map_err(|_| ReadError::Closed),
                 None => Ok(()),
@@ -234,8 +235,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         self.streams.retain(|_, queue| !queue.is_closed());
         let out = self.out.upgrade().ok_or(ReadError::Closed)?;
         if self.streams.len() >= STREAMS_MAX {
-            let refusal = Frame::Reset { stream, status: REFUSED };
-            return out.send(refusal).await.map_err(|_| ReadError::Closed);
+            let reset = Frame::Reset { stream, status: REFUSED };
+            return out.send(reset).await.map_err(|_| ReadError::Closed);
         }
         let reply = Frame::SynReply { stream, headers: Headers::new() };
         out.send(reply).await.map_err(|_| ReadError::Closed)?;
@@ -273,12 +274,12 @@ mod tests {
     use super::*;
     use tokio::io::duplex;
 
-    /// All streams of a connection, none of which is read: no more than the bound is taken from the client, and all of it arrives once they are read.
+    /// While no stream is read, buffering stays within the limit. All data arrives once they are read.
     #[tokio::test]
-    async fn what_waits_on_all_streams_is_bounded() {
+    async fn buffering_across_streams_is_bounded() {
         const STREAMS: u32 = 64;
-        const EACH: usize = 8 * PIECE_BYTES_MAX;
-        let (ours, mut client) = duplex(PIECE_BYTES_MAX);
+        const EACH: usize = 8 * CHUNK_BYTES_MAX;
+        let (ours, mut client) = duplex(CHUNK_BYTES_MAX);
         let (reader, writer) = tokio::io::split(ours);
         let mut session = Session::start(reader, writer);
         let taken = Arc::new(std::sync::atomic::AtomicUsize::new(0));
@@ -299,13 +300,13 @@ mod tests {
             client
         });
         let mut streams = Vec::new();
-        // All that can be taken has been when nothing more comes.
+        // The buffers are full when no more streams arrive.
         while let Ok(Some(stream)) = tokio::time::timeout(Duration::from_millis(300), session.accept()).await {
             streams.push(stream);
         }
         let waiting = taken.load(std::sync::atomic::Ordering::Relaxed);
-        assert!(waiting <= WAITING_BYTES_MAX + 3 * PIECE_BYTES_MAX, "{waiting} bytes were taken");
-        // Side by side: nothing says which stream's data stands before which other's.
+        assert!(waiting <= BUFFERED_BYTES_MAX + 3 * CHUNK_BYTES_MAX, "{waiting} bytes were taken");
+        // Read concurrently, because the order of data across streams is unspecified.
         let mut reading = tokio::task::JoinSet::new();
         while reading.len() < STREAMS as usize {
             let mut stream = match streams.pop() {

@@ -1,36 +1,36 @@
-//! Servers that follow the decisions over shared records, without a store: every order of turns must come to the same end, and on the way nobody seals with a key that
-//! another lacks.
+//! Simulation tests of the distribution and rotation of encryption-at-rest keys, without a store. Every interleaving
+//! must converge, and no server may encrypt with a key that another lacks.
 
 use super::*;
-use skiff_identity::handover::{Ask, give as hand};
+use skiff_identity::handover::{KeyRequest, respond as hand};
 use skiff_identity::sealing::SealingKey;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 struct Server {
     keys: SealingKeys,
-    ask: Option<Ask>,
+    request: Option<KeyRequest>,
     away: bool,
 }
 
 struct World {
-    records: Records,
+    records: KeyRecords,
     servers: BTreeMap<MemberId, Server>,
     leader: MemberId,
     prefixes: Vec<String>,
-    /// With what things are sealed that were written; None: in the clear.
+    /// The key of each written value; `None` for plaintext.
     stored: Vec<Option<KeyId>>,
 }
 
 impl World {
-    /// Servers of which the first `with` have the keys of a founded cluster, and the others none.
+    /// Creates servers of which the first `with` have the cluster's keys and the others none.
     fn new(servers: u64, with: u64) -> World {
         let keys = SealingKeys::generate().unwrap();
         let made = |id| {
             (id, Server { keys: if id <= with { keys.clone() } else { SealingKeys::default() }, ..Server::default() })
         };
         World {
-            records: Records::default(),
+            records: KeyRecords::default(),
             servers: (1..=servers).map(made).collect(),
             leader: servers,
             prefixes: vec!["/secrets/".into()],
@@ -38,67 +38,67 @@ impl World {
         }
     }
 
-    /// One step of one server; false: it had nothing to do.
+    /// Runs one step of one server. Returns false if it was idle.
     fn step(&mut self, me: MemberId) -> bool {
         let members: Vec<_> = self.servers.keys().copied().collect();
         let server = self.servers.get_mut(&me).unwrap();
-        // Whoever may seal does, at any moment: by the plan of that moment, as the store demands.
+        // Any server that may encrypt does so at every step, under the current plan, as the store requires.
         if follows(self.records.plan.as_ref(), &server.keys) {
             self.stored.push(server.keys.current);
             self.stored.sort();
             self.stored.dedup();
         }
-        let seen = Seen {
+        let seen = KeySyncInput {
             me,
             leads: self.leader == me,
             members: &members,
             records: &self.records,
             keys: &server.keys,
-            asks: server.ask.as_ref().map(Ask::public),
+            request_key: server.request.as_ref().map(KeyRequest::public),
             prefixes: &self.prefixes,
         };
         let Some(act) = next(&seen) else { return false };
         let records = &mut self.records;
         match act {
-            Act::Take(id) => {
+            KeyAction::Take(id) => {
                 let given = records.given.remove(&(me, id)).unwrap();
-                server.keys.add(server.ask.take().unwrap().take(&given).unwrap());
+                server.keys.add(server.request.take().unwrap().decrypt(&given).unwrap());
             }
-            Act::Drop(id) => drop(records.given.remove(&(me, id))),
-            Act::Ask => server.ask = Some(Ask::new().unwrap()),
-            Act::Use(id) => server.keys.current = Some(id),
-            Act::Forget(id) => {
-                assert!(!self.stored.contains(&Some(id)), "something is sealed with {id}");
-                server.keys.forget(id);
+            KeyAction::Drop(id) => drop(records.given.remove(&(me, id))),
+            KeyAction::Request => server.request = Some(KeyRequest::new().unwrap()),
+            KeyAction::Use(id) => server.keys.current = Some(id),
+            KeyAction::Forget(id) => {
+                assert!(!self.stored.contains(&Some(id)), "an object is still encrypted with {id}");
+                server.keys.remove(id);
             }
-            Act::Report(held) => {
+            KeyAction::Report(held) => {
                 if held.asks.is_none() {
-                    server.ask = None;
+                    server.request = None;
                 }
                 records.servers.insert(me, held);
             }
-            Act::Give { id, member, to } => {
+            KeyAction::Give { id, member, to } => {
                 let given = hand(server.keys.get(id).unwrap(), &to).unwrap();
                 records.given.insert((member, id), given);
             }
-            Act::Make => server.keys.add(SealingKey::generate().unwrap()),
-            Act::Plan(plan) => {
+            KeyAction::Generate => server.keys.add(SealingKey::generate().unwrap()),
+            KeyAction::Plan(plan) => {
                 let begins = plan.in_use && records.plan.as_ref().is_some_and(|before| !before.in_use);
                 records.plan = Some(plan.clone());
-                // Whoever seals from now on, every server can open it.
-                assert!(!begins || self.servers.values().all(|s| s.keys.holds(plan.key)));
+                // Every server can decrypt whatever is written from now on.
+                assert!(!begins || self.servers.values().all(|s| s.keys.contains(plan.key)));
             }
-            Act::Replace(plan) => {
+            KeyAction::Replace(plan) => {
                 assert!(!self.stored.contains(&Some(plan.key)));
                 let key = SealingKey::generate().unwrap();
                 server.keys.add(key.clone());
-                records.plan = Some(Plan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan });
+                records.plan = Some(KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan });
             }
-            Act::Rewrite(plan) => {
+            KeyAction::Rewrite(plan) => {
                 self.stored = vec![Some(plan.key)];
-                records.plan = Some(Plan { rewritten: self.prefixes.clone(), ..plan });
+                records.plan = Some(KeyPlan { rewritten: self.prefixes.clone(), ..plan });
             }
-            Act::Clear(member) => {
+            KeyAction::Clear(member) => {
                 records.servers.remove(&member);
                 records.given.retain(|(m, _), _| *m != member);
             }
@@ -106,14 +106,14 @@ impl World {
         true
     }
 
-    /// Gives turns in any order until nobody has anything to do; `seed` sets the order.
+    /// Runs steps in an order chosen by `seed` until all servers are idle.
     fn settle(&mut self, seed: u64) {
         let mut random = seed;
         for turn in 0..5000 {
             let ids: Vec<_> = self.servers.iter().filter(|(_, s)| !s.away).map(|(id, _)| *id).collect();
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(turn);
             let first = usize::try_from(random >> 33).unwrap() % ids.len();
-            // One server acts; only where it rests are the others asked.
+            // Try the other servers only if the chosen one is idle.
             if !ids[first..].iter().chain(&ids[..first]).any(|id| self.step(*id)) {
                 return;
             }
@@ -124,14 +124,14 @@ impl World {
     fn rotate(&mut self, by: MemberId) -> KeyId {
         let key = SealingKey::generate().unwrap();
         self.servers.get_mut(&by).unwrap().keys.add(key.clone());
-        // As the order does: the plan and what that server says of itself in one write.
+        // Like the admin request, write the plan and the server's record together.
         self.records.servers.get_mut(&by).unwrap().keys.push(key.id);
         let plan = self.records.plan.as_mut().unwrap();
         (plan.key, plan.in_use, plan.rewritten) = (key.id, false, Vec::new());
         key.id
     }
 
-    /// Everybody seals with the plan's key, and everything is sealed with it.
+    /// Asserts that all servers and all data use the plan's key.
     fn assert_done(&self) -> KeyId {
         let plan = self.records.plan.clone().unwrap();
         assert!(plan.in_use && plan.rewritten == self.prefixes, "{plan:?}");
@@ -143,9 +143,10 @@ impl World {
 }
 
 #[test]
-fn a_cluster_comes_to_one_key_from_wherever_it_begins() {
+fn converges_on_one_key_from_any_state() {
     for seed in 0..50 {
-        // A founder alone; one that others joined; one of an older version, without keys; one where a server lost its file.
+        // A single server; one with joined servers; an older cluster without keys; one where a server lost its key
+        // file.
         for (servers, with) in [(1, 1), (3, 3), (1, 0), (3, 0), (3, 2), (3, 1)] {
             let mut world = World::new(servers, with);
             world.settle(seed);
@@ -155,7 +156,7 @@ fn a_cluster_comes_to_one_key_from_wherever_it_begins() {
 }
 
 #[test]
-fn a_rotation_waits_for_the_server_that_is_away_and_for_none_that_was_removed() {
+fn rotation_waits_for_down_but_not_removed_servers() {
     for seed in 0..50 {
         let mut world = World::new(3, 3);
         world.settle(seed);
@@ -172,16 +173,16 @@ fn a_rotation_waits_for_the_server_that_is_away_and_for_none_that_was_removed() 
         }
         world.settle(seed);
         assert_eq!(world.assert_done(), new);
-        assert!(world.servers.values().all(|s| s.keys.holds(old)), "old snapshots stay readable");
+        assert!(world.servers.values().all(|s| s.keys.contains(old)), "old snapshots stay readable");
         world.records.plan.as_mut().unwrap().forgotten.push(old);
         world.settle(seed);
-        assert!(world.servers.values().all(|s| !s.keys.holds(old)));
+        assert!(world.servers.values().all(|s| !s.keys.contains(old)));
         world.assert_done();
     }
 }
 
 #[test]
-fn whoever_joins_with_older_keys_writes_nothing_until_it_has_caught_up() {
+fn server_with_old_keys_catches_up_before_writing() {
     for seed in 0..50 {
         let mut world = World::new(3, 3);
         world.settle(seed);
@@ -200,22 +201,22 @@ fn whoever_joins_with_older_keys_writes_nothing_until_it_has_caught_up() {
 }
 
 #[test]
-fn a_server_that_begins_anew_while_it_asks_is_answered_again() {
+fn key_request_survives_restart() {
     let mut world = World::new(3, 3);
     world.settle(0);
     world.rotate(1);
-    // Up to the answer, which it then cannot open any more.
+    // Run until the response, which the restarted server can no longer decrypt.
     while !world.records.given.keys().any(|(member, _)| *member == 2) {
         let moved = [2, 1].iter().fold(false, |moved, id| moved | world.step(*id));
         assert!(moved, "{:?}", world.records);
     }
-    world.servers.get_mut(&2).unwrap().ask = None;
+    world.servers.get_mut(&2).unwrap().request = None;
     world.settle(0);
     world.assert_done();
 }
 
 #[test]
-fn another_kind_is_sealed_when_it_is_named() {
+fn encrypts_newly_listed_resource() {
     let mut world = World::new(1, 1);
     world.settle(0);
     world.prefixes.push("/configmaps/".into());

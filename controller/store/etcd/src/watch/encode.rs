@@ -1,22 +1,23 @@
-//! Watch answers as bytes. The events of an answer are encoded once for all the watches that are told the same; only the head differs.
+//! Encoding of watch responses. Events are encoded once for all watches with the same filter; only the header and id
+//! differ.
 
 use crate::convert;
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use skiff_proto::etcd::etcdserverpb::ResponseHeader;
 use skiff_proto::etcd::mvccpb;
-use skiff_store::{Event, EventKind, Published, Revision};
+use skiff_store::{Event, EventKind, PublishedEvents, Revision};
 use std::sync::Arc;
 
-/// Numbers of the fields of a WatchResponse.
+/// Protobuf field numbers of a WatchResponse.
 const HEADER: u32 = 1;
 const WATCH_ID: u32 = 2;
 const FRAGMENT: u32 = 7;
 const EVENTS: u32 = 11;
 
-/// What a watch wants of its range's events.
+/// Selects the events that a watch receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flavour {
+pub struct EventFilter {
     pub puts: bool,
     pub deletes: bool,
     pub prev_kv: bool,
@@ -24,7 +25,7 @@ pub struct Flavour {
     pub from: Revision,
 }
 
-impl Flavour {
+impl EventFilter {
     fn wants(&self, event: &Event) -> bool {
         let kind = match event.kind {
             EventKind::Put => self.puts,
@@ -34,14 +35,14 @@ impl Flavour {
     }
 }
 
-/// The header field of an answer.
+/// Encodes the header field of a response.
 pub fn header(header: &ResponseHeader) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(48);
     message::encode(HEADER, header, &mut bytes);
     bytes
 }
 
-/// The id field of an answer, and the mark of one that others follow. In `space`, so that it costs no memory.
+/// Encodes the id field of a response, and the fragment flag if more follow. Uses `space` to avoid allocating.
 pub fn watch_id(id: i64, more: bool, space: &mut [u8; 16]) -> &[u8] {
     let mut rest = &mut space[..];
     if id != 0 {
@@ -67,43 +68,43 @@ fn push(event: &Event, prev_kv: bool, bytes: &mut BytesMut) {
     message::encode(EVENTS, &event, bytes);
 }
 
-/// The events of one answer, in as many forms as its watches want, each made once.
+/// The events of one response, encoded once per distinct filter.
 pub struct Events<'n> {
-    news: &'n [Arc<Published>],
+    batches: &'n [Arc<PublishedEvents>],
     first: Revision,
-    made: Vec<(Flavour, Bytes)>,
+    cache: Vec<(EventFilter, Bytes)>,
 }
 
 impl<'n> Events<'n> {
-    pub fn new(news: &'n [Arc<Published>]) -> Self {
-        let first = news.first().and_then(|p| p.events.first()).map_or(0, |e| e.kv.mod_revision);
-        Events { news, first, made: Vec::new() }
+    pub fn new(batches: &'n [Arc<PublishedEvents>]) -> Self {
+        let first = batches.first().and_then(|p| p.events.first()).map_or(0, |e| e.kv.mod_revision);
+        Events { batches, first, cache: Vec::new() }
     }
 
-    /// The field of all the events that a watch wants; empty if there are none.
-    pub fn of(&mut self, flavour: Flavour) -> &Bytes {
-        let flavour = Flavour { from: if flavour.from <= self.first { 0 } else { flavour.from }, ..flavour };
-        let i = match self.made.iter().position(|(made, _)| *made == flavour) {
+    /// The encoded events that match a filter; empty if there are none.
+    pub fn of(&mut self, filter: EventFilter) -> &Bytes {
+        let filter = EventFilter { from: if filter.from <= self.first { 0 } else { filter.from }, ..filter };
+        let i = match self.cache.iter().position(|(cache, _)| *cache == filter) {
             Some(i) => i,
             None => {
-                self.made.push((flavour, self.make(flavour)));
-                self.made.len() - 1
+                self.cache.push((filter, self.make(filter)));
+                self.cache.len() - 1
             }
         };
-        &self.made[i].1
+        &self.cache[i].1
     }
 
-    fn make(&self, flavour: Flavour) -> Bytes {
-        let whole = flavour.puts && flavour.deletes && flavour.from == 0;
-        let of = |published: &Published| {
+    fn make(&self, filter: EventFilter) -> Bytes {
+        let unfiltered = filter.puts && filter.deletes && filter.from == 0;
+        let of = |published: &PublishedEvents| {
             let mut bytes = BytesMut::new();
-            let wanted = published.events.iter().filter(|e| flavour.wants(e));
-            wanted.for_each(|e| push(e, flavour.prev_kv, &mut bytes));
+            let wanted = published.events.iter().filter(|e| filter.wants(e));
+            wanted.for_each(|e| push(e, filter.prev_kv, &mut bytes));
             bytes.freeze()
         };
-        let mut parts = self.news.iter().map(|published| match whole {
-            // Other streams with the same range are told the same.
-            true => published.encoded[usize::from(flavour.prev_kv)].get_or_init(|| of(published)).clone(),
+        let mut parts = self.batches.iter().map(|published| match unfiltered {
+            // Shared with other streams that watch the same range.
+            true => published.encoded[usize::from(filter.prev_kv)].get_or_init(|| of(published)).clone(),
             false => of(published),
         });
         match (parts.next(), parts.len()) {
@@ -116,12 +117,12 @@ impl<'n> Events<'n> {
         }
     }
 
-    /// The same in parts of at most about `bytes_max`, at least one event each.
-    pub fn parts_of(&self, flavour: Flavour, bytes_max: usize) -> Vec<Bytes> {
+    /// The matching events in fragments of about `bytes_max` at most, with at least one event each.
+    pub fn parts_of(&self, filter: EventFilter, bytes_max: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let (mut part, mut event) = (BytesMut::new(), BytesMut::new());
-        for wanted in self.news.iter().flat_map(|p| &p.events).filter(|e| flavour.wants(e)) {
-            push(wanted, flavour.prev_kv, &mut event);
+        for wanted in self.batches.iter().flat_map(|p| &p.events).filter(|e| filter.wants(e)) {
+            push(wanted, filter.prev_kv, &mut event);
             if !part.is_empty() && part.len() + event.len() > bytes_max {
                 parts.push(part.split().freeze());
             }
@@ -142,7 +143,7 @@ mod tests {
     use skiff_proto::etcd::etcdserverpb::WatchResponse;
     use skiff_store::KeyValue;
 
-    const ALL: Flavour = Flavour { puts: true, deletes: true, prev_kv: false, from: 0 };
+    const ALL: EventFilter = EventFilter { puts: true, deletes: true, prev_kv: false, from: 0 };
 
     fn event(kind: EventKind, revision: Revision, len: usize) -> Arc<Event> {
         let value = vec![1; len].into();
@@ -151,10 +152,10 @@ mod tests {
         Arc::new(Event::new(kind, Arc::new(kv), Some(prev)))
     }
 
-    fn news(events: &[(EventKind, Revision)]) -> Vec<Arc<Published>> {
+    fn batches(events: &[(EventKind, Revision)]) -> Vec<Arc<PublishedEvents>> {
         let of = |(kind, revision): &(EventKind, Revision)| {
             let events = vec![event(*kind, *revision, 3)];
-            Arc::new(Published { revision: *revision, events, ..Default::default() })
+            Arc::new(PublishedEvents { revision: *revision, events, ..Default::default() })
         };
         events.iter().map(of).collect()
     }
@@ -164,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_put_together_is_what_a_client_decodes() {
-        let news = news(&[(EventKind::Put, 7), (EventKind::Delete, 8)]);
+    fn assembled_response_decodes_correctly() {
+        let news = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8)]);
         let mut events = Events::new(&news);
         let head = header(&ResponseHeader { cluster_id: 9, member_id: 1, revision: 8, raft_term: 2 });
         let mut space = [0; 16];
@@ -174,33 +175,33 @@ mod tests {
         assert_eq!(answer.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>(), [7, 8]);
         assert!(answer.events.iter().all(|e| e.prev_kv.is_none()));
         assert_eq!(watch_id(0, false, &mut space), b"");
-        let before = decoded(&[events.of(Flavour { prev_kv: true, ..ALL })]);
+        let before = decoded(&[events.of(EventFilter { prev_kv: true, ..ALL })]);
         assert!(before.events.iter().all(|e| e.prev_kv.as_ref().unwrap().value == "before"));
     }
 
     #[test]
-    fn each_watch_is_told_what_it_wants_and_no_more() {
-        let news = news(&[(EventKind::Put, 7), (EventKind::Delete, 8), (EventKind::Put, 9)]);
+    fn filters_events_per_watch() {
+        let news = batches(&[(EventKind::Put, 7), (EventKind::Delete, 8), (EventKind::Put, 9)]);
         let mut events = Events::new(&news);
-        let mut check = |flavour: Flavour, expect: &[i64]| {
-            let answer = decoded(&[events.of(flavour)]);
+        let mut check = |filter: EventFilter, expect: &[i64]| {
+            let answer = decoded(&[events.of(filter)]);
             let revisions: Vec<_> = answer.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision).collect();
-            assert_eq!(revisions, expect, "{flavour:?}");
+            assert_eq!(revisions, expect, "{filter:?}");
         };
         check(ALL, &[7, 8, 9]);
-        check(Flavour { from: 7, ..ALL }, &[7, 8, 9]);
-        check(Flavour { from: 8, ..ALL }, &[8, 9]);
-        check(Flavour { puts: false, ..ALL }, &[8]);
-        check(Flavour { deletes: false, from: 9, ..ALL }, &[9]);
-        check(Flavour { from: 10, ..ALL }, &[]);
+        check(EventFilter { from: 7, ..ALL }, &[7, 8, 9]);
+        check(EventFilter { from: 8, ..ALL }, &[8, 9]);
+        check(EventFilter { puts: false, ..ALL }, &[8]);
+        check(EventFilter { deletes: false, from: 9, ..ALL }, &[9]);
+        check(EventFilter { from: 10, ..ALL }, &[]);
     }
 
     #[test]
-    fn answers_that_are_too_large_are_split_between_events() {
+    fn fragments_large_responses_between_events() {
         let check = |sizes: &[usize], expect: &[usize]| {
             let events = sizes.iter().map(|size| event(EventKind::Put, 5, *size)).collect();
-            let news = [Arc::new(Published { revision: 5, events, ..Default::default() })];
-            let parts = Events::new(&news).parts_of(ALL, 120);
+            let batches = [Arc::new(PublishedEvents { revision: 5, events, ..Default::default() })];
+            let parts = Events::new(&batches).parts_of(ALL, 120);
             let shape: Vec<_> = parts.iter().map(|part| decoded(&[part]).events.len()).collect();
             assert_eq!(shape, expect, "{sizes:?}");
         };

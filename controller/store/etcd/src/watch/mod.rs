@@ -1,25 +1,24 @@
-//! The Watch service: many watches on one stream, told by one task.
+//! etcd's Watch service: many watches multiplexed on one stream, served by one task.
 //!
 //! ```text
-//!   client --create, cancel, progress--> [session] <--parcels of events-- [the store's hub]
-//!                                            |  one answer a watch, its events encoded once for all
-//!   client <-------- pieces of body ------ [outlet]
+//!   client --create, cancel, progress--> [session] <--event batches-- [the store's hub]
+//!                                            |  one response per watch, events encoded once for all
+//!   client <--------- body chunks -------- [writer]
 //! ```
 //!
-//! Watches of the same range are a group. A group that begins in the past, or that was too slow for a while, catches up from the history
-//! a piece at a time until it has joined the stream's feed: no event is lost, told twice or out of order, or the watch is cancelled with the
-//! revision from which history is kept. A progress answer for the whole stream goes out only behind every event up to its revision.
+//! Watches of the same range form a group. A group that starts in the past, or has lagged, replays history in chunks
+//! until it joins the stream's feed. No event is lost, duplicated or reordered; otherwise the watch is cancelled with
+//! the compaction revision. A stream-wide progress response is sent only after every event up to its revision.
 
 mod encode;
-mod outlet;
 #[cfg(test)]
 mod tests;
+mod writer;
 
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::error;
-use encode::{Events, Flavour};
+use encode::{EventFilter, Events};
 use hyper::body::Incoming;
-use outlet::{Outlet, outlet};
 use prost::Message as _;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_store::*;
@@ -28,21 +27,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
+use writer::{StreamWriter, outlet};
 
-/// Events that are put in one answer when they are there at once, and their bytes.
-const EVENTS_AN_ANSWER: usize = 1000;
-const BYTES_AN_ANSWER: usize = 1 << 20;
-/// The watch id of answers that concern the whole stream.
-const WHOLE_STREAM: i64 = -1;
-/// A stream that asked for a leader ends when there has been none for so long.
+/// Limits on the events and bytes batched into one response.
+const EVENTS_PER_RESPONSE: usize = 1000;
+const BYTES_PER_RESPONSE: usize = 1 << 20;
+/// The watch id of stream-wide responses.
+const STREAM_WATCH_ID: i64 = -1;
+/// A stream that requires a leader fails after this long without one.
 const LEADER_MISSING_MAX: Duration = Duration::from_secs(3);
 
 /// The path of the service's only call.
 pub const PATH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Answers a call of it. By hand, because gRPC's usual way encodes each answer whole.
+/// Serves a Watch call. Hand-written, because tonic would encode every response separately.
 pub fn serve(
-    api: Api,
+    api: EtcdApi,
     request: http::Request<Incoming>,
     request_bytes_max: usize,
 ) -> http::Response<tonic::body::Body> {
@@ -57,11 +57,11 @@ pub fn serve(
         api,
         outlet,
         feed: None,
-        known: HashMap::new(),
+        registered: HashMap::new(),
         live: HashMap::new(),
         catching: VecDeque::new(),
         due: BTreeSet::new(),
-        asks: Vec::new(),
+        progress_requests: Vec::new(),
         next: 0,
     };
     tokio::spawn(session.run(requests, needs_leader));
@@ -73,26 +73,26 @@ pub fn serve(
 
 /// One stream.
 struct Session {
-    api: Api,
-    outlet: Outlet,
-    /// Made with the first watch, and anew when it was too slow.
+    api: EtcdApi,
+    outlet: StreamWriter,
+    /// Created with the first watch, and recreated after lagging.
     feed: Option<Feed>,
-    known: HashMap<i64, Known>,
-    /// The groups that hear of events by the feed.
-    live: HashMap<Token, Group>,
-    /// Those that have more of the past to tell.
+    registered: HashMap<i64, WatchEntry>,
+    /// Groups that receive events from the feed.
+    live: HashMap<RangeToken, Group>,
+    /// Groups that are still replaying history.
     catching: VecDeque<Group>,
-    /// When which watch is told its progress.
+    /// Progress notification deadlines, with their watch ids.
     due: BTreeSet<(Instant, i64)>,
-    /// Revisions for which the client waits until all its watches have come so far.
-    asks: Vec<Revision>,
+    /// Revisions of pending progress requests, which complete when all watches reach them.
+    progress_requests: Vec<Revision>,
     next: i64,
 }
 
-/// Where a watch is.
-struct Known {
+/// Bookkeeping for one watch.
+struct WatchEntry {
     /// None while it catches up.
-    token: Option<Token>,
+    token: Option<RangeToken>,
     due: Option<Instant>,
 }
 
@@ -106,17 +106,17 @@ struct Group {
 
 struct Watch {
     id: i64,
-    flavour: Flavour,
+    filter: EventFilter,
     fragment: bool,
 }
 
-/// The client is gone: there is nothing more to do.
-struct Gone;
+/// The client has disconnected.
+struct Disconnected;
 
 impl Session {
     async fn run(mut self, requests: Streaming<pb::WatchRequest>, needs_leader: bool) {
         let lost = leader_lost(self.api.store.clone(), needs_leader);
-        // Who asked for a leader is told when it is lost; whoever is gone needs no word.
+        // Reports the loss of the leader. A disconnected client needs no error.
         if let Ok(()) = self.serve(requests, lost).await {
             self.outlet.fail(error::no_leader()).await;
         }
@@ -127,7 +127,7 @@ impl Session {
         &mut self,
         mut requests: Streaming<pb::WatchRequest>,
         lost: impl Future<Output = ()>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         tokio::pin!(lost);
         let client = self.outlet.client();
         loop {
@@ -137,48 +137,48 @@ impl Session {
                     Ok(Some(request)) => self.request(request).await?,
                     _ => {
                         let _ = self.outlet.flush().await;
-                        return Err(Gone);
+                        return Err(Disconnected);
                     }
                 },
-                parcel = parcel(self.feed.as_mut()) => self.take(parcel).await?,
+                parcel = feed_batch(self.feed.as_mut()) => self.take(parcel).await?,
                 () = std::future::ready(()), if !self.catching.is_empty() => self.catch_up().await?,
-                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.tell_progress().await?,
-                () = client.closed() => return Err(Gone),
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.send_progress().await?,
+                () = client.closed() => return Err(Disconnected),
                 () = &mut lost => return Ok(()),
             }
-            self.answer_asks().await?;
+            self.handle_progress_requests().await?;
             self.flush().await?;
         }
     }
 
-    async fn request(&mut self, request: pb::WatchRequest) -> Result<(), Gone> {
+    async fn request(&mut self, request: pb::WatchRequest) -> Result<(), Disconnected> {
         use pb::watch_request::RequestUnion;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.asks.push(self.api.store.revision()),
+            Some(RequestUnion::ProgressRequest(_)) => self.progress_requests.push(self.api.store.revision()),
             None => {}
         }
-        self.make_room().await
+        self.flush_if_full().await
     }
 
-    fn tell(&mut self, answer: &pb::WatchResponse) {
-        self.outlet.message(&[&answer.encode_to_vec()]);
+    fn send(&mut self, response: &pb::WatchResponse) {
+        self.outlet.message(&[&response.encode_to_vec()]);
     }
 
-    async fn make_room(&mut self) -> Result<(), Gone> {
-        if self.outlet.make_room().await { Ok(()) } else { Err(Gone) }
+    async fn flush_if_full(&mut self) -> Result<(), Disconnected> {
+        if self.outlet.flush_if_full().await { Ok(()) } else { Err(Disconnected) }
     }
 
-    async fn flush(&mut self) -> Result<(), Gone> {
-        if self.outlet.flush().await { Ok(()) } else { Err(Gone) }
+    async fn flush(&mut self) -> Result<(), Disconnected> {
+        if self.outlet.flush().await { Ok(()) } else { Err(Disconnected) }
     }
 
-    fn refuse(&mut self, reason: String) {
+    fn reject(&mut self, reason: String) {
         let header = self.api.header();
-        self.tell(&pb::WatchResponse {
+        self.send(&pb::WatchResponse {
             header,
-            watch_id: WHOLE_STREAM,
+            watch_id: STREAM_WATCH_ID,
             created: true,
             canceled: true,
             cancel_reason: reason,
@@ -186,18 +186,18 @@ impl Session {
         });
     }
 
-    /// Begins a watch.
+    /// Creates a watch.
     fn create(&mut self, create: pb::WatchCreateRequest) {
         let id = match create.watch_id {
             0 => {
-                while self.known.contains_key(&self.next) {
+                while self.registered.contains_key(&self.next) {
                     self.next += 1;
                 }
                 self.next += 1;
                 self.next - 1
             }
-            id if self.known.contains_key(&id) => {
-                return self.refuse(format!("etcdserver: mvcc: duplicate watch ID {id} provided on the WatchStream"));
+            id if self.registered.contains_key(&id) => {
+                return self.reject(format!("etcdserver: mvcc: duplicate watch ID {id} provided on the WatchStream"));
             }
             id => id,
         };
@@ -205,7 +205,7 @@ impl Session {
         let start = if create.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { create.key };
         let range = KeyRange { start, end: create.range_end };
         if !range.is_single() && range.end[..] != [0] && range.end <= range.start {
-            return self.refuse("etcdserver: mvcc: watcher range is empty".into());
+            return self.reject("etcdserver: mvcc: watcher range is empty".into());
         }
         let now = self.api.store.revision();
         let from = match create.start_revision {
@@ -213,10 +213,10 @@ impl Session {
             _ => now + 1,
         };
         let header = self.api.header_at(now);
-        self.tell(&pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() });
+        self.send(&pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() });
         use pb::watch_create_request::FilterType;
         let without = |t: FilterType| create.filters.contains(&(t as i32));
-        let flavour = Flavour {
+        let filter = EventFilter {
             puts: !without(FilterType::Noput),
             deletes: !without(FilterType::Nodelete),
             prev_kv: create.prev_kv,
@@ -224,15 +224,15 @@ impl Session {
         };
         let due = create.progress_notify.then(|| Instant::now() + self.api.settings.progress_every);
         self.due.extend(due.map(|at| (at, id)));
-        self.known.insert(id, Known { token: None, due });
-        let watch = Watch { id, flavour, fragment: create.fragment };
+        self.registered.insert(id, WatchEntry { token: None, due });
+        let watch = Watch { id, filter, fragment: create.fragment };
         self.catching.push_back(Group { range, next: from, watches: vec![watch] });
     }
 
     fn cancel(&mut self, id: i64) {
-        let Some(known) = self.known.remove(&id) else { return };
-        self.not_due(known.due, id);
-        match known.token {
+        let Some(registered) = self.registered.remove(&id) else { return };
+        self.unschedule_progress(registered.due, id);
+        match registered.token {
             Some(token) => {
                 if let Some(group) = self.live.get_mut(&token) {
                     group.watches.retain(|w| w.id != id);
@@ -249,73 +249,73 @@ impl Session {
             }
         }
         let header = self.api.header();
-        self.tell(&pb::WatchResponse { header, watch_id: id, canceled: true, ..Default::default() });
+        self.send(&pb::WatchResponse { header, watch_id: id, canceled: true, ..Default::default() });
     }
 
-    fn not_due(&mut self, due: Option<Instant>, id: i64) {
+    fn unschedule_progress(&mut self, due: Option<Instant>, id: i64) {
         if let Some(at) = due {
             self.due.remove(&(at, id));
         }
     }
 
-    /// Ends watches for a reason of the store's.
-    async fn end(&mut self, watches: Vec<Watch>, oldest: Revision, why: &Status) -> Result<(), Gone> {
+    /// Cancels watches because of a store error.
+    async fn end(&mut self, watches: Vec<Watch>, oldest: Revision, status: &Status) -> Result<(), Disconnected> {
         for watch in watches {
-            if let Some(known) = self.known.remove(&watch.id) {
-                self.not_due(known.due, watch.id);
+            if let Some(registered) = self.registered.remove(&watch.id) {
+                self.unschedule_progress(registered.due, watch.id);
             }
             let header = self.api.header();
-            self.tell(&pb::WatchResponse {
+            self.send(&pb::WatchResponse {
                 header,
                 watch_id: watch.id,
                 canceled: true,
                 compact_revision: oldest as i64,
-                cancel_reason: why.message().to_owned(),
+                cancel_reason: status.message().to_owned(),
                 ..Default::default()
             });
-            self.make_room().await?;
+            self.flush_if_full().await?;
         }
         Ok(())
     }
 
-    /// Takes in what the feed brought, with what else is there already.
-    async fn take(&mut self, first: Result<FeedBatch, WatchError>) -> Result<(), Gone> {
+    /// Processes a feed batch and any others that are ready.
+    async fn take(&mut self, first: Result<FeedBatch, WatchError>) -> Result<(), Disconnected> {
         let first = match first {
-            Ok(parcel) => parcel,
+            Ok(feed_batch) => feed_batch,
             Err(WatchError::Lagged { delivered }) => {
-                self.fell_behind(delivered);
+                self.handle_lag(delivered);
                 return Ok(());
             }
-            Err(_) => return self.end_all().await,
+            Err(_) => return self.cancel_all().await,
         };
         let mut next = Some(first);
-        while let Some(parcel) = next {
-            let mut news: Vec<(Token, Vec<Arc<Published>>)> = Vec::new();
-            let mut places: HashMap<Token, usize> = HashMap::new();
+        while let Some(feed_batch) = next {
+            let mut batches: Vec<(RangeToken, Vec<Arc<PublishedEvents>>)> = Vec::new();
+            let mut places: HashMap<RangeToken, usize> = HashMap::new();
             let (mut events, mut bytes) = (0, 0);
-            next = Some(parcel);
-            while let Some(parcel) = next {
-                for (token, published) in parcel {
+            next = Some(feed_batch);
+            while let Some(feed_batch) = next {
+                for (token, published) in feed_batch {
                     events += published.events.len();
                     bytes += published.events.iter().map(|e| e.kv.value.len()).sum::<usize>();
                     let place = *places.entry(token).or_insert_with(|| {
-                        news.push((token, Vec::new()));
-                        news.len() - 1
+                        batches.push((token, Vec::new()));
+                        batches.len() - 1
                     });
-                    news[place].1.push(published);
+                    batches[place].1.push(published);
                 }
-                let full = events >= EVENTS_AN_ANSWER || bytes >= BYTES_AN_ANSWER;
+                let full = events >= EVENTS_PER_RESPONSE || bytes >= BYTES_PER_RESPONSE;
                 next = if full { None } else { self.feed.as_mut().and_then(Feed::try_next) };
                 if full {
                     break;
                 }
             }
-            for (token, news) in news {
-                // What was cancelled meanwhile has no group any more.
+            for (token, batches) in batches {
+                // The group may have been cancelled meanwhile.
                 if let Some(mut group) = self.live.remove(&token) {
-                    let told = self.pass_on(&mut group, &news).await;
+                    let sent = self.send_events(&mut group, &batches).await;
                     self.live.insert(token, group);
-                    told?;
+                    sent?;
                 }
             }
             if next.is_none() {
@@ -325,43 +325,43 @@ impl Session {
         Ok(())
     }
 
-    /// Passes events of a group's range on to its watches, an answer each.
-    async fn pass_on(&mut self, group: &mut Group, news: &[Arc<Published>]) -> Result<(), Gone> {
-        let Some(revision) = news.last().map(|published| published.revision) else { return Ok(()) };
+    /// Sends events of a group's range to its watches, one response each.
+    async fn send_events(&mut self, group: &mut Group, batches: &[Arc<PublishedEvents>]) -> Result<(), Disconnected> {
+        let Some(revision) = batches.last().map(|published| published.revision) else { return Ok(()) };
         let head = self.api.header_at(revision).map(|header| encode::header(&header)).unwrap_or_default();
         let bytes_max = self.api.settings.request_bytes_max;
-        let mut events = Events::new(news);
+        let mut events = Events::new(batches);
         let mut space = [0; 16];
         for watch in &group.watches {
-            let wanted = events.of(watch.flavour);
+            let wanted = events.of(watch.filter);
             if wanted.is_empty() {
                 continue;
             }
             if watch.fragment && wanted.len() > bytes_max {
-                let parts = events.parts_of(watch.flavour, bytes_max);
+                let parts = events.parts_of(watch.filter, bytes_max);
                 for (i, part) in parts.iter().enumerate() {
                     let id = encode::watch_id(watch.id, i + 1 < parts.len(), &mut space);
                     self.outlet.message(&[&head, id, part]);
-                    self.make_room().await?;
+                    self.flush_if_full().await?;
                 }
                 continue;
             }
             self.outlet.message(&[&head, encode::watch_id(watch.id, false, &mut space), wanted]);
-            self.make_room().await?;
+            self.flush_if_full().await?;
         }
         group.next = group.next.max(revision + 1);
         Ok(())
     }
 
-    /// Tells the first group that catches up a piece of its past; once that was all, it hears the rest by the feed.
-    async fn catch_up(&mut self) -> Result<(), Gone> {
+    /// Replays one chunk of history for the first lagging group, and moves it to the feed once it has caught up.
+    async fn catch_up(&mut self) -> Result<(), Disconnected> {
         let Some(mut group) = self.catching.pop_front() else { return Ok(()) };
         let found = match self.feed_for(&group) {
             Ok(found) => found,
-            // The feed was dropped by the hub; its end is heard of in its turn.
+            // The hub dropped the feed; the lag error follows its remaining batches.
             Err(WatchError::Lagged { .. }) => {
                 self.catching.push_back(group);
-                return self.fall_behind_now().await;
+                return self.drain_lagged_feed().await;
             }
             Err(WatchError::Compacted { oldest, .. }) => {
                 return self.end(group.watches, oldest, &error::compacted()).await;
@@ -369,8 +369,8 @@ impl Session {
             Err(WatchError::Stopped) => return self.end(group.watches, 0, &error::stopped()).await,
         };
         if !found.events.is_empty() {
-            let published = Published { revision: found.next - 1, events: found.events, ..Default::default() };
-            self.pass_on(&mut group, &[Arc::new(published)]).await?;
+            let published = PublishedEvents { revision: found.next - 1, events: found.events, ..Default::default() };
+            self.send_events(&mut group, &[Arc::new(published)]).await?;
         }
         group.next = found.next;
         let Some(token) = found.joined else {
@@ -378,10 +378,10 @@ impl Session {
             return Ok(());
         };
         for watch in &mut group.watches {
-            // The feed may still hold what these have been told.
-            watch.flavour.from = watch.flavour.from.max(found.next);
-            if let Some(known) = self.known.get_mut(&watch.id) {
-                known.token = Some(token);
+            // The feed may still hold events that were just replayed.
+            watch.filter.from = watch.filter.from.max(found.next);
+            if let Some(registered) = self.registered.get_mut(&watch.id) {
+                registered.token = Some(token);
             }
         }
         match self.live.get_mut(&token) {
@@ -396,31 +396,31 @@ impl Session {
             Some(feed) => feed,
             none => none.insert(self.api.store.feed()?),
         };
-        self.api.store.catch_up(feed, &group.range, group.next, EVENTS_AN_ANSWER)
+        self.api.store.catch_up(feed, &group.range, group.next, EVENTS_PER_RESPONSE)
     }
 
-    /// Passes on what the feed still holds, up to its end.
-    async fn fall_behind_now(&mut self) -> Result<(), Gone> {
-        let parcel = parcel(self.feed.as_mut()).await;
+    /// Drains the feed until it reports the lag.
+    async fn drain_lagged_feed(&mut self) -> Result<(), Disconnected> {
+        let parcel = feed_batch(self.feed.as_mut()).await;
         self.take(parcel).await
     }
 
-    /// The feed was too slow for a while: everything up to `delivered` was passed on, and the rest is in the history.
-    fn fell_behind(&mut self, delivered: Revision) {
+    /// Handles a lagged feed: events up to `delivered` were sent, and the rest must be replayed from history.
+    fn handle_lag(&mut self, delivered: Revision) {
         self.feed = None;
         for (_, mut group) in self.live.drain() {
             group.next = group.next.max(delivered + 1);
             for watch in &group.watches {
-                if let Some(known) = self.known.get_mut(&watch.id) {
-                    known.token = None;
+                if let Some(registered) = self.registered.get_mut(&watch.id) {
+                    registered.token = None;
                 }
             }
             self.catching.push_back(group);
         }
     }
 
-    /// The store stopped.
-    async fn end_all(&mut self) -> Result<(), Gone> {
+    /// Cancels all watches after the store has stopped.
+    async fn cancel_all(&mut self) -> Result<(), Disconnected> {
         self.feed = None;
         let groups: Vec<_> = self.live.drain().map(|(_, group)| group).chain(self.catching.drain(..)).collect();
         for group in groups {
@@ -429,66 +429,66 @@ impl Session {
         Ok(())
     }
 
-    /// Passes on what is there; then every live watch has come as far as this revision, unless the feed was too slow.
-    async fn reach(&mut self) -> Result<Option<Revision>, Gone> {
+    /// Sends pending events and returns the revision that every live watch has reached; `None` if the feed lagged.
+    async fn reach(&mut self) -> Result<Option<Revision>, Disconnected> {
         let Some(feed) = &mut self.feed else { return Ok(None) };
         let reached = feed.published();
-        if let Some(parcel) = feed.try_next() {
-            self.take(Ok(parcel)).await?;
+        if let Some(feed_batch) = feed.try_next() {
+            self.take(Ok(feed_batch)).await?;
         }
         Ok(reached)
     }
 
-    /// Tells the watches whose time has come how far they are. Those that catch up have more to hear first.
-    async fn tell_progress(&mut self) -> Result<(), Gone> {
+    /// Sends the progress notifications that are due, except to watches that are catching up.
+    async fn send_progress(&mut self) -> Result<(), Disconnected> {
         let reached = self.reach().await?;
         let now = Instant::now();
         while let Some((at, id)) = self.due.first().copied().filter(|(at, _)| *at <= now) {
             self.due.remove(&(at, id));
-            let Some(known) = self.known.get_mut(&id) else { continue };
+            let Some(registered) = self.registered.get_mut(&id) else { continue };
             let next = now + self.api.settings.progress_every;
-            known.due = Some(next);
+            registered.due = Some(next);
             self.due.insert((next, id));
-            if let (Some(_), Some(revision)) = (known.token, reached) {
+            if let (Some(_), Some(revision)) = (registered.token, reached) {
                 let header = self.api.header_at(revision);
-                self.tell(&pb::WatchResponse { header, watch_id: id, ..Default::default() });
-                self.make_room().await?;
+                self.send(&pb::WatchResponse { header, watch_id: id, ..Default::default() });
+                self.flush_if_full().await?;
             }
         }
         Ok(())
     }
 
-    /// Answers the questions how far all the watches are, as soon as they have come as far as they were when it was asked.
-    async fn answer_asks(&mut self) -> Result<(), Gone> {
-        if self.asks.is_empty() {
+    /// Responds to each progress request once all watches have reached the revision at which it was made.
+    async fn handle_progress_requests(&mut self) -> Result<(), Disconnected> {
+        if self.progress_requests.is_empty() {
             return Ok(());
         }
-        let behind = |group: &Group, asked: Revision| group.next <= asked;
+        let behind = |group: &Group, requested: Revision| group.next <= requested;
         let reached = self.reach().await?;
         let mut waiting = Vec::new();
-        for asked in std::mem::take(&mut self.asks) {
-            let live = self.live.is_empty() || reached.is_some_and(|reached| reached >= asked);
-            if live && !self.catching.iter().any(|group| behind(group, asked)) {
-                let header = self.api.header_at(asked);
-                self.tell(&pb::WatchResponse { header, watch_id: WHOLE_STREAM, ..Default::default() });
+        for requested in std::mem::take(&mut self.progress_requests) {
+            let live = self.live.is_empty() || reached.is_some_and(|reached| reached >= requested);
+            if live && !self.catching.iter().any(|group| behind(group, requested)) {
+                let header = self.api.header_at(requested);
+                self.send(&pb::WatchResponse { header, watch_id: STREAM_WATCH_ID, ..Default::default() });
             } else {
-                waiting.push(asked);
+                waiting.push(requested);
             }
         }
-        self.asks = waiting;
-        self.make_room().await
+        self.progress_requests = waiting;
+        self.flush_if_full().await
     }
 }
 
-/// The next parcel of a feed that may not be there (yet).
-async fn parcel(feed: Option<&mut Feed>) -> Result<FeedBatch, WatchError> {
+/// The feed's next batch; pending forever if there is no feed.
+async fn feed_batch(feed: Option<&mut Feed>) -> Result<FeedBatch, WatchError> {
     match feed {
         Some(feed) => feed.next().await,
         None => std::future::pending().await,
     }
 }
 
-/// Ends once there has been no leader for too long; never, if that does not matter.
+/// Completes after too long without a leader; never if `matters` is false.
 async fn leader_lost(store: Store, matters: bool) {
     if !matters {
         return std::future::pending().await;

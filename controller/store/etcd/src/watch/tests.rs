@@ -1,7 +1,8 @@
-//! The service over a real connection: every watch is told each of its events once, in order, however it began and however slow its client.
+//! Watch service tests over a real connection: every watch receives each event once and in order, regardless of start
+//! revision and client speed.
 
 use super::*;
-use crate::Settings;
+use crate::EtcdSettings;
 use pb::watch_client::WatchClient;
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
@@ -11,24 +12,24 @@ use tokio_stream::wrappers::ReceiverStream;
 struct Client {
     store: Store,
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
     created: i64,
-    /// What each watch was told since `told` was called.
-    told: HashMap<i64, Vec<Revision>>,
+    /// Revisions received per watch since the last call of `received`.
+    received: HashMap<i64, Vec<Revision>>,
 }
 
-/// A store in memory, served, with a stream open to it.
-async fn client(settings: Settings) -> Client {
+/// Serves an in-memory store and opens a watch stream to it.
+async fn client(settings: EtcdSettings) -> Client {
     let store = Store::in_memory().await;
     store.barrier().await.unwrap();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
-    tokio::spawn(crate::serve(listener, Api::new(store.clone(), settings), None));
+    tokio::spawn(crate::serve(listener, EtcdApi::new(store.clone(), settings), None));
     let mut client =
         WatchClient::connect(format!("http://{addr}")).await.unwrap().max_decoding_message_size(usize::MAX);
     let (requests, stream) = mpsc::channel(64);
-    let answers = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
-    Client { store, requests, answers, created: 0, told: HashMap::new() }
+    let responses = client.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+    Client { store, requests, responses, created: 0, received: HashMap::new() }
 }
 
 impl Client {
@@ -42,32 +43,32 @@ impl Client {
     }
 
     async fn read(&mut self) {
-        let answer = self.answers.message().await.unwrap().unwrap();
-        assert!(!answer.canceled, "{}", answer.cancel_reason);
-        self.created += i64::from(answer.created);
-        let revisions = answer.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision as Revision);
-        self.told.entry(answer.watch_id).or_default().extend(revisions);
+        let response = self.responses.message().await.unwrap().unwrap();
+        assert!(!response.canceled, "{}", response.cancel_reason);
+        self.created += i64::from(response.created);
+        let revisions = response.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision as Revision);
+        self.received.entry(response.watch_id).or_default().extend(revisions);
     }
 
-    /// Reads answers until so many watches have begun: what is put from then on, they are told.
-    async fn begun(&mut self, count: i64) {
+    /// Reads responses until this many watches are created; they receive all later puts.
+    async fn wait_created(&mut self, count: i64) {
         while self.created < count {
             self.read().await;
         }
     }
 
-    /// Reads answers until each of these watches has been told of its last revision; what each was told.
-    async fn told(&mut self, last: &HashMap<i64, Revision>) -> HashMap<i64, Vec<Revision>> {
-        while last.iter().any(|(id, last)| self.told.get(id).and_then(|told| told.last()) < Some(last)) {
+    /// Reads responses until each watch has received its last revision, and returns what each received.
+    async fn received(&mut self, last: &HashMap<i64, Revision>) -> HashMap<i64, Vec<Revision>> {
+        while last.iter().any(|(id, last)| self.received.get(id).and_then(|received| received.last()) < Some(last)) {
             self.read().await;
         }
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.received)
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_of_one_stream_are_each_told_what_they_asked_for() {
-    let mut client = client(Settings { request_bytes_max: 2000, ..Settings::default() }).await;
+async fn multiplexed_watches_receive_only_their_events() {
+    let mut client = client(EtcdSettings { request_bytes_max: 2000, ..EtcdSettings::default() }).await;
     let mut changes = Vec::new();
     for i in 0..300 {
         changes.push(("a", client.put("a", vec![1; i]).await, false));
@@ -96,7 +97,7 @@ async fn watches_of_one_stream_are_each_told_what_they_asked_for() {
     for create in &creates {
         client.create(create.clone()).await;
     }
-    // While they begin, the store goes on; what watches that begin now are told begins somewhere in this.
+    // Writes continue while the watches are created, so those without a start revision start somewhere in between.
     for i in 0..400 {
         changes.push(("a", client.put("a", vec![1; 50]).await, false));
         if i % 10 == 0 {
@@ -105,7 +106,7 @@ async fn watches_of_one_stream_are_each_told_what_they_asked_for() {
             changes.push(("ab", client.put("ab", vec![3; 9]).await, false));
         }
     }
-    client.begun(creates.len() as i64).await;
+    client.wait_created(creates.len() as i64).await;
     for key in ["a", "ab"] {
         changes.push((key, client.put(key, Vec::new()).await, false));
         changes.push((key, client.store.txn(Txn::of(Op::delete(key))).await.unwrap().revision, true));
@@ -122,39 +123,39 @@ async fn watches_of_one_stream_are_each_told_what_they_asked_for() {
     };
     let expected: Vec<_> = creates.iter().map(expect).collect();
     let ends = expected.iter().enumerate().map(|(id, revisions)| (id as i64, *revisions.last().unwrap())).collect();
-    let told = client.told(&ends).await;
+    let received = client.received(&ends).await;
     for (id, (create, expect)) in creates.iter().zip(expected).enumerate() {
-        let told = &told[&(id as i64)];
-        // Where a watch of now begins is the server's to say; from there on nothing is missing.
-        let expect = if create.start_revision == 0 { &expect[expect.len() - told.len()..] } else { &expect[..] };
-        assert_eq!(told, expect, "{create:?}");
+        let received = &received[&(id as i64)];
+        // The server chooses where such a watch starts; no later event may be missing.
+        let expect = if create.start_revision == 0 { &expect[expect.len() - received.len()..] } else { &expect[..] };
+        assert_eq!(received, expect, "{create:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_for_a_while_misses_nothing() {
-    let mut client = client(Settings::default()).await;
+async fn stalled_client_misses_no_events() {
+    let mut client = client(EtcdSettings::default()).await;
     for (key, end) in [("slow", ""), ("slow", ""), ("a", "z")] {
         let (key, range_end) = (key.into(), end.into());
         client.create(pb::WatchCreateRequest { key, range_end, ..Default::default() }).await;
     }
-    client.begun(3).await;
+    client.wait_created(3).await;
     let first = client.put("slow", Vec::new()).await;
-    let told = client.told(&(0..3).map(|id| (id, first)).collect()).await;
-    assert!(told.values().all(|told| told[..] == [first]));
-    // More than the windows, the pieces and the queue hold together.
+    let received = client.received(&(0..3).map(|id| (id, first)).collect()).await;
+    assert!(received.values().all(|received| received[..] == [first]));
+    // More than the flow control windows, the chunks and the queue hold together.
     let mut revisions = Vec::new();
     for _ in 0..6000 {
         revisions.push(client.put("slow", vec![7; 1500]).await);
     }
     let last = *revisions.last().unwrap();
-    let told = client.told(&(0..3).map(|id| (id, last)).collect()).await;
-    assert!(told.values().all(|told| *told == revisions));
+    let received = client.received(&(0..3).map(|id| (id, last)).collect()).await;
+    assert!(received.values().all(|received| *received == revisions));
     client
         .requests
         .send(pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(Default::default())) })
         .await
         .unwrap();
-    let progress = client.answers.message().await.unwrap().unwrap();
-    assert_eq!((progress.watch_id, progress.header.unwrap().revision as Revision), (WHOLE_STREAM, last));
+    let progress = client.responses.message().await.unwrap().unwrap();
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision as Revision), (STREAM_WATCH_ID, last));
 }

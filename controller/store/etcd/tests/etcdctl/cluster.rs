@@ -1,6 +1,6 @@
-//! Three members that begin together; endpoints, snapshots, alarms, and what an offline tool makes of the data.
+//! etcdctl tests of a three-member cluster: endpoints, snapshots, alarms and offline recovery.
 
-use crate::support::{Begin, Dir, Member, Test, ctl, holds, same, until};
+use crate::support::{Member, StartOptions, TempDir, Test, ctl, ensure_eq, holds, until};
 use anyhow::{Context as _, ensure};
 use skiff_store::{Peer, RestoreOptions};
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// Three members of a new group.
-async fn together(dir: &Dir) -> anyhow::Result<Vec<Member>> {
+async fn bootstrap_three(dir: &TempDir) -> anyhow::Result<Vec<Member>> {
     const NAMES: [&str; 3] = ["one", "two", "three"];
     let listeners: Vec<_> = NAMES.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let mut initial = Vec::new();
@@ -21,7 +21,7 @@ async fn together(dir: &Dir) -> anyhow::Result<Vec<Member>> {
         initial.push(Peer { name: (*name).to_owned(), addr: listener.local_addr()?.to_string() });
     }
     let starts = NAMES.iter().zip(listeners).map(|(name, listener)| {
-        let begin = Begin { initial: initial.clone(), listener: Some(listener), ..Default::default() };
+        let begin = StartOptions { initial: initial.clone(), listener: Some(listener), ..Default::default() };
         let dir = dir.sub(name);
         tokio::spawn(async move { Member::start(&dir, name, begin).await })
     });
@@ -33,13 +33,13 @@ async fn together(dir: &Dir) -> anyhow::Result<Vec<Member>> {
 }
 
 async fn three() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
-    let members = together(&dir).await?;
+    let dir = TempDir::new()?;
+    let members = bootstrap_three(&dir).await?;
     let all = members.iter().map(|m| m.endpoint.as_str()).collect::<Vec<_>>().join(",");
     for (i, member) in members.iter().enumerate() {
-        same(&member.ctl(&format!("put k{i} v{i}")).await?, "OK\n")?;
+        ensure_eq(&member.ctl(&format!("put k{i} v{i}")).await?, "OK\n")?;
         for other in &members {
-            same(&other.ctl(&format!("get k{i} --print-value-only")).await?, &format!("v{i}\n"))?;
+            ensure_eq(&other.ctl(&format!("get k{i} --print-value-only")).await?, &format!("v{i}\n"))?;
         }
     }
     let status = ctl(&all, &["endpoint", "status"], "").await?;
@@ -50,16 +50,16 @@ async fn three() -> anyhow::Result<()> {
     let of_state: std::collections::HashSet<_> = hashes.lines().filter_map(|l| l.split(", ").nth(1)).collect();
     ensure!(of_state.len() == 1, "{hashes}");
     holds(&ctl(&all, &["defrag"], "").await?, "Finished defragmenting")?;
-    same(&ctl(&all, &["alarm", "list"], "").await?, "")?;
-    same(&ctl(&all, &["alarm", "disarm"], "").await?, "")?;
-    // The leader goes; the others go on.
+    ensure_eq(&ctl(&all, &["alarm", "list"], "").await?, "")?;
+    ensure_eq(&ctl(&all, &["alarm", "disarm"], "").await?, "")?;
+    // The remaining members continue after the leader stops.
     let leader = members[0].store.leadership().borrow().leader;
     let (gone, rest): (Vec<_>, Vec<_>) = members.into_iter().partition(|m| Some(m.store.id()) == leader);
     for member in gone {
         member.stop().await;
     }
-    same(&rest[0].ctl("put after 1").await?, "OK\n")?;
-    same(&rest[1].ctl("get after --print-value-only").await?, "1\n")?;
+    ensure_eq(&rest[0].ctl("put after 1").await?, "OK\n")?;
+    ensure_eq(&rest[1].ctl("get after --print-value-only").await?, "1\n")?;
     for member in rest {
         member.stop().await;
     }
@@ -67,7 +67,7 @@ async fn three() -> anyhow::Result<()> {
 }
 
 async fn snapshot() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     for i in 0..20 {
         m.ctl(&format!("put k{} {i}", i % 7)).await?;
@@ -97,21 +97,21 @@ async fn snapshot() -> anyhow::Result<()> {
         skiff_store::restore(&file, &options)?;
         ensure!(skiff_store::restore(&file, &options).is_err(), "a directory with data is left alone");
         let (dir, name) = (dir.sub(&peer.name), peer.name.clone());
-        let begin = Begin { listener: Some(listener), ..Default::default() };
+        let begin = StartOptions { listener: Some(listener), ..Default::default() };
         starts.push(tokio::spawn(async move { Member::start(&dir, &name, begin).await }));
     }
     let mut members = Vec::new();
     for start in starts {
         members.push(start.await??);
     }
-    same(&members[1].ctl("get k0 --print-value-only").await?, "14\n")?;
+    ensure_eq(&members[1].ctl("get k0 --print-value-only").await?, "14\n")?;
     holds(&members[0].ctl("get k0 -w json").await?, r#""revision":1021"#)?;
     holds(&members[0].fails("get k0 --rev=21").await?, "has been compacted")?;
-    same(&members[0].ctl("put k0 new").await?, "OK\n")?;
+    ensure_eq(&members[0].ctl("put k0 new").await?, "OK\n")?;
     for member in members {
         member.stop().await;
     }
-    // A flipped bit is found.
+    // A flipped bit is detected.
     let mut bytes = std::fs::read(&file)?;
     bytes[100] ^= 1;
     std::fs::write(&file, bytes)?;
@@ -120,8 +120,8 @@ async fn snapshot() -> anyhow::Result<()> {
 }
 
 async fn recovery() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
-    let members = together(&dir).await?;
+    let dir = TempDir::new()?;
+    let members = bootstrap_three(&dir).await?;
     members[0].ctl("put kept 1").await?;
     for member in &members {
         member.ctl("get kept").await?;
@@ -131,28 +131,28 @@ async fn recovery() -> anyhow::Result<()> {
         member.stop().await;
     }
     let data = dir.sub("one");
-    until("the files are whole", || async { Ok(skiff_store::verify(&data).is_ok()) }).await?;
+    until("the files pass verification", || async { Ok(skiff_store::verify(&data).is_ok()) }).await?;
     let plan = skiff_store::recover(&data, None, false)?;
     ensure!(plan.lost.len() == 2 && plan.report.revision == revision && !plan.backup.exists(), "{plan:?}");
     let done = skiff_store::recover(&data, None, true)?;
     ensure!(done.backup.exists());
     let report = skiff_store::verify(&data)?;
     ensure!(report.revision == revision && report.hash == plan.report.hash, "{report:?}");
-    let one = Member::start(&data, "one", Begin::default()).await?;
-    same(&one.ctl("get kept --print-value-only").await?, "1\n")?;
-    same(&one.ctl("put more 1").await?, "OK\n")?;
+    let one = Member::start(&data, "one", StartOptions::default()).await?;
+    ensure_eq(&one.ctl("get kept --print-value-only").await?, "1\n")?;
+    ensure_eq(&one.ctl("put more 1").await?, "OK\n")?;
     ensure!(one.ctl("member list").await?.lines().count() == 1);
-    let begin = Begin { join: vec![one.peer.clone()], ..Default::default() };
+    let begin = StartOptions { join: vec![one.peer.clone()], ..Default::default() };
     let two = Member::start(&dir.sub("two-again"), "two", begin).await?;
-    same(&two.ctl("get more --print-value-only").await?, "1\n")?;
+    ensure_eq(&two.ctl("get more --print-value-only").await?, "1\n")?;
     two.stop().await;
     one.store.stop().await;
     Ok(())
 }
 
 async fn lease_and_leader() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
-    let members = together(&dir).await?;
+    let dir = TempDir::new()?;
+    let members = bootstrap_three(&dir).await?;
     let said = members[0].ctl("lease grant 60").await?;
     let lease = said.split_whitespace().nth(1).context("no lease id")?.to_owned();
     members[1].ctl(&format!("put held v --lease={lease}")).await?;
@@ -167,7 +167,7 @@ async fn lease_and_leader() -> anyhow::Result<()> {
     }
     holds(&rest[0].ctl(&format!("lease timetolive {lease} --keys")).await?, "attached keys([held])")?;
     holds(&rest[1].ctl(&format!("lease revoke {lease}")).await?, "revoked")?;
-    same(&rest[0].ctl("get held").await?, "")?;
+    ensure_eq(&rest[0].ctl("get held").await?, "")?;
     for member in rest {
         member.stop().await;
     }

@@ -1,8 +1,8 @@
-//! Keys, transactions, compaction, watches, leases, locks and elections on one member.
+//! etcdctl tests of keys, transactions, compaction, watches, leases, locks and elections on one member.
 
-use crate::support::{Begin, Dir, Member, Test, holds, same, until};
+use crate::support::{Member, StartOptions, TempDir, Test, ensure_eq, holds, until};
 use anyhow::{Context as _, ensure};
-use skiff_etcd::Settings;
+use skiff_etcd::EtcdSettings;
 
 pub const TESTS: &[Test] = &[
     ("get with every flag", || Box::pin(get())),
@@ -20,10 +20,10 @@ pub const TESTS: &[Test] = &[
 ];
 
 async fn get() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "9"), ("d", "0")] {
-        same(&m.ctl(&format!("put {key} {value}")).await?, "OK\n")?;
+        ensure_eq(&m.ctl(&format!("put {key} {value}")).await?, "OK\n")?;
     }
     let table = [
         ("get a", "a\n3\n"),
@@ -43,9 +43,9 @@ async fn get() -> anyhow::Result<()> {
         ("get none", ""),
     ];
     for (args, expected) in table {
-        same(&m.ctl(args).await?, expected).with_context(|| args.to_owned())?;
+        ensure_eq(&m.ctl(args).await?, expected).with_context(|| args.to_owned())?;
     }
-    same(&m.ctl_with(&["get", "", "--prefix", "--keys-only"], "").await?, "a\n\nb\n\nc\n\nd\n\n")?;
+    ensure_eq(&m.ctl_with(&["get", "", "--prefix", "--keys-only"], "").await?, "a\n\nb\n\nc\n\nd\n\n")?;
     holds(&m.ctl("get a --from-key --limit=2 -w json").await?, r#""more":true,"count":4"#)?;
     holds(&m.ctl("get b -w json").await?, r#""create_revision":3,"mod_revision":5,"version":2"#)?;
     holds(&m.fails("get a --rev=99").await?, "etcdserver: mvcc: required revision is a future revision")?;
@@ -54,17 +54,17 @@ async fn get() -> anyhow::Result<()> {
 }
 
 async fn put() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
-    same(&m.ctl("put a 1 --prev-kv").await?, "OK\n")?;
-    same(&m.ctl("put a 2 --prev-kv").await?, "OK\na\n1\n")?;
-    same(&m.ctl_with(&["put", "stdin"], "from a pipe").await?, "OK\n")?;
-    same(&m.ctl("get stdin --print-value-only").await?, "from a pipe\n")?;
+    ensure_eq(&m.ctl("put a 1 --prev-kv").await?, "OK\n")?;
+    ensure_eq(&m.ctl("put a 2 --prev-kv").await?, "OK\na\n1\n")?;
+    ensure_eq(&m.ctl_with(&["put", "stdin"], "from a pipe").await?, "OK\n")?;
+    ensure_eq(&m.ctl("get stdin --print-value-only").await?, "from a pipe\n")?;
     let granted = m.ctl("lease grant 60").await?;
     let lease = granted.split_whitespace().nth(1).context("no lease id")?.to_owned();
     m.ctl(&format!("put a 3 --lease={lease}")).await?;
-    same(&m.ctl("put a --ignore-value").await?, "OK\n")?;
-    same(&m.ctl("get a --print-value-only").await?, "3\n")?;
+    ensure_eq(&m.ctl("put a --ignore-value").await?, "OK\n")?;
+    ensure_eq(&m.ctl("get a --print-value-only").await?, "3\n")?;
     m.ctl(&format!("put a 4 --lease={lease}")).await?;
     m.ctl("put a 5 --ignore-lease").await?;
     holds(&m.ctl(&format!("lease timetolive {lease} --keys")).await?, "attached keys([a])")?;
@@ -77,7 +77,7 @@ async fn put() -> anyhow::Result<()> {
 }
 
 async fn del() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     for key in ["a", "b1", "b2", "c", "d", "e"] {
         m.ctl(&format!("put {key} v{key}")).await?;
@@ -90,15 +90,15 @@ async fn del() -> anyhow::Result<()> {
         ("del d --from-key", "2\n"),
     ];
     for (args, expected) in table {
-        same(&m.ctl(args).await?, expected).with_context(|| args.to_owned())?;
+        ensure_eq(&m.ctl(args).await?, expected).with_context(|| args.to_owned())?;
     }
-    same(&m.ctl("get a --from-key").await?, "")?;
+    ensure_eq(&m.ctl("get a --from-key").await?, "")?;
     m.stop().await;
     Ok(())
 }
 
 async fn txn() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     let table = [
@@ -108,7 +108,7 @@ async fn txn() -> anyhow::Result<()> {
         ("version(\"none\") = \"0\"\n\ndel a\n\n\n", "SUCCESS\n\n1\n"),
     ];
     for (input, expected) in table {
-        same(&m.ctl_with(&["txn"], input).await?, expected).with_context(|| input.to_owned())?;
+        ensure_eq(&m.ctl_with(&["txn"], input).await?, expected).with_context(|| input.to_owned())?;
     }
     let twice = m.ctl_with(&["txn"], "\nput a 1\nput a 2\n\n\n").await;
     holds(&twice.err().context("it should fail")?.to_string(), "etcdserver: duplicate key given in txn request")?;
@@ -117,24 +117,24 @@ async fn txn() -> anyhow::Result<()> {
 }
 
 async fn compaction() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     for i in 1..6 {
         m.ctl(&format!("put k {i}")).await?;
     }
-    same(&m.ctl("compaction 4").await?, "compacted revision 4\n")?;
-    same(&m.ctl("get k --rev=4 --print-value-only").await?, "3\n")?;
+    ensure_eq(&m.ctl("compaction 4").await?, "compacted revision 4\n")?;
+    ensure_eq(&m.ctl("get k --rev=4 --print-value-only").await?, "3\n")?;
     holds(&m.fails("get k --rev=3").await?, "etcdserver: mvcc: required revision has been compacted")?;
     holds(&m.fails("compaction 4").await?, "etcdserver: mvcc: required revision has been compacted")?;
     holds(&m.fails("compaction 99").await?, "etcdserver: mvcc: required revision is a future revision")?;
-    same(&m.ctl("compaction 6 --physical").await?, "compacted revision 6\n")?;
+    ensure_eq(&m.ctl("compaction 6 --physical").await?, "compacted revision 6\n")?;
     holds(&m.fails("watch k --rev=2").await?, "etcdserver: mvcc: required revision has been compacted")?;
     m.stop().await;
     Ok(())
 }
 
 async fn watch() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     m.ctl("put b 1").await?;
@@ -159,7 +159,7 @@ async fn watch() -> anyhow::Result<()> {
 
 async fn watch_interactive() -> anyhow::Result<()> {
     use tokio::io::AsyncWriteExt as _;
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     let mut watch = m.begin("watch -i")?;
     let mut input = watch.input.take().context("no input")?;
@@ -180,14 +180,14 @@ async fn watch_interactive() -> anyhow::Result<()> {
 }
 
 async fn lease() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     let id = |said: &str| said.split_whitespace().nth(1).map(str::to_owned).context("no lease id");
     let said = m.ctl("lease grant 120").await?;
     holds(&said, "granted with TTL(120s)")?;
     let long = id(&said)?;
     m.ctl(&format!("put held v --lease={long}")).await?;
-    same(&m.ctl("lease list").await?, &format!("found 1 leases\n{long}\n"))?;
+    ensure_eq(&m.ctl("lease list").await?, &format!("found 1 leases\n{long}\n"))?;
     let time = m.ctl(&format!("lease timetolive {long} --keys")).await?;
     holds(&time, "granted with TTL(120s), remaining(1")?;
     holds(&time, "attached keys([held])")?;
@@ -196,10 +196,10 @@ async fn lease() -> anyhow::Result<()> {
     holds(&alive.line().await?, "keepalived with TTL(120)")?;
     alive.interrupt().await?;
     holds(&m.ctl(&format!("lease revoke {long}")).await?, "revoked")?;
-    same(&m.ctl("get held").await?, "")?;
+    ensure_eq(&m.ctl("get held").await?, "")?;
     holds(&m.fails(&format!("lease revoke {long}")).await?, "etcdserver: requested lease not found")?;
     holds(&m.ctl(&format!("lease timetolive {long}")).await?, "already expired")?;
-    // One that nobody renews takes its keys along.
+    // An expired lease deletes its keys.
     let short = id(&m.ctl("lease grant 1").await?)?;
     m.ctl(&format!("put brief v --lease={short}")).await?;
     until("the lease ends by itself", || async { Ok(m.ctl("get brief").await?.is_empty()) }).await?;
@@ -208,7 +208,7 @@ async fn lease() -> anyhow::Result<()> {
 }
 
 async fn lock() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("lock once echo held").await?, "held")?;
     let mut first = m.begin("lock name")?;
@@ -229,14 +229,14 @@ async fn lock() -> anyhow::Result<()> {
 }
 
 async fn elect() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     let mut first = m.begin("elect office one")?;
     ensure!(first.line().await?.starts_with("office/"));
-    same(&first.line().await?, "one")?;
+    ensure_eq(&first.line().await?, "one")?;
     let mut observer = m.begin("elect office --listen")?;
     ensure!(observer.line().await?.starts_with("office/"));
-    same(&observer.line().await?, "one")?;
+    ensure_eq(&observer.line().await?, "one")?;
     let mut second = m.begin("elect office two")?;
     until("the second waits", || async {
         Ok(m.ctl("get office/ --prefix --keys-only").await?.matches("office/").count() == 2)
@@ -244,25 +244,25 @@ async fn elect() -> anyhow::Result<()> {
     .await?;
     first.interrupt().await?;
     ensure!(second.line().await?.starts_with("office/"));
-    same(&second.line().await?, "two")?;
+    ensure_eq(&second.line().await?, "two")?;
     ensure!(observer.line().await?.starts_with("office/"));
-    same(&observer.line().await?, "two")?;
+    ensure_eq(&observer.line().await?, "two")?;
     second.interrupt().await?;
     m.stop().await;
     Ok(())
 }
 
 async fn limits() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
-    let settings = Settings { request_bytes_max: 4096, ..Default::default() };
-    let begin = Begin { settings, quota_bytes: 8 << 10, ..Default::default() };
+    let dir = TempDir::new()?;
+    let settings = EtcdSettings { request_bytes_max: 4096, ..Default::default() };
+    let begin = StartOptions { settings, quota_bytes: 8 << 10, ..Default::default() };
     let m = Member::start(&dir.sub("one"), "one", begin).await?;
     let large = "x".repeat(5000);
     holds(&m.fails(&format!("put a {large}")).await?, "etcdserver: request is too large")?;
     let operations: String = (0..129).map(|i| format!("put k{i} v\n")).collect();
     let many = m.ctl_with(&["txn"], &format!("\n{operations}\n\n")).await;
     holds(&many.err().context("too many")?.to_string(), "etcdserver: too many operations in txn request")?;
-    // Full: deletes and compaction free it again.
+    // The quota is exceeded; deletes and compaction free space again.
     let value = "y".repeat(3000);
     for key in ["a", "b"] {
         m.ctl(&format!("put {key} {value}")).await?;
@@ -270,22 +270,22 @@ async fn limits() -> anyhow::Result<()> {
     holds(&m.fails(&format!("put c {value}")).await?, "etcdserver: mvcc: database space exceeded")?;
     holds(&m.ctl("alarm list").await?, "alarm:NOSPACE")?;
     holds(&m.fails("put d 1").await?, "etcdserver: mvcc: database space exceeded")?;
-    same(&m.ctl("del a").await?, "1\n")?;
+    ensure_eq(&m.ctl("del a").await?, "1\n")?;
     let revision = m.store.revision();
     m.ctl(&format!("compaction {revision} --physical")).await?;
     holds(&m.ctl("alarm disarm").await?, "alarm:NOSPACE")?;
-    same(&m.ctl("alarm list").await?, "")?;
-    same(&m.ctl("put d 1").await?, "OK\n")?;
+    ensure_eq(&m.ctl("alarm list").await?, "")?;
+    ensure_eq(&m.ctl("put d 1").await?, "OK\n")?;
     m.stop().await;
     Ok(())
 }
 
 async fn check() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("check datascale --load=s").await?, "PASS")?;
     m.ctl("put mirrored/a 1").await?;
-    let to = Member::start(&dir.sub("two"), "two", Begin::default()).await?;
+    let to = Member::start(&dir.sub("two"), "two", StartOptions::default()).await?;
     let mirror = m.begin(&format!("make-mirror --prefix mirrored/ {}", to.endpoint))?;
     until("the key is mirrored", || async { Ok(!to.ctl("get mirrored/a").await?.is_empty()) }).await?;
     m.ctl("put mirrored/b 2").await?;

@@ -1,7 +1,7 @@
-//! etcd's own client against the store: every call that it has, on one member and on three.
+//! etcdctl compatibility tests: every command, against one member and against three.
 //!
-//! `SKIFF_ETCDCTL` names other binaries, with colons between them; the tests run with each. Without one they are ignored, with the reason;
-//! with `CI=true` they fail.
+//! `SKIFF_ETCDCTL` lists other binaries, separated by colons; the tests run with each. Without a binary they are
+//! ignored with a reason, or fail with `CI=true`.
 
 mod cluster;
 mod data;
@@ -28,7 +28,7 @@ fn main() {
         let trials = tables
             .into_iter()
             .flatten()
-            // It takes a minute, and asks for the same in every version.
+            // It takes a minute and sends the same requests in every version.
             .filter(|(name, _)| *name != "check perf" || n + 1 == binaries.len())
             .map(|(name, test)| {
                 let test = *test;

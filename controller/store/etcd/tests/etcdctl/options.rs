@@ -1,8 +1,8 @@
-//! What else etcdctl has: formats, options that change what is asked for, and the commands about users.
+//! etcdctl tests of output formats, request options and user commands.
 
-use crate::support::{Begin, Dir, Member, Test, ctl, holds, same, until, version};
+use crate::support::{Member, StartOptions, TempDir, Test, ctl, ensure_eq, holds, until, version};
 use anyhow::{Context as _, ensure};
-use skiff_etcd::Settings;
+use skiff_etcd::EtcdSettings;
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ pub const TESTS: &[Test] = &[
     ("formats", || Box::pin(formats())),
     ("txn with every compare, and interactive", || Box::pin(txn())),
     ("watch runs a command", || Box::pin(watch_runs())),
-    ("watch tells its progress", || Box::pin(watch_progress())),
+    ("watch reports its progress", || Box::pin(watch_progress())),
     ("count-only and del of a range", || Box::pin(newer())),
     ("mirrors with other prefixes", || Box::pin(mirror())),
     ("users and roles", || Box::pin(users())),
-    ("the whole cluster, and endpoints that are dead", || Box::pin(cluster())),
+    ("all cluster endpoints, and unreachable endpoints", || Box::pin(cluster())),
     ("leases that are gone", || Box::pin(leases())),
     ("check perf", || Box::pin(perf())),
 ];
@@ -25,10 +25,10 @@ fn is_old() -> bool {
 }
 
 async fn formats() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     m.ctl("put key v").await?;
-    same(&m.ctl("--hex get key").await?, "\\x6b\\x65\\x79\n\\x76\n")?;
+    ensure_eq(&m.ctl("--hex get key").await?, "\\x6b\\x65\\x79\n\\x76\n")?;
     for part in ["\"CreateRevision\" : 2", "\"Version\" : 1", "\"Lease\" : 0", "\"Count\" : 1"] {
         holds(&m.ctl("get key -w fields").await?, part)?;
     }
@@ -51,7 +51,7 @@ async fn formats() -> anyhow::Result<()> {
     }
     let with_one = m.ctl("endpoint hashkv --rev=2").await?;
     m.ctl("put later 1").await?;
-    same(&m.ctl("endpoint hashkv --rev=2").await?, &with_one)?;
+    ensure_eq(&m.ctl("endpoint hashkv --rev=2").await?, &with_one)?;
     ensure!(m.ctl("endpoint hashkv").await? != with_one);
     holds(&m.fails("endpoint hashkv --rev=99").await?, "required revision is a future revision")?;
     m.stop().await;
@@ -59,7 +59,7 @@ async fn formats() -> anyhow::Result<()> {
 }
 
 async fn txn() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     let said = m.ctl("lease grant 60").await?;
     let lease = said.split_whitespace().nth(1).context("no lease id")?.to_owned();
@@ -88,13 +88,13 @@ async fn txn() -> anyhow::Result<()> {
     for part in ["compares:", "success requests", "failure requests", "SUCCESS", "OK"] {
         holds(&said, part)?;
     }
-    same(&m.ctl("get d --print-value-only").await?, "1\n")?;
+    ensure_eq(&m.ctl("get d --print-value-only").await?, "1\n")?;
     m.stop().await;
     Ok(())
 }
 
 async fn watch_runs() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     m.ctl("put a 1").await?;
     let mut watch = m.begin("watch a --rev=1 -- printenv ETCD_WATCH_KEY ETCD_WATCH_VALUE ETCD_WATCH_EVENT_TYPE")?;
@@ -110,11 +110,11 @@ async fn watch_progress() -> anyhow::Result<()> {
     if is_old() {
         return Ok(());
     }
-    let dir = Dir::new()?;
-    let settings = Settings { progress_every: Duration::from_millis(100), ..Default::default() };
-    let m = Member::start(&dir.sub("one"), "one", Begin { settings, ..Default::default() }).await?;
+    let dir = TempDir::new()?;
+    let settings = EtcdSettings { progress_every: Duration::from_millis(100), ..Default::default() };
+    let m = Member::start(&dir.sub("one"), "one", StartOptions { settings, ..Default::default() }).await?;
     let mut watch = m.begin("watch quiet --progress-notify")?;
-    same(&watch.line().await?, "progress notify: 1")?;
+    ensure_eq(&watch.line().await?, "progress notify: 1")?;
     m.ctl("put other 1").await?;
     while watch.line().await? != "progress notify: 2" {}
     watch.interrupt().await?;
@@ -123,7 +123,7 @@ async fn watch_progress() -> anyhow::Result<()> {
 }
 
 async fn newer() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     for key in ["a", "b", "c", "d"] {
         m.ctl(&format!("put {key} 1")).await?;
@@ -131,8 +131,8 @@ async fn newer() -> anyhow::Result<()> {
     if !is_old() {
         holds(&m.ctl("get a --prefix --count-only -w fields").await?, "\"Count\" : 1")?;
         holds(&m.ctl("get a --from-key --count-only -w fields").await?, "\"Count\" : 4")?;
-        same(&m.ctl("del a c --range").await?, "2\n")?;
-        same(&m.ctl("get a --from-key --keys-only").await?, "c\n\nd\n\n")?;
+        ensure_eq(&m.ctl("del a c --range").await?, "2\n")?;
+        ensure_eq(&m.ctl("get a --from-key --keys-only").await?, "c\n\nd\n\n")?;
         holds(&m.ctl("auth status").await?, "Authentication Status: false")?;
     }
     m.stop().await;
@@ -140,9 +140,9 @@ async fn newer() -> anyhow::Result<()> {
 }
 
 async fn mirror() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let from = Member::alone(&dir).await?;
-    let to = Member::start(&dir.sub("two"), "two", Begin::default()).await?;
+    let to = Member::start(&dir.sub("two"), "two", StartOptions::default()).await?;
     for key in ["in/a", "in/b", "out"] {
         from.ctl(&format!("put {key} 1")).await?;
     }
@@ -153,7 +153,7 @@ async fn mirror() -> anyhow::Result<()> {
     })
     .await?;
     from.ctl("del in/a").await?;
-    until("what is deleted goes there, too", || async { Ok(to.ctl("get copy/a").await?.is_empty()) }).await?;
+    until("deletions are mirrored", || async { Ok(to.ctl("get copy/a").await?.is_empty()) }).await?;
     moved.interrupt().await?;
     bare.interrupt().await?;
     from.stop().await;
@@ -162,19 +162,19 @@ async fn mirror() -> anyhow::Result<()> {
 }
 
 async fn users() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
-    same(&m.ctl("user list").await?, "")?;
-    same(&m.ctl("role list").await?, "")?;
-    same(&m.ctl("auth disable").await?, "Authentication Disabled\n")?;
+    ensure_eq(&m.ctl("user list").await?, "")?;
+    ensure_eq(&m.ctl("role list").await?, "")?;
+    ensure_eq(&m.ctl("auth disable").await?, "Authentication Disabled\n")?;
     for (args, expected) in [
         ("auth enable", "etcdserver: root user does not exist"),
-        ("user add u:p", "keeps no users and roles; clients prove themselves by certificate"),
+        ("user add u:p", "has no users or roles; clients authenticate by certificate"),
         ("user get u", "etcdserver: user name not found"),
         ("user delete u", "etcdserver: user name not found"),
         ("user grant-role u r", "etcdserver: user name not found"),
         ("user revoke-role u r", "etcdserver: user name not found"),
-        ("role add r", "keeps no users and roles"),
+        ("role add r", "has no users or roles"),
         ("role get r", "etcdserver: role name not found"),
         ("role delete r", "etcdserver: role name not found"),
         ("role grant-permission r readwrite k", "etcdserver: role name not found"),
@@ -184,16 +184,16 @@ async fn users() -> anyhow::Result<()> {
     }
     let changed = m.ctl_with(&["user", "passwd", "u", "--interactive=false"], "new\n").await;
     holds(&changed.err().context("it should fail")?.to_string(), "etcdserver: user name not found")?;
-    // As with etcd, whoever gives a password that is not asked for is served.
+    // As with etcd, credentials are ignored while authentication is disabled.
     m.ctl("--user=u:p put a 1").await?;
     m.stop().await;
     Ok(())
 }
 
 async fn cluster() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let one = Member::alone(&dir).await?;
-    let begin = Begin { join: vec![one.peer.clone()], ..Default::default() };
+    let begin = StartOptions { join: vec![one.peer.clone()], ..Default::default() };
     let two = Member::start(&dir.sub("two"), "two", begin).await?;
     one.ctl("endpoint health --cluster").await?;
     for args in ["endpoint status --cluster", "defrag --cluster"] {
@@ -206,14 +206,14 @@ async fn cluster() -> anyhow::Result<()> {
         Ok(said.lines().count() == 2 && hashes.len() == 1)
     })
     .await?;
-    // A dead endpoint among them is passed over, and named where each is asked.
+    // A dead endpoint is skipped, and reported by commands that query every endpoint.
     let dead = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let some = format!("{dead},{}", two.endpoint);
-    same(&ctl(&some, &["--command-timeout=10s", "put", "a", "1"], "").await?, "OK\n")?;
-    same(&ctl(&some, &["--command-timeout=10s", "get", "a", "--print-value-only"], "").await?, "1\n")?;
+    ensure_eq(&ctl(&some, &["--command-timeout=10s", "put", "a", "1"], "").await?, "OK\n")?;
+    ensure_eq(&ctl(&some, &["--command-timeout=10s", "get", "a", "--print-value-only"], "").await?, "1\n")?;
     let health = ctl(&some, &["--command-timeout=2s", "--dial-timeout=1s", "endpoint", "health"], "").await;
     holds(&health.err().context("one is dead")?.to_string(), &format!("{dead} is unhealthy"))?;
-    // From one that does not lead.
+    // From a follower.
     let leader = one.store.leadership().borrow().leader.context("no leader")?;
     let (led, other) = if leader == one.store.id() { (&one, &two) } else { (&two, &one) };
     until("it votes", || async { Ok(led.ctl("member list").await?.matches(", false").count() == 2) }).await?;
@@ -225,7 +225,7 @@ async fn cluster() -> anyhow::Result<()> {
 }
 
 async fn leases() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
     holds(&m.ctl("lease keep-alive 123 --once").await.err().context("it should fail")?.to_string(), "lease not found")?;
     holds(&m.ctl("lease timetolive 123 -w json").await?, r#""ttl":-1"#)?;
@@ -237,13 +237,13 @@ async fn leases() -> anyhow::Result<()> {
     let mut alive = m.begin(&format!("lease keep-alive {lease}"))?;
     holds(&alive.line().await?, "keepalived with TTL(60)")?;
     m.ctl(&format!("lease revoke {lease}")).await?;
-    same(&m.ctl("lease list").await?, "found 0 leases\n")?;
+    ensure_eq(&m.ctl("lease list").await?, "found 0 leases\n")?;
     alive.interrupt().await?;
     let mut lock = m.begin("lock brief --ttl=2")?;
     let key = lock.line().await?;
     let held = m.ctl(&format!("get {key} -w json")).await?;
     ensure!(!held.contains(r#""lease":0"#) && held.contains(r#""lease":"#), "{held}");
-    // Killed, it cannot give the lock back: its lease does.
+    // A killed holder cannot unlock, so its lease's expiry releases the lock.
     lock.child.kill().await?;
     holds(&m.ctl("lock brief echo mine").await?, "mine")?;
     m.stop().await;
@@ -251,14 +251,15 @@ async fn leases() -> anyhow::Result<()> {
 }
 
 async fn perf() -> anyhow::Result<()> {
-    let dir = Dir::new()?;
+    let dir = TempDir::new()?;
     let m = Member::alone(&dir).await?;
-    // A minute of 150 puts a second. Whether that passes is the machine's affair; that it ends, and takes its keys away, is ours.
+    // One minute at 150 puts per second. Passing depends on the machine, so this only checks that it finishes and
+    // deletes its keys.
     let mut check = m.begin("check perf --load=s --auto-compact --auto-defrag")?;
     let ended =
         tokio::time::timeout(Duration::from_secs(120), check.child.wait()).await.context("it does not end")??;
     ensure!(ended.code().is_some(), "{ended}");
-    same(&m.ctl("get /etcdctl-check-perf/ --prefix --keys-only").await?, "")?;
+    ensure_eq(&m.ctl("get /etcdctl-check-perf/ --prefix --keys-only").await?, "")?;
     ensure!(m.store.revision() > 1000, "it put only {} keys", m.store.revision());
     ensure!(m.store.status().compacted > 1, "it compacted");
     m.stop().await;

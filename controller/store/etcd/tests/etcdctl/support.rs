@@ -1,8 +1,8 @@
-//! Members in this process, and etcdctl beside it.
+//! Test harness: in-process store members and an etcdctl runner.
 
 use anyhow::{Context as _, bail, ensure};
 use libtest_mimic::Failed;
-use skiff_etcd::{Api, Settings};
+use skiff_etcd::{EtcdApi, EtcdSettings};
 use skiff_store::{Config, Limits, Peer, Store};
 use std::future::Future;
 use std::net::TcpListener;
@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-/// No command and no wait here takes longer.
+/// Timeout for every command and wait.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
-pub type Done = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
-/// A name and what is done under it.
-pub type Test = (&'static str, fn() -> Done);
+pub type TestFuture = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
+/// A test's name and function.
+pub type Test = (&'static str, fn() -> TestFuture);
 
-/// The binary that the tests run with at the moment; one set of tests runs after the other.
+/// The etcdctl binary under test; the suites for different binaries run one after another.
 static CHOSEN: std::sync::RwLock<String> = std::sync::RwLock::new(String::new());
 
 pub fn binaries() -> Vec<String> {
@@ -38,27 +38,27 @@ fn binary() -> String {
     CHOSEN.read().unwrap_or_else(|e| e.into_inner()).clone()
 }
 
-/// The first line of what etcdctl says of itself; None if there is none.
+/// The first line of `etcdctl version`; `None` if the binary is missing.
 pub fn version() -> Option<String> {
     let output = std::process::Command::new(binary()).arg("version").env("ETCDCTL_API", "3").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).lines().next()?.to_owned())
 }
 
-pub fn run(test: fn() -> Done) -> Result<(), Failed> {
+pub fn run(test: fn() -> TestFuture) -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(test()).map_err(|e| Failed::from(format!("{e:#}")))
 }
 
-/// A folder that goes with the test, however that ends.
-pub struct Dir(pub PathBuf);
+/// A temporary directory, removed on drop.
+pub struct TempDir(pub PathBuf);
 
-impl Dir {
-    pub fn new() -> anyhow::Result<Dir> {
+impl TempDir {
+    pub fn new() -> anyhow::Result<TempDir> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("skiff-etcdctl-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let dir = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&dir)?;
-        Ok(Dir(dir))
+        Ok(TempDir(dir))
     }
 
     pub fn sub(&self, name: &str) -> PathBuf {
@@ -66,7 +66,7 @@ impl Dir {
     }
 }
 
-impl Drop for Dir {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -80,19 +80,19 @@ pub struct Member {
     serving: tokio::task::JoinHandle<anyhow::Result<()>>,
 }
 
-/// How a member begins.
+/// Options for starting a member.
 #[derive(Default)]
-pub struct Begin {
+pub struct StartOptions {
     pub initial: Vec<Peer>,
     pub join: Vec<String>,
     pub learner: bool,
     pub listener: Option<TcpListener>,
-    pub settings: Settings,
+    pub settings: EtcdSettings,
     pub quota_bytes: usize,
 }
 
 impl Member {
-    pub async fn start(dir: &Path, name: &str, begin: Begin) -> anyhow::Result<Member> {
+    pub async fn start(dir: &Path, name: &str, begin: StartOptions) -> anyhow::Result<Member> {
         let listener = match begin.listener {
             Some(listener) => listener,
             None => TcpListener::bind("127.0.0.1:0")?,
@@ -112,17 +112,17 @@ impl Member {
             ..Default::default()
         })
         .await?;
-        let serving = tokio::spawn(skiff_etcd::serve(client, Api::new(store.clone(), begin.settings), None));
+        let serving = tokio::spawn(skiff_etcd::serve(client, EtcdApi::new(store.clone(), begin.settings), None));
         let mut leadership = store.leadership();
-        // Who joins learns of the leader with its first message.
+        // A joining member learns the leader from its first message.
         let led = tokio::time::timeout(WAIT_MAX, leadership.wait_for(|l| l.leader.is_some()));
         led.await.context("no leader")?.context("the store ended")?;
         drop(leadership);
         Ok(Member { store, endpoint, peer, serving })
     }
 
-    pub async fn alone(dir: &Dir) -> anyhow::Result<Member> {
-        Member::start(&dir.sub("one"), "one", Begin::default()).await
+    pub async fn alone(dir: &TempDir) -> anyhow::Result<Member> {
+        Member::start(&dir.sub("one"), "one", StartOptions::default()).await
     }
 
     pub async fn stop(self) {
@@ -135,12 +135,12 @@ impl Member {
         ctl(&self.endpoint, &args.split_whitespace().collect::<Vec<_>>(), "").await
     }
 
-    /// The same with arguments that hold spaces or nothing, and with standard input.
+    /// Like `ctl`, for arguments that are empty or contain spaces, and with standard input.
     pub async fn ctl_with(&self, args: &[&str], input: &str) -> anyhow::Result<String> {
         ctl(&self.endpoint, args, input).await
     }
 
-    /// Runs etcdctl, which must fail; what it says.
+    /// Runs etcdctl, which must fail, and returns its error output.
     pub async fn fails(&self, args: &str) -> anyhow::Result<String> {
         match self.ctl(args).await {
             Ok(output) => bail!("`etcdctl {args}` succeeded: {output}"),
@@ -149,7 +149,7 @@ impl Member {
     }
 
     /// Starts etcdctl and leaves it running.
-    pub fn begin(&self, args: &str) -> anyhow::Result<Running> {
+    pub fn begin(&self, args: &str) -> anyhow::Result<CtlProcess> {
         let args: Vec<_> = args.split_whitespace().collect();
         let mut child = command(&self.endpoint, &args)
             .stdin(Stdio::piped())
@@ -157,7 +157,7 @@ impl Member {
             .stderr(Stdio::null())
             .spawn()?;
         let output = child.stdout.take().context("no output")?;
-        Ok(Running { input: child.stdin.take(), lines: BufReader::new(output).lines(), child })
+        Ok(CtlProcess { input: child.stdin.take(), lines: BufReader::new(output).lines(), child })
     }
 }
 
@@ -182,16 +182,18 @@ pub async fn ctl(endpoint: &str, args: &[&str], input: &str) -> anyhow::Result<S
     Ok(said)
 }
 
-/// An etcdctl that goes on running.
-pub struct Running {
+/// A background etcdctl process.
+pub struct CtlProcess {
     pub input: Option<tokio::process::ChildStdin>,
     lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
     pub child: Child,
 }
 
-impl Running {
+impl CtlProcess {
     pub async fn line(&mut self) -> anyhow::Result<String> {
-        let line = tokio::time::timeout(WAIT_MAX, self.lines.next_line()).await.context("no further line came")??;
+        let line = tokio::time::timeout(WAIT_MAX, self.lines.next_line())
+            .await
+            .context("timed out waiting for the next line")??;
         line.context("the output ended")
     }
 
@@ -199,12 +201,12 @@ impl Running {
     pub async fn expect(&mut self, lines: &[&str]) -> anyhow::Result<()> {
         for expected in lines {
             let line = self.line().await?;
-            ensure!(line == *expected, "{line:?} came where {expected:?} was expected");
+            ensure!(line == *expected, "got {line:?}, expected {expected:?}");
         }
         Ok(())
     }
 
-    /// Interrupts it, as Ctrl-C does, and waits for its end.
+    /// Sends SIGINT and waits for it to exit.
     pub async fn interrupt(mut self) -> anyhow::Result<()> {
         let pid = self.child.id().context("it has ended already")?;
         let status = std::process::Command::new("kill").args(["-INT", &pid.to_string()]).status()?;
@@ -221,20 +223,20 @@ pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
 ) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + WAIT_MAX;
     while !holds().await? {
-        ensure!(tokio::time::Instant::now() < deadline, "it did not come to pass: {what}");
+        ensure!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
-/// What was said must be exactly this.
-pub fn same(said: &str, expected: &str) -> anyhow::Result<()> {
-    ensure!(said == expected, "{said:?}, not {expected:?}");
+/// Checks that the output equals `expected`.
+pub fn ensure_eq(output: &str, expected: &str) -> anyhow::Result<()> {
+    ensure!(output == expected, "{output:?}, not {expected:?}");
     Ok(())
 }
 
-/// What was said must contain this.
-pub fn holds(said: &str, expected: &str) -> anyhow::Result<()> {
-    ensure!(said.contains(expected), "{said:?} without {expected:?}");
+/// Checks that the output contains `expected`.
+pub fn holds(output: &str, expected: &str) -> anyhow::Result<()> {
+    ensure!(output.contains(expected), "{output:?} without {expected:?}");
     Ok(())
 }

@@ -1,15 +1,17 @@
-//! Which functions there are, what they take and what they give.
+//! CEL function signatures for the type checker.
 //!
-//! A line is one of them: `string.contains(string) bool`. `item` is what the first list holds, `same` the type of the first value, `inner` what an optional value holds;
-//! `any` is anything. Before a `/` stands what is no value: `math/ceil` is `math.ceil(x)`.
+//! Each line is one overload: `string.contains(string) bool`. `item` is the element type of the first list, `same` is
+//! the type of the first value, `inner` is the type inside an optional, and `any` matches every type. A `/` follows a
+//! namespace: `math/ceil` is `math.ceil(x)`.
 //!
-//! Source: the CEL specification, cel-go's extensions (strings, lists, math, sets), and the Kubernetes documentation of its libraries.
+//! Source: the CEL specification, cel-go's extensions (strings, lists, math, sets), and the Kubernetes documentation of
+//! its libraries.
 
 use crate::cel::types::Type;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-const LINES: &str = "
+const SIGNATURES: &str = "
 _+_(int, int) int
 _+_(uint, uint) uint
 _+_(double, double) double
@@ -257,7 +259,7 @@ kubernetes.authorization.Decision.errored() bool
 kubernetes.authorization.Decision.error() string
 ";
 
-/// What stands before a dot without being a value. `math.greatest` and `math.least` take any number of things.
+/// Function namespaces: prefixes that are not values. `math.greatest` and `math.least` are variadic.
 const NAMESPACES: [&str; 8] = ["math", "lists", "sets", "strings", "format", "ip", "jsonpatch", "optional"];
 
 struct Function {
@@ -268,7 +270,7 @@ struct Function {
 
 static FUNCTIONS: LazyLock<HashMap<String, Vec<Function>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<Function>> = HashMap::new();
-    for line in LINES.lines().filter(|line| !line.is_empty()) {
+    for line in SIGNATURES.lines().filter(|line| !line.is_empty()) {
         let Some((head, rest)) = line.split_once('(') else { continue };
         let Some((args, result)) = rest.split_once(") ") else { continue };
         let args = args.split(", ").filter(|arg| !arg.is_empty()).collect();
@@ -286,41 +288,41 @@ pub(super) fn is_namespace(name: &str) -> bool {
     NAMESPACES.contains(&name)
 }
 
-/// Whether there is a function of that name: `sets.contains`.
+/// Whether a function with this name exists, such as `sets.contains`.
 pub(in crate::cel) fn is_function(name: &str) -> bool {
     FUNCTIONS.contains_key(name)
 }
 
-pub(super) enum Found<'s> {
-    Gives(Type<'s>),
-    /// There are functions of that name, but none for these types.
+pub(super) enum Resolution<'s> {
+    Returns(Type<'s>),
+    /// The function exists, but no overload matches these types.
     NoOverload,
     Unknown,
 }
 
-/// What a call gives.
-pub(super) fn call<'s>(name: &str, target: Option<&Type<'s>>, args: &[Type<'s>]) -> Found<'s> {
+/// Resolves a call to its result type.
+pub(super) fn call<'s>(name: &str, target: Option<&Type<'s>>, args: &[Type<'s>]) -> Resolution<'s> {
     if matches!(name, "math.greatest" | "math.least" | "math.@max" | "math.@min") {
         let first = args.first().cloned().unwrap_or(Type::Dyn);
-        return Found::Gives(if let Type::List(item) = first {
-            item.known()
+        return Resolution::Returns(if let Type::List(item) = first {
+            item.or_dyn()
         } else if args.iter().all(|arg| *arg == first) {
             first
         } else {
             Type::Dyn
         });
     }
-    let Some(known) = FUNCTIONS.get(name) else { return Found::Unknown };
-    let fitting: Vec<&Function> = known.iter().filter(|function| function.takes(target, args)).collect();
-    let mut given = fitting.iter().map(|function| result(function.result, target.or(args.first()), args));
+    let Some(known) = FUNCTIONS.get(name) else { return Resolution::Unknown };
+    let matching: Vec<&Function> = known.iter().filter(|function| function.accepts(target, args)).collect();
+    let mut given = matching.iter().map(|function| result(function.result, target.or(args.first()), args));
     match given.next() {
-        None => Found::NoOverload,
-        Some(first) => Found::Gives(given.fold(first, |all, one| if all == one { all } else { Type::Dyn })),
+        None => Resolution::NoOverload,
+        Some(first) => Resolution::Returns(given.fold(first, |all, one| if all == one { all } else { Type::Dyn })),
     }
 }
 
 impl Function {
-    fn takes(&self, target: Option<&Type<'_>>, args: &[Type<'_>]) -> bool {
+    fn accepts(&self, target: Option<&Type<'_>>, args: &[Type<'_>]) -> bool {
         let is_target = match (self.target, target) {
             (Some(word), Some(kind)) => fits(word, kind),
             (None, None) => true,
@@ -360,13 +362,13 @@ fn result<'s>(word: &str, first: Option<&Type<'s>>, args: &[Type<'s>]) -> Type<'
         "list(int)" => Type::list(Type::Int),
         "map" => Type::Map(Box::new(Type::Dyn), Box::new(Type::Dyn)),
         "same" => first,
-        "joined" => args.iter().skip(1).cloned().fold(first, Type::joined),
+        "joined" => args.iter().skip(1).cloned().fold(first, Type::unify),
         "optional" => Type::optional(first),
         "nothing" => Type::optional(Type::Dyn),
         "optional(list(string))" => Type::optional(Type::list(Type::String)),
         "optional(kubernetes.NamedFormat)" => Type::optional(Type::Named("kubernetes.NamedFormat".into())),
         "item" | "inner" => match first {
-            Type::List(inner) | Type::Optional(inner) => inner.known(),
+            Type::List(inner) | Type::Optional(inner) => inner.or_dyn(),
             _ => Type::Dyn,
         },
         named => Type::Named(named.to_string()),

@@ -1,6 +1,6 @@
-//! What can be said of an expression before it is asked: names and functions that there are not, fields that an object does not have, things that cannot be compared.
+//! Static type checker for CEL: finds undeclared names and functions, undefined fields and invalid comparisons.
 //!
-//! It says only what is certainly so: of a value that may be anything, nothing. The words are those of the reference server.
+//! It reports only definite errors, so `dyn` values always pass. Messages match the reference server.
 
 mod functions;
 
@@ -8,66 +8,66 @@ use super::library::is_pattern;
 use super::types::Type;
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, SelectExpr, SourceInfo, operators};
-use functions::Found;
+use functions::Resolution;
 use std::collections::HashMap;
 
 pub(super) use functions::is_function;
 
-/// So much is told of what is wrong with one expression: each fault is shown with its line, which may be long.
-const TOLD_BYTES_MAX: usize = 10_000;
+/// Size limit for the errors of one expression. Each error quotes its source line, which may be long.
+const ERROR_BYTES_MAX: usize = 10_000;
 
-/// The names that an expression may use, with their types.
-pub(crate) type Names<'s> = Vec<(String, Type<'s>)>;
+/// The variables in scope and their types.
+pub(crate) type Declarations<'s> = Vec<(String, Type<'s>)>;
 
-/// The types of an expression's parts, by their numbers.
+/// The type of each subexpression, by node ID.
 pub(super) type Types<'s> = HashMap<u64, Type<'s>>;
 
-/// The type of an expression and of all its parts, or what is wrong with it.
+/// Returns the type of an expression and of all its subexpressions.
 ///
 /// # Errors
-/// In upstream's words, with the places.
+/// Returns the upstream error messages with source positions.
 pub(super) fn check<'s>(
     expression: &IdedExpr,
     source: &SourceInfo,
-    names: &Names<'s>,
+    names: &Declarations<'s>,
 ) -> Result<(Type<'s>, Types<'s>), String> {
-    let mut checker = Checker { names: names.clone(), faults: Vec::new(), types: Types::new() };
+    let mut checker = Checker { names: names.clone(), errors: Vec::new(), types: Types::new() };
     let found = checker.type_of(expression);
-    if checker.faults.is_empty() {
+    if checker.errors.is_empty() {
         return Ok((found, checker.types));
     }
-    checker.faults.sort_by_key(|(id, _)| source.offset_for(*id));
-    checker.faults.dedup();
-    let mut told = String::new();
-    for (id, why) in &checker.faults {
-        if told.len() > TOLD_BYTES_MAX {
+    checker.errors.sort_by_key(|(id, _)| source.offset_for(*id));
+    checker.errors.dedup();
+    let mut report = String::new();
+    for (id, message) in &checker.errors {
+        if report.len() > ERROR_BYTES_MAX {
             break;
         }
-        let end = if told.is_empty() { "" } else { "\n" };
-        told.push_str(&format!("{end}{}", placed(source, *id, why)));
+        let end = if report.is_empty() { "" } else { "\n" };
+        report.push_str(&format!("{end}{}", format_error(source, *id, message)));
     }
-    Err(told)
+    Err(report)
 }
 
-/// A fault with the line it is in, and a sign below it.
-fn placed(source: &SourceInfo, id: u64, why: &str) -> String {
+/// Formats an error with its source line and a caret.
+fn format_error(source: &SourceInfo, id: u64, message: &str) -> String {
     let start = source.offset_for(id).map_or(0, |(start, _)| start as usize);
     let before: String = source.source.chars().take(start).collect();
     let line = before.matches('\n').count();
     let column = before.chars().rev().take_while(|c| *c != '\n').count();
     let text = source.source.lines().nth(line).unwrap_or_default();
-    format!("ERROR: <input>:{}:{}: {why}\n | {text}\n | {}^", line + 1, column + 1, ".".repeat(column))
+    format!("ERROR: <input>:{}:{}: {message}\n | {text}\n | {}^", line + 1, column + 1, ".".repeat(column))
 }
 
 struct Checker<'s> {
-    names: Names<'s>,
-    faults: Vec<(u64, String)>,
+    names: Declarations<'s>,
+    errors: Vec<(u64, String)>,
     types: Types<'s>,
 }
 
 impl<'s> Checker<'s> {
-    fn fault(&mut self, id: u64, why: String) -> Type<'s> {
-        self.faults.push((id, why));
+    fn report_error(&mut self, id: u64, message: String) -> Type<'s> {
+        self.errors.push((id, message));
         Type::Dyn
     }
 
@@ -96,7 +96,9 @@ impl<'s> Checker<'s> {
             Expr::Ident(name) => {
                 let is_type = super::TYPES.contains(&name.as_str());
                 let known = self.named(name).or_else(|| is_type.then_some(Type::Meta));
-                known.unwrap_or_else(|| self.fault(id, format!("undeclared reference to '{name}' (in container '')")))
+                known.unwrap_or_else(|| {
+                    self.report_error(id, format!("undeclared reference to '{name}' (in container '')"))
+                })
             }
             Expr::Select(select) => self.select(id, select),
             Expr::Call(call) => self.call(id, call),
@@ -104,15 +106,16 @@ impl<'s> Checker<'s> {
             Expr::List(list) => {
                 let items: Vec<Type<'s>> = list.elements.iter().map(|item| self.type_of(item)).collect();
                 let is_plain = list.optional_indices.is_empty();
-                // An empty list is one of whatever it is joined with.
-                let item = items.into_iter().reduce(Type::joined).unwrap_or(Type::Null);
+                // An empty list unifies with any list type.
+                let item = items.into_iter().reduce(Type::unify).unwrap_or(Type::Null);
                 Type::list(if is_plain { item } else { Type::Dyn })
             }
             Expr::Map(map) => {
                 let (mut keys, mut values) = (Vec::new(), Vec::new());
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
-                        // Nothing else can be a key; and types that double with each step would fill the memory.
+                        // No other type can be a key. This also prevents types from growing exponentially and
+                        // exhausting memory.
                         keys.push(match self.type_of(&entry.key) {
                             key @ (Type::Bool | Type::Int | Type::Uint | Type::String) => key,
                             _ => Type::Dyn,
@@ -121,7 +124,7 @@ impl<'s> Checker<'s> {
                         values.push(if entry.optional { Type::Dyn } else { value });
                     }
                 }
-                let joined = |all: Vec<Type<'s>>| Box::new(all.into_iter().reduce(Type::joined).unwrap_or(Type::Dyn));
+                let joined = |all: Vec<Type<'s>>| Box::new(all.into_iter().reduce(Type::unify).unwrap_or(Type::Dyn));
                 Type::Map(joined(keys), joined(values))
             }
             Expr::Struct(object) => {
@@ -134,7 +137,7 @@ impl<'s> Checker<'s> {
                 if name == "JSONPatch" || name == "Object" || name.starts_with("Object.") {
                     return Type::Named(name.clone());
                 }
-                self.fault(id, format!("undeclared reference to '{name}' (in container '')"))
+                self.report_error(id, format!("undeclared reference to '{name}' (in container '')"))
             }
             Expr::Unspecified => Type::Dyn,
         }
@@ -150,7 +153,7 @@ impl<'s> Checker<'s> {
     }
 
     fn field(&mut self, id: u64, of: Type<'s>, name: &str) -> Type<'s> {
-        let undefined = |checker: &mut Self| checker.fault(id, format!("undefined field '{name}'"));
+        let undefined = |checker: &mut Self| checker.report_error(id, format!("undefined field '{name}'"));
         match of {
             Type::Dyn | Type::Meta => Type::Dyn,
             Type::Map(_, value) => *value,
@@ -161,7 +164,7 @@ impl<'s> Checker<'s> {
             }
             Type::Schema(schema) => schema.0.field(name).unwrap_or_else(|| undefined(self)),
             Type::Named(ref known) if known.starts_with("Object") || known == "JSONPatch" => Type::Dyn,
-            other => self.fault(id, format!("type '{other}' does not support field selection")),
+            other => self.report_error(id, format!("type '{other}' does not support field selection")),
         }
     }
 
@@ -183,44 +186,44 @@ impl<'s> Checker<'s> {
             (name.as_str(), call.args.last())
             && !is_pattern(pattern.inner())
         {
-            return self.fault(*id, "invalid matches argument".into());
+            return self.report_error(*id, "invalid matches argument".into());
         }
         match functions::call(&name, target.as_ref(), &args) {
-            Found::Gives(found) => found,
-            Found::Unknown => self.fault(id, format!("undeclared reference to '{name}' (in container '')")),
-            Found::NoOverload => self.no_overload(id, &name, target.as_ref(), &args),
+            Resolution::Returns(found) => found,
+            Resolution::Unknown => self.report_error(id, format!("undeclared reference to '{name}' (in container '')")),
+            Resolution::NoOverload => self.no_overload(id, &name, target.as_ref(), &args),
         }
     }
 
     fn no_overload(&mut self, id: u64, name: &str, target: Option<&Type<'s>>, args: &[Type<'s>]) -> Type<'s> {
         let args = args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let target = target.map(|target| format!("{target}.")).unwrap_or_default();
-        self.fault(id, format!("found no matching overload for '{name}' applied to '{target}({args})'"))
+        self.report_error(id, format!("found no matching overload for '{name}' applied to '{target}({args})'"))
     }
 
-    /// What operators give whose types depend on each other; None for others.
+    /// The result type of operators whose operand types depend on each other, or `None` for other calls.
     fn operator(&mut self, id: u64, call: &CallExpr, args: &[Type<'s>]) -> Option<Type<'s>> {
         let is_bool = |kind: &Type<'s>| matches!(kind, Type::Bool | Type::Dyn);
         let is_number = |kind: &Type<'s>| matches!(kind, Type::Int | Type::Uint | Type::Double);
         let name = call.func_name.as_str();
-        let (is_right, found) = match (name, args) {
+        let (is_valid, found) = match (name, args) {
             (operators::CONDITIONAL, [condition, yes, no]) => {
-                (is_bool(condition) && yes.agrees(no), yes.clone().joined(no.clone()))
+                (is_bool(condition) && yes.is_compatible(no), yes.clone().unify(no.clone()))
             }
             (operators::LOGICAL_AND | operators::LOGICAL_OR, [a, b]) => (is_bool(a) && is_bool(b), Type::Bool),
-            (operators::EQUALS | operators::NOT_EQUALS, [a, b]) => (a.agrees(b), Type::Bool),
+            (operators::EQUALS | operators::NOT_EQUALS, [a, b]) => (a.is_compatible(b), Type::Bool),
             (operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS, [a, b]) => {
-                (a.agrees(b) || is_number(a) && is_number(b), Type::Bool)
+                (a.is_compatible(b) || is_number(a) && is_number(b), Type::Bool)
             }
             (operators::IN, [item, all]) => match all {
-                Type::List(of) | Type::Map(of, _) => (of.agrees(item), Type::Bool),
+                Type::List(of) | Type::Map(of, _) => (of.is_compatible(item), Type::Bool),
                 Type::Dyn => (true, Type::Bool),
                 _ => (false, Type::Bool),
             },
             (operators::INDEX | operators::OPT_INDEX, [of, key]) => {
-                let (is_right, found) = indexed(of, key);
+                let (is_valid, found) = indexed(of, key);
                 let wraps = name == operators::OPT_INDEX && !matches!(found, Type::Optional(_));
-                (is_right, if wraps { Type::optional(found) } else { found })
+                (is_valid, if wraps { Type::optional(found) } else { found })
             }
             (operators::OPT_SELECT, [of, _]) => {
                 let field = match &call.args[1].expr {
@@ -234,27 +237,27 @@ impl<'s> Checker<'s> {
             }
             _ => return None,
         };
-        Some(if is_right { found } else { self.no_overload(id, name, None, args) })
+        Some(if is_valid { found } else { self.no_overload(id, name, None, args) })
     }
 
     fn comprehension(&mut self, over: &ComprehensionExpr) -> Type<'s> {
         let range = self.type_of(&over.iter_range);
         let item = match range {
-            Type::List(item) => item.known(),
+            Type::List(item) => item.or_dyn(),
             Type::Map(key, _) => *key,
             Type::Dyn => Type::Dyn,
             other => {
-                let why = format!(
+                let message = format!(
                     "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
                 );
-                self.fault(over.iter_range.id, why)
+                self.report_error(over.iter_range.id, message)
             }
         };
         let init = self.type_of(&over.accu_init);
         let depth = self.names.len();
         self.names.push((over.accu_var.clone(), init.clone()));
         self.names.push((over.iter_var.clone(), item));
-        // A value that only gets a name has that type; what a loop gathers has the type of a turn.
+        // A `cel.bind` variable has its initializer's type. A loop accumulator has the step's type.
         let binds = matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner());
         let step = if binds { init } else { self.type_of(&over.loop_step) };
         self.names.truncate(depth);
@@ -265,21 +268,21 @@ impl<'s> Checker<'s> {
     }
 }
 
-/// Whether something can be asked for by a key, and what is there.
+/// Whether `of` can be indexed by `key`, and the element type.
 fn indexed<'s>(of: &Type<'s>, key: &Type<'s>) -> (bool, Type<'s>) {
     match of {
-        Type::List(item) => (matches!(key, Type::Int | Type::Uint | Type::Double | Type::Dyn), item.clone().known()),
-        Type::Map(known, value) => (known.agrees(key), (**value).clone()),
+        Type::List(item) => (matches!(key, Type::Int | Type::Uint | Type::Double | Type::Dyn), item.clone().or_dyn()),
+        Type::Map(known, value) => (known.is_compatible(key), (**value).clone()),
         Type::Optional(inner) => {
-            let (is_right, found) = indexed(inner, key);
-            (is_right, Type::optional(found))
+            let (is_valid, found) = indexed(inner, key);
+            (is_valid, Type::optional(found))
         }
         Type::Dyn => (true, Type::Dyn),
         _ => (false, Type::Dyn),
     }
 }
 
-/// `a.b.c` of members of a name.
+/// The dotted path `a.b.c` of a chain of field selections on an identifier.
 fn path(select: &SelectExpr) -> Option<String> {
     if select.test {
         return None;

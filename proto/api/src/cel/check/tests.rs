@@ -1,9 +1,9 @@
-//! What is told of expressions before they are asked, and what is not.
+//! Tests for the CEL type checker.
 
 use super::*;
 use serde_json::{Value, json};
 
-fn names() -> Names<'static> {
+fn names() -> Declarations<'static> {
     let spec =
         Type::object("Spec", vec![("replicas", Type::Int), ("paused", Type::Bool), ("args", Type::list(Type::String))]);
     let object = Type::object("Object", vec![("spec", spec), ("labels", Type::map(Type::String)), ("any", Type::Dyn)]);
@@ -11,9 +11,9 @@ fn names() -> Names<'static> {
 }
 
 #[test]
-fn the_type_of_a_value_is_known() {
+fn infers_result_types() {
     let check = |text: &str, expect: &str| {
-        let found = crate::cel::typed(text, &names()).map(|(_, found)| found.to_string());
+        let found = crate::cel::compile_typed(text, &names()).map(|(_, found)| found.to_string());
         assert_eq!(found.as_deref(), Ok(expect), "{text}");
     };
     check("object.spec.replicas + variables.n", "int");
@@ -39,9 +39,9 @@ fn the_type_of_a_value_is_known() {
 }
 
 #[test]
-fn what_is_wrong_is_told_with_its_place() {
+fn reports_errors_with_positions() {
     let check = |text: &str, expect: &str| {
-        let found = crate::cel::typed(text, &names()).map(|(_, found)| found.to_string());
+        let found = crate::cel::compile_typed(text, &names()).map(|(_, found)| found.to_string());
         assert_eq!(found.as_ref().map_err(String::as_str), Err(expect), "{text}");
     };
     check(
@@ -61,7 +61,7 @@ fn what_is_wrong_is_told_with_its_place() {
     check("none(1)", told);
 }
 
-/// An object with a field of each type, as a definition declares it.
+/// A CRD schema with one field of each type.
 fn declared() -> crate::cel::Declared {
     let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
     let list = |item: &Value| json!({"type": "array", "items": item});
@@ -82,9 +82,9 @@ fn declared() -> crate::cel::Declared {
     crate::cel::Declared::read(&schema, true).expect("an object")
 }
 
-/// Source: the rules that the reference server's own tests hold to be right.
+/// Source: the rules that the upstream tests expect to be valid.
 #[test]
-fn what_upstream_takes_is_taken() {
+fn accepts_rules_that_upstream_accepts() {
     let declared = declared();
     let names = vec![("self".to_string(), declared.kind()), ("oldSelf".to_string(), declared.kind())];
     for rule in [
@@ -126,8 +126,9 @@ fn what_upstream_takes_is_taken() {
         "self.maps['x']['y'] == 'b' && self.objects['k'].v == 'c' && self.lists[0].exists(e, e.k == '3' && e.v == 'i')",
         "self == oldSelf && self.a1 == oldSelf.a1 && self.pairs.all(p, p in oldSelf.pairs)",
     ] {
-        let found =
-            crate::cel::Room::enter(|room| room.read(rule, &names, &declared).map(|found| found.kind.to_string()));
+        let found = crate::cel::BatchCompiler::enter(|room| {
+            room.analyze(rule, &names, &declared).map(|found| found.kind.to_string())
+        });
         assert_eq!(found.flatten().as_deref(), Ok("bool"), "{rule}");
     }
 }

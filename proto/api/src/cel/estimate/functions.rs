@@ -1,36 +1,36 @@
-//! What functions and operators cost, and how large what they give can be.
+//! Estimated costs and result sizes of CEL functions and operators.
 
 use super::super::types::Declared;
 use super::Range;
 use crate::cel::types::Type;
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 
-/// Where in the schema a value stands.
+/// A value's location in the schema.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'s> {
-    /// It was worked out. Its members are measured as if it were the root, as on the reference server.
-    Nowhere,
+pub(super) enum SchemaLocation<'s> {
+    /// A computed value. Its fields are sized as if it were the root, as on the reference server.
+    Computed,
     At(&'s Declared),
-    /// In the schema, where that says nothing.
+    /// A location that the schema does not describe.
     Unknown,
 }
 
-/// The sizes of keys or indices, and of what is there.
+/// The sizes of a container's keys or indices, and of its values.
 pub(super) type Entries = (Range, Range);
 
-/// What is known of a part of an expression.
+/// The estimated cost and size of a subexpression.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known<'s> {
+pub(super) struct Estimate<'s> {
     pub(super) cost: u64,
-    /// None: nobody knows.
+    /// `None` if unknown.
     pub(super) size: Option<Range>,
     pub(super) entries: Option<Entries>,
-    pub(super) place: Place<'s>,
+    pub(super) place: SchemaLocation<'s>,
 }
 
-impl Known<'_> {
+impl Estimate<'_> {
     pub(super) fn costs(cost: u64) -> Self {
-        Known { cost, size: None, entries: None, place: Place::Nowhere }
+        Estimate { cost, size: None, entries: None, place: SchemaLocation::Computed }
     }
 
     pub(super) fn size(&self) -> Range {
@@ -38,53 +38,53 @@ impl Known<'_> {
     }
 }
 
-/// So many characters are looked at for one unit.
+/// Characters scanned per cost unit.
 const CHARACTERS: u64 = 10;
-/// So many characters of a pattern are as much to do as one.
+/// Regex pattern characters per cost unit.
 const PATTERN_CHARACTERS: u64 = 4;
-/// What it costs to ask who may do what.
-const RULING_UNITS: u64 = 350_000;
-/// As long as the pattern is by which a name of a format is told.
+/// Cost of an authorization check.
+const AUTHORIZATION_UNITS: u64 = 350_000;
+/// Assumed regex cost for validating a named format.
 const FORMAT_UNITS: u64 = 32;
 
-/// What a function is given.
-pub(super) struct Given<'g, 's> {
-    pub target: Option<(&'g Known<'s>, &'g Type<'g>)>,
-    pub args: &'g [Known<'s>],
+/// The target and arguments of a call.
+pub(super) struct CallArgs<'g, 's> {
+    pub target: Option<(&'g Estimate<'s>, &'g Type<'g>)>,
+    pub args: &'g [Estimate<'s>],
     pub kinds: &'g [&'g Type<'g>],
     pub call: &'g CallExpr,
 }
 
-/// What a call costs by itself, and what it gives.
-pub(super) struct Asked {
+/// The cost of a call without its arguments, and the size of its result.
+pub(super) struct CallEstimate {
     pub cost: u64,
     pub size: Option<Range>,
     pub entries: Option<Entries>,
 }
 
-impl Asked {
-    fn costs(cost: u64) -> Asked {
-        Asked { cost, size: None, entries: None }
+impl CallEstimate {
+    fn costs(cost: u64) -> CallEstimate {
+        CallEstimate { cost, size: None, entries: None }
     }
 
-    fn gives(cost: u64, size: Range) -> Asked {
-        Asked { size: Some(size), ..Asked::costs(cost) }
+    fn with_size(cost: u64, size: Range) -> CallEstimate {
+        CallEstimate { size: Some(size), ..CallEstimate::costs(cost) }
     }
 }
 
-/// Looking through a text of such a length.
-fn through(size: Range) -> u64 {
+/// Cost of scanning a string of this size.
+fn scan_cost(size: Range) -> u64 {
     size.max.div_ceil(CHARACTERS)
 }
 
-/// Looking for a pattern.
-fn search(text: Range, pattern: Range) -> u64 {
-    through(text.plus(Range::exactly(1))).saturating_mul(pattern.max.div_ceil(PATTERN_CHARACTERS))
+/// Cost of a regex search.
+fn regex_cost(text: Range, pattern: Range) -> u64 {
+    scan_cost(text.plus(Range::exactly(1))).saturating_mul(pattern.max.div_ceil(PATTERN_CHARACTERS))
 }
 
-impl Given<'_, '_> {
+impl CallArgs<'_, '_> {
     fn arg(&self, at: usize) -> Range {
-        self.args.get(at).map_or(Range::NOTHING, Known::size)
+        self.args.get(at).map_or(Range::ZERO, Estimate::size)
     }
 
     fn entries(&self, at: usize) -> Option<Entries> {
@@ -95,7 +95,7 @@ impl Given<'_, '_> {
         self.kinds.iter().any(|kind| is(kind))
     }
 
-    /// An argument that stands there as a number.
+    /// The value of an integer literal argument.
     fn number(&self, at: usize) -> Option<u64> {
         match &self.call.args.get(at)?.expr {
             Expr::Literal(LiteralValue::Int(number)) => Some(u64::try_from(*number.inner()).unwrap_or(u64::MAX)),
@@ -104,14 +104,14 @@ impl Given<'_, '_> {
     }
 }
 
-pub(super) fn cost(name: &str, given: &Given<'_, '_>) -> Asked {
-    match given.target {
-        Some((target, kind)) => method(name, target, kind, given),
-        None => function(name, given),
+pub(super) fn cost(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
+    match call_args.target {
+        Some((target, kind)) => method(name, target, kind, call_args),
+        None => function(name, call_args),
     }
 }
 
-/// The entries of one or the other of two; None where one of them is unknown.
+/// The union of two entry size estimates, or `None` if either is unknown.
 fn either(a: Option<Entries>, b: Option<Entries>) -> Option<Entries> {
     a.zip(b).map(|(a, b)| (a.0.or(b.0), a.1.or(b.1)))
 }
@@ -120,108 +120,114 @@ fn is_text(kind: &Type<'_>) -> bool {
     matches!(kind, Type::String | Type::Bytes)
 }
 
-fn function(name: &str, given: &Given<'_, '_>) -> Asked {
-    let (first, second) = (given.arg(0), given.arg(1));
+fn function(name: &str, call_args: &CallArgs<'_, '_>) -> CallEstimate {
+    let (first, second) = (call_args.arg(0), call_args.arg(1));
     match name {
-        operators::LOGICAL_AND | operators::LOGICAL_OR => Asked::costs(0),
+        operators::LOGICAL_AND | operators::LOGICAL_OR => CallEstimate::costs(0),
         operators::CONDITIONAL => {
-            let entries = either(given.entries(1), given.entries(2));
-            Asked { entries, ..Asked::gives(0, second.or(given.arg(2))) }
+            let entries = either(call_args.entries(1), call_args.entries(2));
+            CallEstimate { entries, ..CallEstimate::with_size(0, second.or(call_args.arg(2))) }
         }
-        operators::ADD => sum(given, first.plus(second)),
-        operators::EQUALS | operators::NOT_EQUALS if given.is_any(|kind| matches!(kind, Type::Named(_))) => {
-            Asked::costs(1)
+        operators::ADD => sum(call_args, first.plus(second)),
+        operators::EQUALS | operators::NOT_EQUALS if call_args.is_any(|kind| matches!(kind, Type::Named(_))) => {
+            CallEstimate::costs(1)
         }
-        operators::EQUALS | operators::NOT_EQUALS => Asked::costs(first.max.min(second.max).div_ceil(CHARACTERS)),
+        operators::EQUALS | operators::NOT_EQUALS => {
+            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS))
+        }
         operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS
-            if given.is_any(is_text) =>
+            if call_args.is_any(is_text) =>
         {
-            Asked::costs(first.max.min(second.max).div_ceil(CHARACTERS))
+            CallEstimate::costs(first.max.min(second.max).div_ceil(CHARACTERS))
         }
-        operators::IN if matches!(given.kinds[..], [_, Type::List(_)]) => Asked::costs(second.max),
-        operators::INDEX => Asked { size: given.entries(0).map(|(_, value)| value), ..Asked::costs(1) },
-        // A number with its sign.
-        operators::NEGATE if matches!(given.call.args[..], [cel::IdedExpr { expr: Expr::Literal(_), .. }]) => {
-            Asked::costs(0)
+        operators::IN if matches!(call_args.kinds[..], [_, Type::List(_)]) => CallEstimate::costs(second.max),
+        operators::INDEX => {
+            CallEstimate { size: call_args.entries(0).map(|(_, value)| value), ..CallEstimate::costs(1) }
         }
-        "dyn" => Asked { entries: given.entries(0), ..Asked::gives(1, first) },
-        "string" if given.is_any(|kind| *kind == Type::Bytes) => Asked::gives(through(first), first),
-        "bytes" if given.is_any(|kind| *kind == Type::String) => {
-            Asked::gives(through(first), Range { min: first.min, max: first.max.saturating_mul(4) })
+        // A negative literal.
+        operators::NEGATE if matches!(call_args.call.args[..], [cel::IdedExpr { expr: Expr::Literal(_), .. }]) => {
+            CallEstimate::costs(0)
+        }
+        "dyn" => CallEstimate { entries: call_args.entries(0), ..CallEstimate::with_size(1, first) },
+        "string" if call_args.is_any(|kind| *kind == Type::Bytes) => CallEstimate::with_size(scan_cost(first), first),
+        "bytes" if call_args.is_any(|kind| *kind == Type::String) => {
+            CallEstimate::with_size(scan_cost(first), Range { min: first.min, max: first.max.saturating_mul(4) })
         }
         "strings.quote" => {
             let size = first.times(Range { min: 1, max: 2 }).plus(Range::exactly(2));
-            Asked::gives(through(first), size)
+            CallEstimate::with_size(scan_cost(first), size)
         }
-        "url" | "jsonpatch.escapeKey" => Asked::gives(through(first), first),
-        "sets.contains" | "sets.intersects" => Asked::costs(first.times(second).max),
-        "sets.equivalent" => Asked::costs(first.times(second).max.saturating_mul(2)),
-        "lists.range" => Asked { size: given.number(0).map(Range::exactly), ..Asked::costs(1) },
-        _ => Asked::costs(1),
+        "url" | "jsonpatch.escapeKey" => CallEstimate::with_size(scan_cost(first), first),
+        "sets.contains" | "sets.intersects" => CallEstimate::costs(first.times(second).max),
+        "sets.equivalent" => CallEstimate::costs(first.times(second).max.saturating_mul(2)),
+        "lists.range" => CallEstimate { size: call_args.number(0).map(Range::exactly), ..CallEstimate::costs(1) },
+        _ => CallEstimate::costs(1),
     }
 }
 
-/// Texts are copied when they are joined, lists are not.
-fn sum(given: &Given<'_, '_>, size: Range) -> Asked {
-    if given.is_any(is_text) {
-        Asked::gives(through(size), size)
-    } else if given.is_any(|kind| matches!(kind, Type::List(_))) {
-        Asked { entries: either(given.entries(0), given.entries(1)), ..Asked::gives(1, size) }
+/// Concatenation copies strings but not lists.
+fn sum(call_args: &CallArgs<'_, '_>, size: Range) -> CallEstimate {
+    if call_args.is_any(is_text) {
+        CallEstimate::with_size(scan_cost(size), size)
+    } else if call_args.is_any(|kind| matches!(kind, Type::List(_))) {
+        CallEstimate { entries: either(call_args.entries(0), call_args.entries(1)), ..CallEstimate::with_size(1, size) }
     } else {
-        Asked::costs(1)
+        CallEstimate::costs(1)
     }
 }
 
-fn method(name: &str, target: &Known<'_>, kind: &Type<'_>, given: &Given<'_, '_>) -> Asked {
-    let (size, first) = (target.size(), given.arg(0));
+fn method(name: &str, target: &Estimate<'_>, kind: &Type<'_>, call_args: &CallArgs<'_, '_>) -> CallEstimate {
+    let (size, first) = (target.size(), call_args.arg(0));
     match name {
-        "check" => Asked::costs(RULING_UNITS),
-        "startsWith" | "endsWith" => Asked::costs(through(first)),
-        "contains" => Asked::costs(through(size).saturating_mul(through(first))),
-        "matches" => Asked::costs(search(size, first)),
-        "find" | "findAll" => Asked::gives(search(size, first), Range::up_to(size.max)),
-        "format" => Asked::gives(through(size), size.plus(first)),
-        "lowerAscii" | "upperAscii" | "substring" | "trim" => Asked::gives(through(size), size),
-        "replace" => Asked::gives(size.max.div_ceil(CHARACTERS / 2), replaced(size, first, given.arg(1))),
+        "check" => CallEstimate::costs(AUTHORIZATION_UNITS),
+        "startsWith" | "endsWith" => CallEstimate::costs(scan_cost(first)),
+        "contains" => CallEstimate::costs(scan_cost(size).saturating_mul(scan_cost(first))),
+        "matches" => CallEstimate::costs(regex_cost(size, first)),
+        "find" | "findAll" => CallEstimate::with_size(regex_cost(size, first), Range::up_to(size.max)),
+        "format" => CallEstimate::with_size(scan_cost(size), size.plus(first)),
+        "lowerAscii" | "upperAscii" | "substring" | "trim" => CallEstimate::with_size(scan_cost(size), size),
+        "replace" => {
+            CallEstimate::with_size(size.max.div_ceil(CHARACTERS / 2), replaced(size, first, call_args.arg(1)))
+        }
         "split" => {
-            let parts = given.number(1).unwrap_or(size.max);
-            Asked::gives(size.max.div_ceil(CHARACTERS / 2), Range::up_to(parts))
+            let parts = call_args.number(1).unwrap_or(size.max);
+            CallEstimate::with_size(size.max.div_ceil(CHARACTERS / 2), Range::up_to(parts))
         }
         "join" => {
             let items = size.times(items(target).unwrap_or(Range::UNKNOWN));
             let between = Range { min: size.min.saturating_sub(1), max: size.max.saturating_sub(1) };
             let size = items.plus(first.times(between));
-            Asked::gives(through(size), size)
+            CallEstimate::with_size(scan_cost(size), size)
         }
         "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" => match kind {
             Type::List(item) if is_text(item) => {
-                let each = 1 + through(items(target).unwrap_or(Range::UNKNOWN));
-                Asked::costs(size.max.saturating_mul(each))
+                let each = 1 + scan_cost(items(target).unwrap_or(Range::UNKNOWN));
+                CallEstimate::costs(size.max.saturating_mul(each))
             }
-            Type::List(_) => Asked::costs(size.max),
-            _ => Asked::costs(through(size)),
+            Type::List(_) => CallEstimate::costs(size.max),
+            _ => CallEstimate::costs(scan_cost(size)),
         },
-        "validate" => Asked::costs(through(first).saturating_mul(FORMAT_UNITS)),
+        "validate" => CallEstimate::costs(scan_cost(first).saturating_mul(FORMAT_UNITS)),
         "slice" | "sort" | "@sortByAssociatedKeys" | "distinct" | "reverse" => {
-            Asked { entries: target.entries, ..Asked::gives(1, Range::up_to(size.max)) }
+            CallEstimate { entries: target.entries, ..CallEstimate::with_size(1, Range::up_to(size.max)) }
         }
-        _ => Asked::costs(1),
+        _ => CallEstimate::costs(1),
     }
 }
 
-/// How large the items of a list are.
-fn items(list: &Known<'_>) -> Option<Range> {
+/// The size of a list's items.
+fn items(list: &Estimate<'_>) -> Option<Range> {
     let declared = match list.place {
-        super::Place::At(declared) => declared.inner().map(|item| Range::up_to(item.size_max)),
+        super::SchemaLocation::At(declared) => declared.inner().map(|item| Range::up_to(item.size_max)),
         _ => None,
     };
     list.entries.map(|(_, value)| value).or(declared)
 }
 
-/// How long a text is when parts of it were replaced: at most, the shortest ones by the longest.
+/// The size of a string after `replace`. The worst case replaces the shortest match with the longest replacement.
 fn replaced(size: Range, from: Range, to: Range) -> Range {
     let max = match from.min {
-        // Something is put around each character.
+        // An empty pattern inserts the replacement around every character.
         0 => size.max.saturating_add(1).saturating_mul(to.max).saturating_add(size.max),
         _ if to.max <= from.min => size.max,
         shortest => size.max.div_ceil(shortest).saturating_mul(to.max),

@@ -1,10 +1,11 @@
-//! What an expression costs at most, whatever the object: told from the sizes that a schema allows.
+//! Static worst-case cost estimation for CEL, based on the size limits in a schema.
 //!
-//! A definition whose rules could cost too much is refused when it is written. So the model is that of the reference server, with its units: a name or a member is one, ten
-//! characters that are looked at are one, a loop costs its turns times what a turn costs. What is not known here is taken to be cheap: no definition is refused that
-//! the reference server takes.
+//! A CRD whose rules could cost too much is rejected on write, so the model and units match the reference server: an
+//! identifier or field selection costs one unit, ten characters scanned cost one, and a loop costs its iterations times
+//! the body. Unknown operations are assumed to be cheap, so that no CRD accepted upstream is rejected here.
 //!
-//! Source: Kubernetes documentation, "Resource use by validation functions", and the published costs of the reference server's expressions.
+//! Source: Kubernetes documentation, "Resource use by validation functions", and the published costs of the reference
+//! server's expressions.
 
 mod functions;
 mod range;
@@ -13,26 +14,26 @@ use super::check::Types;
 use super::types::{Declared, Type};
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, SelectExpr, operators};
-use functions::{Known, Place};
+use functions::{Estimate, SchemaLocation};
 use range::Range;
 
-/// What it costs to make a list, a map, an object.
+/// Cost of constructing a list, a map and an object.
 const LIST_UNITS: u64 = 10;
 const MAP_UNITS: u64 = 30;
 const OBJECT_UNITS: u64 = 40;
-/// Loops with two names are written out with pairs, in lists of their own: so much a turn costs less than it seems.
+/// Two-variable loops are expanded using pair lists. This overhead is subtracted from each iteration.
 const PAIR_UNITS: u64 = 2 * LIST_UNITS + 5;
 const PAIR: &str = "@pair";
 
-/// What an expression costs at most over values that `root` declares.
+/// The worst-case cost of an expression over values declared by `root`.
 pub(super) fn cost_max(expression: &IdedExpr, types: &Types<'_>, root: &Declared) -> u64 {
-    Estimator { root, types, names: Vec::new() }.look(expression).cost
+    Estimator { root, types, names: Vec::new() }.estimate(expression).cost
 }
 
 struct Estimator<'e, 's> {
     root: &'s Declared,
     types: &'e Types<'e>,
-    names: Vec<(&'e str, Known<'s>)>,
+    names: Vec<(&'e str, Estimate<'s>)>,
 }
 
 impl<'e, 's> Estimator<'e, 's> {
@@ -40,88 +41,93 @@ impl<'e, 's> Estimator<'e, 's> {
         self.types.get(&expression.id).unwrap_or(&Type::Dyn)
     }
 
-    fn look(&mut self, expression: &'e IdedExpr) -> Known<'s> {
+    fn estimate(&mut self, expression: &'e IdedExpr) -> Estimate<'s> {
         let mut known = match &expression.expr {
-            Expr::Literal(value) => Known { size: Some(length(value)), ..Known::costs(0) },
+            Expr::Literal(value) => Estimate { size: Some(length(value)), ..Estimate::costs(0) },
             Expr::Ident(name) => self.name(name),
             Expr::Select(select) => self.select(select),
             Expr::Call(call) => self.call(call),
             Expr::Comprehension(over) => self.comprehension(over),
             Expr::List(list) => {
-                let items: Vec<_> = list.elements.iter().map(|item| self.look(item)).collect();
-                let sizes = items.iter().map(Known::size).reduce(Range::or).unwrap_or(Range::NOTHING);
+                let items: Vec<_> = list.elements.iter().map(|item| self.estimate(item)).collect();
+                let sizes = items.iter().map(Estimate::size).reduce(Range::or).unwrap_or(Range::ZERO);
                 let cost = items.iter().fold(LIST_UNITS, |all, item| all.saturating_add(item.cost));
                 let size = Some(Range::exactly(items.len() as u64));
-                Known { size, entries: Some((Range::exactly(1), sizes)), ..Known::costs(cost) }
+                Estimate { size, entries: Some((Range::exactly(1), sizes)), ..Estimate::costs(cost) }
             }
             Expr::Map(map) => {
                 let entries = map.entries.iter().filter_map(|entry| match &entry.expr {
                     EntryExpr::MapEntry(entry) => Some(entry),
                     EntryExpr::StructField(_) => None,
                 });
-                let entries: Vec<_> = entries.map(|entry| (self.look(&entry.key), self.look(&entry.value))).collect();
+                let entries: Vec<_> =
+                    entries.map(|entry| (self.estimate(&entry.key), self.estimate(&entry.value))).collect();
                 let sizes = entries.iter().map(|(key, value)| (key.size(), value.size()));
-                let sizes = sizes.reduce(|a, b| (a.0.or(b.0), a.1.or(b.1))).unwrap_or((Range::NOTHING, Range::NOTHING));
-                let add = |all: u64, (key, value): &(Known<'_>, Known<'_>)| {
+                let sizes = sizes.reduce(|a, b| (a.0.or(b.0), a.1.or(b.1))).unwrap_or((Range::ZERO, Range::ZERO));
+                let add = |all: u64, (key, value): &(Estimate<'_>, Estimate<'_>)| {
                     all.saturating_add(key.cost).saturating_add(value.cost)
                 };
                 let size = Some(Range::exactly(entries.len() as u64));
-                Known { size, entries: Some(sizes), ..Known::costs(entries.iter().fold(MAP_UNITS, add)) }
+                Estimate { size, entries: Some(sizes), ..Estimate::costs(entries.iter().fold(MAP_UNITS, add)) }
             }
             Expr::Struct(object) => {
                 let add = |all: u64, entry: &'e cel::common::ast::IdedEntryExpr| match &entry.expr {
-                    EntryExpr::StructField(field) => all.saturating_add(self.look(&field.value).cost),
+                    EntryExpr::StructField(field) => all.saturating_add(self.estimate(&field.value).cost),
                     EntryExpr::MapEntry(_) => all,
                 };
-                Known::costs(object.entries.iter().fold(OBJECT_UNITS, add))
+                Estimate::costs(object.entries.iter().fold(OBJECT_UNITS, add))
             }
-            Expr::Unspecified => Known::costs(0),
+            Expr::Unspecified => Estimate::costs(0),
         };
         known.size =
             known.size.or_else(|| self.declared_size(known.place)).or_else(|| typed_size(self.kind(expression)));
         known
     }
 
-    fn name(&self, name: &str) -> Known<'s> {
+    fn name(&self, name: &str) -> Estimate<'s> {
         let known = self.names.iter().rev().find(|(known, _)| *known == name).map(|(_, known)| *known);
-        let Some(known) = known else { return Known { place: Place::At(self.root), ..Known::costs(1) } };
-        // The schema knows better than the loop.
-        Known { cost: 1, size: self.declared_size(known.place).or(known.size), ..known }
+        let Some(known) = known else { return Estimate { place: SchemaLocation::At(self.root), ..Estimate::costs(1) } };
+        // The schema's size limit takes precedence over the loop's estimate.
+        Estimate { cost: 1, size: self.declared_size(known.place).or(known.size), ..known }
     }
 
-    fn declared_size(&self, place: Place<'_>) -> Option<Range> {
+    fn declared_size(&self, place: SchemaLocation<'_>) -> Option<Range> {
         match place {
-            Place::At(declared) => Some(Range::up_to(declared.size_max)),
-            Place::Nowhere | Place::Unknown => None,
+            SchemaLocation::At(declared) => Some(Range::up_to(declared.size_max)),
+            SchemaLocation::Computed | SchemaLocation::Unknown => None,
         }
     }
 
-    /// The place of a part of what stands at `place`.
-    fn below(&self, place: Place<'s>, part: impl FnOnce(&'s Declared) -> Option<&'s Declared>) -> Place<'s> {
+    /// The location of a child of the value at `place`.
+    fn below(
+        &self,
+        place: SchemaLocation<'s>,
+        part: impl FnOnce(&'s Declared) -> Option<&'s Declared>,
+    ) -> SchemaLocation<'s> {
         match place {
-            Place::Nowhere => Place::At(self.root),
-            Place::At(declared) => part(declared).map_or(Place::Unknown, Place::At),
-            Place::Unknown => Place::Unknown,
+            SchemaLocation::Computed => SchemaLocation::At(self.root),
+            SchemaLocation::At(declared) => part(declared).map_or(SchemaLocation::Unknown, SchemaLocation::At),
+            SchemaLocation::Unknown => SchemaLocation::Unknown,
         }
     }
 
-    fn select(&mut self, select: &'e SelectExpr) -> Known<'s> {
-        let operand = self.look(&select.operand);
+    fn select(&mut self, select: &'e SelectExpr) -> Estimate<'s> {
+        let operand = self.estimate(&select.operand);
         if select.test {
-            return Known::costs(operand.cost);
+            return Estimate::costs(operand.cost);
         }
         let is_counted = matches!(self.kind(&select.operand), Type::Map(..) | Type::Object(_) | Type::Schema(_));
         let place = self.below(operand.place, |declared| declared.field(&select.field));
-        Known { place, ..Known::costs(operand.cost.saturating_add(u64::from(is_counted))) }
+        Estimate { place, ..Estimate::costs(operand.cost.saturating_add(u64::from(is_counted))) }
     }
 
-    fn call(&mut self, call: &'e CallExpr) -> Known<'s> {
+    fn call(&mut self, call: &'e CallExpr) -> Estimate<'s> {
         let space = call.target.as_deref().and_then(|target| match &target.expr {
-            // What stands before the dot has no type where it is no value.
+            // A namespace prefix is not a value, so it has no type.
             Expr::Ident(name) if !self.types.contains_key(&target.id) => Some(name),
             _ => None,
         });
-        let args: Vec<Known<'s>> = call.args.iter().map(|arg| self.look(arg)).collect();
+        let args: Vec<Estimate<'s>> = call.args.iter().map(|arg| self.estimate(arg)).collect();
         let kinds: Vec<&Type<'_>> = call.args.iter().map(|arg| self.kind(arg)).collect();
         if matches!(call.func_name.as_str(), "@pairs" | "@map" | "@merged")
             && let [only] = args[..]
@@ -129,17 +135,17 @@ impl<'e, 's> Estimator<'e, 's> {
             return only;
         }
         let target = call.target.as_deref().filter(|_| space.is_none());
-        let target = target.map(|target| (self.look(target), self.kind(target)));
+        let target = target.map(|target| (self.estimate(target), self.kind(target)));
         let name = space.map_or_else(|| call.func_name.clone(), |space| format!("{space}.{}", call.func_name));
-        let given = functions::Given {
+        let call_args = functions::CallArgs {
             target: target.as_ref().map(|(known, kind)| (known, *kind)),
             args: &args,
             kinds: &kinds,
             call,
         };
-        let asked = functions::cost(&name, &given);
+        let call_cost = functions::cost(&name, &call_args);
         let before = match (name.as_str(), &args[..]) {
-            // One of the two is worked out.
+            // Only one branch is evaluated.
             (operators::CONDITIONAL, [condition, yes, no]) => condition.cost.saturating_add(yes.cost.max(no.cost)),
             _ => {
                 let parts = args.iter().chain(target.iter().map(|(known, _)| known));
@@ -148,74 +154,79 @@ impl<'e, 's> Estimator<'e, 's> {
         };
         let place = match (name.as_str(), &args[..]) {
             (operators::INDEX, [of, _]) => self.below(of.place, Declared::inner),
-            _ => Place::Nowhere,
+            _ => SchemaLocation::Computed,
         };
-        Known { cost: asked.cost.saturating_add(before), size: asked.size, entries: asked.entries, place }
+        Estimate {
+            cost: call_cost.cost.saturating_add(before),
+            size: call_cost.size,
+            entries: call_cost.entries,
+            place,
+        }
     }
 
-    fn comprehension(&mut self, over: &'e ComprehensionExpr) -> Known<'s> {
+    fn comprehension(&mut self, over: &'e ComprehensionExpr) -> Estimate<'s> {
         if matches!(&over.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner()) {
             return self.binding(over);
         }
-        let (range, init) = (self.look(&over.iter_range), self.look(&over.accu_init));
+        let (range, init) = (self.estimate(&over.iter_range), self.estimate(&over.accu_init));
         let depth = self.names.len();
         self.names.push((&over.accu_var, init));
         let is_paired = over.iter_var == PAIR;
         let item = if is_paired { range } else { self.item(&over.iter_range, &range) };
         self.names.push((&over.iter_var, item));
-        let (condition, step) = (self.look(&over.loop_cond), self.look(&over.loop_step));
+        let (condition, step) = (self.estimate(&over.loop_cond), self.estimate(&over.loop_step));
         self.names.truncate(depth + 1);
-        let result = self.look(&over.result);
+        let result = self.estimate(&over.result);
         self.names.truncate(depth);
-        let is_gathered = matches!(over.accu_init.expr, Expr::List(_) | Expr::Map(_));
-        let less = if is_paired && is_gathered { PAIR_UNITS } else { 0 };
-        let turn = condition.cost.saturating_add(step.cost).saturating_sub(less);
-        let turns = range.size().max.saturating_mul(turn);
-        let cost = [range.cost, init.cost, result.cost, turns].into_iter().fold(0, u64::saturating_add);
-        let size = if is_gathered { Some(range.size()) } else { init.size };
-        Known { size, entries: step.entries.filter(|_| is_gathered), ..Known::costs(cost) }
+        let is_accumulated = matches!(over.accu_init.expr, Expr::List(_) | Expr::Map(_));
+        let less = if is_paired && is_accumulated { PAIR_UNITS } else { 0 };
+        let iteration = condition.cost.saturating_add(step.cost).saturating_sub(less);
+        let iterations = range.size().max.saturating_mul(iteration);
+        let cost = [range.cost, init.cost, result.cost, iterations].into_iter().fold(0, u64::saturating_add);
+        let size = if is_accumulated { Some(range.size()) } else { init.size };
+        Estimate { size, entries: step.entries.filter(|_| is_accumulated), ..Estimate::costs(cost) }
     }
 
-    /// What a loop over a value has in each turn: an item, or a key.
-    fn item(&self, expression: &IdedExpr, range: &Known<'s>) -> Known<'s> {
+    /// The estimate for a loop variable: a list item or a map key.
+    fn item(&self, expression: &IdedExpr, range: &Estimate<'s>) -> Estimate<'s> {
         let is_list = matches!(self.kind(expression), Type::List(_));
         let size = range.entries.map(|(key, value)| if is_list { value } else { key });
         self.entry(range, size, |declared| if is_list { declared.inner() } else { declared.key() })
     }
 
-    /// A part of a value, of which the expression itself may say how large it is.
+    /// The estimate for a container entry, whose size may be known from the expression itself.
     fn entry(
         &self,
-        of: &Known<'s>,
+        of: &Estimate<'s>,
         size: Option<Range>,
         part: impl FnOnce(&'s Declared) -> Option<&'s Declared>,
-    ) -> Known<'s> {
+    ) -> Estimate<'s> {
         let place = match of.place {
-            Place::Nowhere if size.is_some() => Place::Unknown,
+            SchemaLocation::Computed if size.is_some() => SchemaLocation::Unknown,
             place => self.below(place, part),
         };
-        Known { size, place, ..Known::costs(0) }
+        Estimate { size, place, ..Estimate::costs(0) }
     }
 
-    /// A value that is given a name.
-    fn binding(&mut self, over: &'e ComprehensionExpr) -> Known<'s> {
+    /// The estimate for `cel.bind`.
+    fn binding(&mut self, over: &'e ComprehensionExpr) -> Estimate<'s> {
         let depth = self.names.len();
         let part = self.part(&over.accu_init);
         let (cost, named) = match part {
             Some(part) => (0, part),
             None => {
-                let value = self.look(&over.accu_init);
+                let value = self.estimate(&over.accu_init);
                 (value.cost.saturating_add(LIST_UNITS), value)
             }
         };
         self.names.push((&over.accu_var, named));
-        let result = self.look(&over.result);
+        let result = self.estimate(&over.result);
         self.names.truncate(depth);
-        Known { cost: cost.saturating_add(result.cost), place: Place::Nowhere, ..result }
+        Estimate { cost: cost.saturating_add(result.cost), place: SchemaLocation::Computed, ..result }
     }
 
-    /// The key or the value of a loop with two names.
-    fn part(&self, expression: &IdedExpr) -> Option<Known<'s>> {
+    /// The key or value of a two-variable loop.
+    fn part(&self, expression: &IdedExpr) -> Option<Estimate<'s>> {
         let Expr::Call(CallExpr { args, .. }) = &expression.expr else { return None };
         let [IdedExpr { expr: Expr::Ident(pair), .. }, IdedExpr { expr: Expr::Literal(LiteralValue::Int(at)), .. }] =
             &args[..]
@@ -237,14 +248,14 @@ fn length(value: &LiteralValue) -> Range {
     })
 }
 
-/// The size of what is always as large. Of what may be anything here nothing is counted.
+/// The size of fixed-size types. `dyn` counts as zero.
 fn typed_size(kind: &Type<'_>) -> Option<Range> {
     match kind {
         Type::Bool | Type::Double | Type::Duration | Type::Int | Type::Timestamp | Type::Uint => {
             Some(Range::exactly(1))
         }
         Type::Optional(inner) => typed_size(inner),
-        Type::Dyn | Type::Null => Some(Range::NOTHING),
+        Type::Dyn | Type::Null => Some(Range::ZERO),
         _ => None,
     }
 }

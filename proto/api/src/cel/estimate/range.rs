@@ -1,4 +1,4 @@
-//! Between the least and the most that there can be of something. Nothing here overflows: too much stays too much.
+//! Minimum and maximum size bounds for CEL cost estimation, with saturating arithmetic.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Range {
@@ -8,7 +8,7 @@ pub(super) struct Range {
 
 impl Range {
     pub const UNKNOWN: Range = Range { min: 0, max: u64::MAX };
-    pub const NOTHING: Range = Range { min: 0, max: 0 };
+    pub const ZERO: Range = Range { min: 0, max: 0 };
 
     pub const fn exactly(n: u64) -> Range {
         Range { min: n, max: n }
@@ -18,7 +18,7 @@ impl Range {
         Range { min: 0, max }
     }
 
-    /// Either of the two.
+    /// The smallest range that covers both.
     pub fn or(self, other: Range) -> Range {
         Range { min: self.min.min(other.min), max: self.max.max(other.max) }
     }

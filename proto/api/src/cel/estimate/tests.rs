@@ -1,9 +1,9 @@
-//! The costs that the reference server estimates: of rules over a schema without limits, and with `max` where it can say one.
+//! Tests that compare cost estimates with the reference server's, for schemas with and without size limits.
 
-use crate::cel::{Declared, Room};
+use crate::cel::{BatchCompiler, Declared};
 use serde_json::{Value, json};
 
-/// A value of a type, or of a text's format.
+/// The schema for a type or string format.
 fn plain(kind: &str) -> Value {
     match kind {
         "int-or-string" => json!({"x-kubernetes-int-or-string": true}),
@@ -20,7 +20,7 @@ fn map(value: Value) -> Value {
     json!({"type": "object", "additionalProperties": value})
 }
 
-/// An object with two texts, of which one is required.
+/// An object with two strings, one of them required.
 fn object() -> Value {
     let text = plain("string");
     json!({"type": "object", "required": ["required"], "properties": {"required": text, "optional": text}})
@@ -29,11 +29,11 @@ fn object() -> Value {
 fn cost(schema: &Value, rule: &str) -> u64 {
     let root = Declared::read(schema, false).expect("a schema");
     let names = ["self", "oldSelf"].map(|name| (name.to_string(), root.kind())).into();
-    let found = Room::enter(|room| room.read(rule, &names, &root).map(|written| written.cost_max));
+    let found = BatchCompiler::enter(|room| room.analyze(rule, &names, &root).map(|written| written.cost_max));
     found.flatten().unwrap_or_else(|why| panic!("{rule}: {why}"))
 }
 
-/// Sets a limit at the value itself.
+/// Sets a size limit at the top level of the schema.
 fn limited(mut schema: Value, max: u64) -> Value {
     let key = match schema["type"].as_str() {
         Some("array") => "maxItems",
@@ -45,7 +45,7 @@ fn limited(mut schema: Value, max: u64) -> Value {
 }
 
 #[test]
-fn rules_cost_what_upstream_estimates() {
+fn estimates_match_upstream() {
     let check = |schema: Value, rule: &str, expect: u64, max: u64, expect_limited: u64| {
         assert_eq!(cost(&schema, rule), expect, "{schema} {rule}");
         assert_eq!(cost(&limited(schema.clone(), max), rule), expect_limited, "{schema} with {max}: {rule}");
@@ -92,7 +92,7 @@ fn rules_cost_what_upstream_estimates() {
 }
 
 #[test]
-fn limits_hold_below() {
+fn nested_size_limits_apply() {
     let text = |max: Option<u64>| max.map_or(plain("string"), |max| limited(plain("string"), max));
     let check = |schema: Value, rule: &str, expect: u64| assert_eq!(cost(&schema, rule), expect, "{schema} {rule}");
     check(list(plain("string")), "self.join(' ') == 'aa bb'", 329_853_068_905);
@@ -116,20 +116,20 @@ fn limits_hold_below() {
     check(limited(choices, 1000), "self.contains('A')", 401);
 }
 
-/// Lists in each other multiply; what is written out does not.
+/// Nested loops multiply the cost. Literals do not.
 #[test]
-fn loops_multiply() {
+fn nested_loops_multiply_cost() {
     let numbers = limited(list(plain("number")), 10);
     assert_eq!(cost(&numbers, "self.all(x, self.all(y, true))"), 352);
     assert_eq!(cost(&numbers, "self.all(x, self.all(y, self.all(z, true)))"), 3552);
     assert!(cost(&list(plain("number")), "self.all(x, self.all(y, true))") > 10_000_000);
     assert!(cost(&plain("string"), "['a', 'b'].all(x, ['c', 'd'].exists(y, x == y))") < 200);
-    // A loop with two names costs no more than one with one.
+    // A two-variable loop costs no more than a one-variable loop.
     let (one, two) = ("self.all(i, self.size() > 1)", "self.all(i, v, self.size() > 1)");
     assert!(cost(&numbers, two) <= cost(&numbers, one));
     assert!(cost(&numbers, "self.exists_one(i, v, v > 1.0)") <= cost(&numbers, "self.exists_one(v, v > 1.0)"));
     assert!(cost(&numbers, "self.transformList(i, v, v) == []") <= cost(&numbers, "self.map(v, v) == []"));
-    // Nobody knows how long the text of a number is.
+    // The length of a number converted to a string is unknown.
     assert!(cost(&plain("integer"), "'a' + string(self) == ''") > 10_000_000);
     assert!(cost(&plain("integer"), "'a %d'.format([self]) == ''") < 100);
 }

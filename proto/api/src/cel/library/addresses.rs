@@ -1,13 +1,13 @@
-//! IP addresses and ranges of them.
+//! CEL IP address and CIDR library.
 
-use super::{refuse, text, thing};
+use super::{function_error, text, thing};
 use cel::common::types::{CelBool, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::net::IpAddr;
 
 thing!(Ip(IpAddr) = "net.IP");
 thing!(
-    /// An address and the length of its prefix.
+    /// An address and its prefix length.
     Cidr((IpAddr, u8)) = "net.CIDR"
 );
 
@@ -78,16 +78,16 @@ fn ranges(env: &mut Env) -> Result<(), DeclarationError> {
         CelInt::from(i64::from(range.0.1))
     }
     fn contains_ip(range: &Cidr, ip: &CelString<'_>) -> Result<CelBool, ExecutionError> {
-        Ok(holds(range.0, address(ip.inner()).ok_or_else(|| not_an_address(ip))?).into())
+        Ok(range_contains(range.0, address(ip.inner()).ok_or_else(|| not_an_address(ip))?).into())
     }
     fn contains_that_ip(range: &Cidr, ip: &Ip) -> CelBool {
-        holds(range.0, ip.0).into()
+        range_contains(range.0, ip.0).into()
     }
     fn contains_cidr(outer: &Cidr, inner: &CelString<'_>) -> Result<CelBool, ExecutionError> {
-        Ok(holds_range(outer.0, range(inner)?).into())
+        Ok(range_contains_range(outer.0, range(inner)?).into())
     }
     fn contains_that_cidr(outer: &Cidr, inner: &Cidr) -> CelBool {
-        holds_range(outer.0, inner.0).into()
+        range_contains_range(outer.0, inner.0).into()
     }
     add_overload!(env, fn is_cidr: (CelString) -> CelBool, name = "isCIDR")?;
     add_overload!(env, fn cidr: (CelString) -> Result<Cidr>)?;
@@ -102,10 +102,10 @@ fn ranges(env: &mut Env) -> Result<(), DeclarationError> {
 }
 
 fn not_an_address(text: &CelString<'_>) -> ExecutionError {
-    refuse("ip", format!("IP Address {:?} parse error during conversion from string", text.inner()))
+    function_error("ip", format!("IP Address {:?} parse error during conversion from string", text.inner()))
 }
 
-/// An address; one of IPv4 in the clothes of IPv6 is none.
+/// Parses an address. IPv4-mapped IPv6 addresses are rejected.
 fn address(text: &str) -> Option<IpAddr> {
     let ip = text.parse().ok()?;
     (!matches!(ip, IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some())).then_some(ip)
@@ -126,8 +126,8 @@ fn is_local_unicast(ip: IpAddr) -> bool {
 }
 
 fn range(text: &CelString<'_>) -> Result<(IpAddr, u8), ExecutionError> {
-    let why = || format!("network address parse error during conversion from string: {}", text.inner());
-    split_cidr(text.inner()).ok_or_else(|| refuse("cidr", why()))
+    let message = || format!("network address parse error during conversion from string: {}", text.inner());
+    split_cidr(text.inner()).ok_or_else(|| function_error("cidr", message()))
 }
 
 fn split_cidr(text: &str) -> Option<(IpAddr, u8)> {
@@ -139,10 +139,10 @@ fn first((base, bits): (IpAddr, u8)) -> IpAddr {
     skiff_types::cidr::Cidr::around(base, bits).base()
 }
 
-fn holds(range: (IpAddr, u8), ip: IpAddr) -> bool {
+fn range_contains(range: (IpAddr, u8), ip: IpAddr) -> bool {
     range.0.is_ipv4() == ip.is_ipv4() && first(range) == first((ip, range.1))
 }
 
-fn holds_range(outer: (IpAddr, u8), inner: (IpAddr, u8)) -> bool {
-    outer.1 <= inner.1 && holds(outer, inner.0)
+fn range_contains_range(outer: (IpAddr, u8), inner: (IpAddr, u8)) -> bool {
+    outer.1 <= inner.1 && range_contains(outer, inner.0)
 }

@@ -1,26 +1,26 @@
-//! Asking from within an expression who may do what: `authorizer.group('').resource('pods').namespace('x').check('get').allowed()`.
+//! CEL authorizer library: `authorizer.group('').resource('pods').namespace('x').check('get').allowed()`.
 //!
-//! Who knows the answer is given along with the question: this crate knows no roles.
+//! The caller supplies the [`Authorizer`], because this crate has no access to RBAC state.
 //!
 //! Source: Kubernetes documentation, "Kubernetes authorizer library".
 
-use super::{refuse, text, thing};
-use crate::cel::Boxed;
+use super::{function_error, text, thing};
+use crate::cel::BoxedVal;
 use crate::meta::names;
 use cel::common::types::{CelBool, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// Whoever knows who may do what.
+/// Makes authorization decisions for CEL expressions.
 pub trait Authorizer: Debug + Send + Sync {
-    fn rule(&self, subject: &Subject, check: &Check) -> Ruling;
+    fn authorize(&self, subject: &Subject, check: &AccessCheck) -> AuthorizationDecision;
 }
 
-/// Whose right is asked about.
+/// The identity to authorize.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// Whoever made the request.
+    /// The user that sent the request.
     Requester,
     ServiceAccount {
         namespace: String,
@@ -28,88 +28,88 @@ pub enum Subject {
     },
 }
 
-/// What somebody may want to do. With a path, the rest but the verb is empty.
+/// The action to authorize. If `path` is set, all other fields except `verb` are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Check {
+pub struct AccessCheck {
     pub verb: String,
-    /// A path that is no resource's, such as `/healthz`.
+    /// A non-resource path, such as `/healthz`.
     pub path: Option<String>,
     pub group: String,
     pub resource: String,
     pub subresource: String,
-    /// Empty for the cluster's scope.
+    /// Empty for cluster scope.
     pub namespace: String,
-    /// Empty for any.
+    /// Empty for any name.
     pub name: String,
-    /// As in a query: `spec.nodeName=a`.
+    /// In query syntax: `spec.nodeName=a`.
     pub field_selector: String,
     pub label_selector: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ruling {
+pub struct AuthorizationDecision {
     pub is_allowed: bool,
     pub reason: String,
 }
 
-/// Who is asked, about whom.
+/// An authorizer and the subject to authorize.
 #[derive(Debug, Clone)]
-pub(super) struct Asking {
+pub(super) struct AuthorizerContext {
     authorizer: Arc<dyn Authorizer>,
     subject: Subject,
 }
 
-impl PartialEq for Asking {
-    fn eq(&self, other: &Asking) -> bool {
+impl PartialEq for AuthorizerContext {
+    fn eq(&self, other: &AuthorizerContext) -> bool {
         Arc::ptr_eq(&self.authorizer, &other.authorizer) && self.subject == other.subject
     }
 }
 
-thing!(Asker(Asking) = "kubernetes.authorization.Authorizer");
-thing!(PathCheck((Asking, Check)) = "kubernetes.authorization.PathCheck");
-thing!(GroupCheck((Asking, Check)) = "kubernetes.authorization.GroupCheck");
-thing!(ResourceCheck((Asking, Check)) = "kubernetes.authorization.ResourceCheck");
-thing!(Decision(Ruling) = "kubernetes.authorization.Decision");
+thing!(Asker(AuthorizerContext) = "kubernetes.authorization.Authorizer");
+thing!(PathCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.PathCheck");
+thing!(GroupCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.GroupCheck");
+thing!(ResourceCheck((AuthorizerContext, AccessCheck)) = "kubernetes.authorization.ResourceCheck");
+thing!(Decision(AuthorizationDecision) = "kubernetes.authorization.Decision");
 
-fn requester(authorizer: &Arc<dyn Authorizer>) -> Asking {
-    Asking { authorizer: authorizer.clone(), subject: Subject::Requester }
+fn requester(authorizer: &Arc<dyn Authorizer>) -> AuthorizerContext {
+    AuthorizerContext { authorizer: authorizer.clone(), subject: Subject::Requester }
 }
 
 /// The value `authorizer`.
-pub(crate) fn asker(authorizer: &Arc<dyn Authorizer>) -> Boxed {
+pub(crate) fn authorizer_value(authorizer: &Arc<dyn Authorizer>) -> BoxedVal {
     Box::new(Asker(requester(authorizer)))
 }
 
 /// The value `authorizer.requestResource`.
-pub(crate) fn resource_check(authorizer: &Arc<dyn Authorizer>, check: Check) -> Boxed {
+pub(crate) fn resource_check(authorizer: &Arc<dyn Authorizer>, check: AccessCheck) -> BoxedVal {
     Box::new(ResourceCheck((requester(authorizer), check)))
 }
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    fn path(asker: &Asker, path: &CelString<'_>) -> Result<PathCheck, ExecutionError> {
-        let path = filled("path", path)?;
-        Ok(PathCheck((asker.0.clone(), Check { path: Some(path), ..Check::default() })))
+    fn path(authorizer_value: &Asker, path: &CelString<'_>) -> Result<PathCheck, ExecutionError> {
+        let path = non_empty("path", path)?;
+        Ok(PathCheck((authorizer_value.0.clone(), AccessCheck { path: Some(path), ..AccessCheck::default() })))
     }
-    fn group(asker: &Asker, group: &CelString<'_>) -> GroupCheck {
-        GroupCheck((asker.0.clone(), Check { group: group.inner().into(), ..Check::default() }))
+    fn group(authorizer_value: &Asker, group: &CelString<'_>) -> GroupCheck {
+        GroupCheck((authorizer_value.0.clone(), AccessCheck { group: group.inner().into(), ..AccessCheck::default() }))
     }
     fn service_account(
-        asker: &Asker,
+        authorizer_value: &Asker,
         namespace: &CelString<'_>,
         name: &CelString<'_>,
     ) -> Result<Asker, ExecutionError> {
         if !names::dns1123_subdomain(name.inner()).is_empty() {
-            return Err(refuse("serviceAccount", "Invalid service account name"));
+            return Err(function_error("serviceAccount", "Invalid service account name"));
         }
         if !names::dns1123_label(namespace.inner()).is_empty() {
-            return Err(refuse("serviceAccount", "Invalid service account namespace"));
+            return Err(function_error("serviceAccount", "Invalid service account namespace"));
         }
         let subject = Subject::ServiceAccount { namespace: namespace.inner().into(), name: name.inner().into() };
-        Ok(Asker(Asking { subject, ..asker.0.clone() }))
+        Ok(Asker(AuthorizerContext { subject, ..authorizer_value.0.clone() }))
     }
     fn resource(group: &GroupCheck, resource: &CelString<'_>) -> Result<ResourceCheck, ExecutionError> {
-        let resource = filled("resource", resource)?;
-        Ok(ResourceCheck((group.0.0.clone(), Check { resource, ..group.0.1.clone() })))
+        let resource = non_empty("resource", resource)?;
+        Ok(ResourceCheck((group.0.0.clone(), AccessCheck { resource, ..group.0.1.clone() })))
     }
     add_member_overload!(env, fn path: (Asker, CelString) -> Result<PathCheck>)?;
     add_member_overload!(env, fn group: (Asker, CelString) -> GroupCheck)?;
@@ -119,15 +119,15 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     decisions(env)
 }
 
-fn filled(what: &str, value: &CelString<'_>) -> Result<String, ExecutionError> {
+fn non_empty(what: &str, value: &CelString<'_>) -> Result<String, ExecutionError> {
     if value.inner().trim().is_empty() {
-        return Err(refuse(what, format!("{what} must not be empty")));
+        return Err(function_error(what, format!("{what} must not be empty")));
     }
     Ok(value.inner().into())
 }
 
 fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
-    fn with(check: &ResourceCheck, change: impl FnOnce(&mut Check)) -> ResourceCheck {
+    fn with(check: &ResourceCheck, change: impl FnOnce(&mut AccessCheck)) -> ResourceCheck {
         let mut check = check.clone();
         change(&mut check.0.1);
         check
@@ -155,15 +155,15 @@ fn narrowing(env: &mut Env) -> Result<(), DeclarationError> {
 }
 
 fn decisions(env: &mut Env) -> Result<(), DeclarationError> {
-    fn ruled((asking, check): &(Asking, Check), verb: &CelString<'_>) -> Decision {
-        let check = Check { verb: verb.inner().into(), ..check.clone() };
-        Decision(asking.authorizer.rule(&asking.subject, &check))
+    fn decide((context, check): &(AuthorizerContext, AccessCheck), verb: &CelString<'_>) -> Decision {
+        let check = AccessCheck { verb: verb.inner().into(), ..check.clone() };
+        Decision(context.authorizer.authorize(&context.subject, &check))
     }
     fn check_path(check: &PathCheck, verb: &CelString<'_>) -> Decision {
-        ruled(&check.0, verb)
+        decide(&check.0, verb)
     }
     fn check_resource(check: &ResourceCheck, verb: &CelString<'_>) -> Decision {
-        ruled(&check.0, verb)
+        decide(&check.0, verb)
     }
     fn allowed(decision: &Decision) -> CelBool {
         decision.0.is_allowed.into()
@@ -171,7 +171,7 @@ fn decisions(env: &mut Env) -> Result<(), DeclarationError> {
     fn reason(decision: &Decision) -> CelString<'static> {
         text(&*decision.0.reason)
     }
-    // Roles that are in memory can always be asked.
+    // Authorization against in-memory roles cannot fail.
     fn errored(_: &Decision) -> CelBool {
         false.into()
     }

@@ -1,4 +1,4 @@
-//! Forms that texts may have to have, by name: `format.dns1123Label().validate(name)` is none where the text is right, or what is wrong with it.
+//! CEL format library. `format.dns1123Label().validate(name)` returns none for a valid string, or else the errors.
 
 use super::urls::split_url;
 use super::{texts, thing};
@@ -9,14 +9,14 @@ use cel::common::value::{CowVal, Val};
 use cel::{DeclarationError, Env, ExecutionError};
 
 thing!(
-    /// The name of a form.
+    /// The name of a format.
     Format(&'static str) = "kubernetes.NamedFormat"
 );
 
-type Judge = fn(&str) -> Vec<String>;
+type Validator = fn(&str) -> Vec<String>;
 
 /// Source: Kubernetes documentation, "Kubernetes CEL format library".
-const FORMS: [(&str, Judge); 13] = [
+const FORMATS: [(&str, Validator); 13] = [
     ("dns1123Label", names::dns1123_label),
     ("dns1123Subdomain", names::dns1123_subdomain),
     ("dns1035Label", names::dns1035_label),
@@ -32,11 +32,11 @@ const FORMS: [(&str, Judge); 13] = [
     ("datetime", |text| unless(chrono::DateTime::parse_from_rfc3339(text).is_ok(), "invalid datetime")),
 ];
 
-fn unless(right: bool, why: &str) -> Vec<String> {
-    if right { Vec::new() } else { vec![why.into()] }
+fn unless(is_valid: bool, message: &str) -> Vec<String> {
+    if is_valid { Vec::new() } else { vec![message.into()] }
 }
 
-/// 32 digits, with or without lines between them.
+/// 32 hex digits, with optional hyphens.
 fn is_uuid(text: &str) -> bool {
     let parts = [8, 4, 4, 4, 12];
     let mut rest = text;
@@ -50,16 +50,16 @@ fn is_uuid(text: &str) -> bool {
     rest.is_empty()
 }
 
-fn form(name: &str) -> Option<Format> {
-    FORMS.iter().find(|(known, _)| *known == name).map(|(known, _)| Format(known))
+fn find_format(name: &str) -> Option<Format> {
+    FORMATS.iter().find(|(known, _)| *known == name).map(|(known, _)| Format(known))
 }
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    /// Functions know only what they are given: one for each form.
+    /// Overloads cannot capture state, so each format gets a separate function.
     macro_rules! forms {
         ($($at:literal)*) => {$(
-            let name = format!("format.{}", FORMS[$at].0);
-            env.add_overload(&name, &name, vec![], |_| Ok(CowVal::owned(Format(FORMS[$at].0))))?;
+            let name = format!("format.{}", FORMATS[$at].0);
+            env.add_overload(&name, &name, vec![], |_| Ok(CowVal::owned(Format(FORMATS[$at].0))))?;
         )*};
     }
     forms!(0 1 2 3 4 5 6 7 8 9 10 11 12);
@@ -70,16 +70,17 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
 
 fn named<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [name] = take(args)?;
-    let found = name.downcast_ref::<CelString<'_>>().and_then(|name| form(name.inner()));
+    let found = name.downcast_ref::<CelString<'_>>().and_then(|name| find_format(name.inner()));
     Ok(CowVal::owned(found.map_or_else(CelOptional::none, |form| CelOptional::of(Box::new(form)))))
 }
 
 fn validate<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [format, text] = take(args)?;
-    let judge = format.downcast_ref::<Format>().and_then(|format| FORMS.iter().find(|(name, _)| *name == format.0));
-    let Some(((_, judge), text)) = judge.zip(text.downcast_ref::<CelString<'_>>()) else {
+    let validator =
+        format.downcast_ref::<Format>().and_then(|format| FORMATS.iter().find(|(name, _)| *name == format.0));
+    let Some(((_, validator), text)) = validator.zip(text.downcast_ref::<CelString<'_>>()) else {
         return Err(ExecutionError::missing_argument_or_target());
     };
-    let wrong = judge(text.inner());
-    Ok(CowVal::owned(if wrong.is_empty() { CelOptional::none() } else { CelOptional::of(Box::new(texts(wrong))) }))
+    let errors = validator(text.inner());
+    Ok(CowVal::owned(if errors.is_empty() { CelOptional::none() } else { CelOptional::of(Box::new(texts(errors))) }))
 }

@@ -1,6 +1,6 @@
-//! More of lists: whether they are sorted, their sum, their ends, and where something is in them.
+//! CEL list library: `isSorted`, `sum`, `min`, `max`, `indexOf` and `lastIndexOf`.
 
-use super::refuse;
+use super::function_error;
 use crate::cel::Item;
 use crate::cel::budget::take;
 use cel::common::types::{CelInt, CelList, DYN_TYPE, LIST_TYPE};
@@ -37,7 +37,7 @@ fn last_index_of<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Ex
     position(args, true)
 }
 
-/// The items of the list that a function was called on.
+/// The items of the receiver list.
 fn items(args: &[CowVal<'_, '_>]) -> Result<Vec<Value>, ExecutionError> {
     match args.first().map(|list| Value::try_from(&**list)) {
         Some(Ok(Value::List(items))) => Ok(items.to_vec()),
@@ -65,7 +65,7 @@ fn is_sorted<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Execut
 }
 
 fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let overflow = || refuse("sum", "integer overflow");
+    let overflow = || function_error("sum", "integer overflow");
     let add = |sum: Value, item: Value| match (sum, item) {
         (Value::Int(a), Value::Int(b)) => a.checked_add(b).map(Value::Int).ok_or_else(overflow),
         (Value::Int(0), first) => Ok(first),
@@ -78,7 +78,7 @@ fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionErr
 
 fn extreme(args: &[CowVal<'_, '_>], name: &str, wanted: Ordering) -> Result<Value, ExecutionError> {
     let mut items = items(args)?.into_iter();
-    let first = items.next().ok_or_else(|| refuse(name, format!("{name} called on empty list")))?;
+    let first = items.next().ok_or_else(|| function_error(name, format!("{name} called on empty list")))?;
     items.try_fold(first, |best, item| Ok(if compare(&item, &best)? == wanted { item } else { best }))
 }
 

@@ -1,4 +1,4 @@
-//! Functions that Kubernetes adds to the language, a file for each kind of thing.
+//! The Kubernetes CEL function libraries, one per file.
 //!
 //! Source: Kubernetes documentation, "CEL options, language features, and libraries".
 
@@ -11,7 +11,7 @@ mod patterns;
 mod quantities;
 mod semver;
 mod sets;
-mod texts;
+mod strings;
 mod urls;
 
 use crate::cel::Item;
@@ -19,8 +19,8 @@ use cel::common::types::{CelBytes, CelList, CelMap, CelOptional, CelString, CelS
 use cel::common::value::{CowVal, StaticVal, Val};
 use cel::{DeclarationError, Env, ExecutionError};
 
-pub use authorizer::{Authorizer, Check, Ruling, Subject};
-pub(crate) use authorizer::{asker, resource_check};
+pub use authorizer::{AccessCheck, AuthorizationDecision, Authorizer, Subject};
+pub(crate) use authorizer::{authorizer_value, resource_check};
 pub(super) use patterns::is_pattern;
 pub(super) use quantities::amount;
 pub(super) use semver::version;
@@ -36,7 +36,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
         semver::declare,
         formats::declare,
         authorizer::declare,
-        texts::declare,
+        strings::declare,
         objects::declare,
     ] {
         declare(env)?;
@@ -44,7 +44,7 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     Ok(())
 }
 
-/// Declares a type of values that only these functions make.
+/// Declares an opaque CEL type that only library functions construct.
 macro_rules! thing {
     ($(#[$about:meta])* $name:ident($inner:ty) = $type:literal) => {
         $(#[$about])*
@@ -74,8 +74,8 @@ macro_rules! thing {
 }
 use thing;
 
-fn refuse(function: &str, why: impl ToString) -> ExecutionError {
-    ExecutionError::function_error(function, why)
+fn function_error(function: &str, message: impl ToString) -> ExecutionError {
+    ExecutionError::function_error(function, message)
 }
 
 fn text(value: impl Into<String>) -> CelString<'static> {
@@ -90,11 +90,11 @@ fn name_of(kind: &Type) -> String {
     kind.name().to_string()
 }
 
-/// A value that needs nothing of where it came from.
+/// Deep-copies a value so that it no longer borrows from its context.
 ///
 /// # Errors
-/// It is of a type that is not known here.
-pub(super) fn kept(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionError> {
+/// Fails if the type is unknown.
+pub(super) fn to_owned_val(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionError> {
     fn like<T: StaticVal + Clone>(value: &dyn Val) -> Option<Box<dyn Val>> {
         value.downcast_ref::<T>().map(|value| Box::new(value.clone()) as Box<dyn Val>)
     }
@@ -105,25 +105,25 @@ pub(super) fn kept(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionError> {
         return Ok(Box::new(CelBytes::from(value.inner().to_vec())));
     }
     if let Some(items) = value.downcast_ref::<CelList<'_>>() {
-        let items = items.inner().iter().map(|item| kept(&**item)).collect::<Result<Vec<_>, _>>()?;
+        let items = items.inner().iter().map(|item| to_owned_val(&**item)).collect::<Result<Vec<_>, _>>()?;
         return Ok(Box::new(CelList::from(items)));
     }
     if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
         let one = |(key, member): (&cel::common::types::CelMapKey<'_>, &Item<'_>)| {
-            Ok((key.clone().into_static(), kept(&**member)?))
+            Ok((key.clone().into_static(), to_owned_val(&**member)?))
         };
         let members =
             members.inner().iter().map(one).collect::<Result<std::collections::HashMap<_, _>, ExecutionError>>()?;
         return Ok(Box::new(CelMap::from(members)));
     }
     if let Some(value) = value.downcast_ref::<CelOptional<'_>>() {
-        let inner = value.option().map(kept).transpose()?;
+        let inner = value.option().map(to_owned_val).transpose()?;
         return Ok(Box::new(CelOptional::from(inner)));
     }
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
         let mut copy = CelStruct::new(object.name().to_string());
         for (name, field) in object.field_values() {
-            copy.add_field_value(name, CowVal::Owned(kept(&*field)?));
+            copy.add_field_value(name, CowVal::Owned(to_owned_val(&*field)?));
         }
         return Ok(Box::new(copy));
     }
@@ -146,6 +146,7 @@ pub(super) fn kept(value: &dyn Val) -> Result<Box<dyn Val>, ExecutionError> {
         like::<cel::common::types::CelTimestamp>,
         like::<cel::common::types::CelType>,
     ];
-    let unknown = || refuse("variables", format!("a value of type {} cannot be a variable", name_of(value.get_type())));
+    let unknown =
+        || function_error("variables", format!("a value of type {} cannot be a variable", name_of(value.get_type())));
     known.iter().find_map(|like| like(value)).ok_or_else(unknown)
 }

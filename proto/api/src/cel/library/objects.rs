@@ -1,4 +1,4 @@
-//! What an expression makes to change an object with: parts of it (`Object.spec{...}`), and steps of a JSON patch.
+//! CEL constructors for mutations: apply configurations (`Object.spec{...}`) and JSON Patch operations.
 //!
 //! Source: Kubernetes documentation, "Mutating Admission Policy".
 
@@ -9,7 +9,7 @@ use cel::common::value::CowVal;
 use cel::{DeclarationError, Env, ExecutionError, add_overload};
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
-    /// A key as it stands in the path of a JSON patch.
+    /// Escapes a key for use in a JSON Patch path.
     fn escape_key(key: &CelString<'_>) -> CelString<'static> {
         text(key.inner().replace('~', "~0").replace('/', "~1"))
     }
@@ -17,7 +17,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_overload("@object", "@object", vec![STRING_TYPE, MAP_TYPE], object)
 }
 
-/// A value of a type that is named in the expression, with these fields.
+/// Constructs a value of the named type with the given fields.
 fn object<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [name, fields] = take(args)?;
     let name: &CelString<'_> = name.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;

@@ -1,10 +1,11 @@
-//! Regular expressions. One that was read is kept, as expressions ask the same ones again and again.
+//! CEL regex library, with a cache of compiled patterns.
 //!
-//! They are carried out in linear time, so what one costs is how long the text is, times how large the pattern is when its repetitions are written out.
+//! Matching takes linear time, so the cost is the string length times the size of the pattern with its repetitions
+//! expanded.
 
-use super::texts::string;
-use super::{refuse, text, texts};
-use crate::cel::budget::{pay, take};
+use super::strings::string;
+use super::{function_error, text, texts};
+use crate::cel::budget::{charge, take};
 use crate::go_regex::{GoRegex, Parsed};
 use cel::common::types::{CelBool, CelInt, DYN_TYPE, INT_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
@@ -12,9 +13,9 @@ use cel::{DeclarationError, Env, ExecutionError};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-/// How many are kept; then all are forgotten.
-const KEPT_MAX: usize = 256;
-/// The largest pattern, written out.
+/// Cache capacity. The cache is cleared when it is full.
+const CACHE_MAX: usize = 256;
+/// Maximum pattern size with repetitions expanded.
 const SIZE_MAX: u64 = 20_000;
 
 #[derive(Clone)]
@@ -23,7 +24,7 @@ struct Pattern {
     size: u64,
 }
 
-static KEPT: LazyLock<Mutex<HashMap<String, Pattern>>> = LazyLock::new(Mutex::default);
+static CACHE: LazyLock<Mutex<HashMap<String, Pattern>>> = LazyLock::new(Mutex::default);
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     let one = || vec![STRING_TYPE, DYN_TYPE];
@@ -52,49 +53,49 @@ fn find_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Executi
     all(&value, &by, &budget, usize::MAX)
 }
 
-/// At most so many; all, where that is negative.
+/// Returns at most `limit` matches, or all of them if it is negative.
 fn find_some<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let [value, by, most, budget] = take(args)?;
-    let most = most.downcast_ref::<CelInt>().and_then(|most| usize::try_from(*most.inner()).ok());
-    all(&value, &by, &budget, most.unwrap_or(usize::MAX))
+    let [value, by, limit, budget] = take(args)?;
+    let limit = limit.downcast_ref::<CelInt>().and_then(|limit| usize::try_from(*limit.inner()).ok());
+    all(&value, &by, &budget, limit.unwrap_or(usize::MAX))
 }
 
 fn all<'b, 'v>(
     value: &CowVal<'b, 'v>,
     by: &CowVal<'b, 'v>,
     budget: &CowVal<'b, 'v>,
-    most: usize,
+    limit: usize,
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let found = pattern(value, by, budget)?.find_all(string(value)?, most);
+    let found = pattern(value, by, budget)?.find_all(string(value)?, limit);
     Ok(CowVal::owned(texts(found)))
 }
 
-/// The pattern that a text is asked for, paid for.
+/// Returns the compiled pattern and charges for matching it against `value`.
 fn pattern(
     value: &CowVal<'_, '_>,
     by: &CowVal<'_, '_>,
     budget: &CowVal<'_, '_>,
 ) -> Result<Arc<GoRegex>, ExecutionError> {
     let (length, by) = (string(value)?.len() as u64, string(by)?);
-    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-    let known = match kept.get(by) {
+    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = match cache.get(by) {
         Some(known) => known.clone(),
         None => {
-            let read = read(by).map_err(|why| refuse("matches", format!("error parsing regexp: {why}")))?;
-            if kept.len() >= KEPT_MAX {
-                kept.clear();
+            let read = read(by).map_err(|error| function_error("matches", format!("error parsing regexp: {error}")))?;
+            if cache.len() >= CACHE_MAX {
+                cache.clear();
             }
-            kept.insert(by.to_string(), read.clone());
+            cache.insert(by.to_string(), read.clone());
             read
         }
     };
-    drop(kept);
-    // Reading it is paid for each time, as nobody can tell whether it was kept.
-    pay(&**budget, (length / 10 + 1).saturating_mul(known.size / 4 + 1).saturating_add(known.size))?;
+    drop(cache);
+    // Compilation is always charged, so that the cost does not depend on the cache.
+    charge(&**budget, (length / 10 + 1).saturating_mul(known.size / 4 + 1).saturating_add(known.size))?;
     Ok(known.regex)
 }
 
-/// Whether a text can be read as a pattern, however large it is.
+/// Whether the text parses as a pattern, regardless of size.
 pub(in crate::cel) fn is_pattern(text: &str) -> bool {
     Parsed::new(text).is_ok()
 }
@@ -103,7 +104,7 @@ fn read(text: &str) -> Result<Pattern, String> {
     let parsed = Parsed::new(text)?;
     let size = parsed.size();
     if size > SIZE_MAX {
-        return Err(format!("expression is too large: {size} with its repetitions written out, limit {SIZE_MAX}"));
+        return Err(format!("expression is too large: size {size} with repetitions expanded, limit {SIZE_MAX}"));
     }
     Ok(Pattern { regex: Arc::new(parsed.compile()?), size })
 }

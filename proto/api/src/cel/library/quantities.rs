@@ -1,14 +1,14 @@
-//! Amounts of resources: `quantity('1.5Gi')`, compared and added.
+//! CEL quantity library: comparison and arithmetic on values such as `quantity('1.5Gi')`.
 
-use super::{refuse, thing};
+use super::{function_error, thing};
 use crate::quantity::{Format, Quantity};
 use cel::common::types::{CelBool, CelDouble, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 
 thing!(Amount(Quantity) = "kubernetes.Quantity");
 
-/// An amount of an object, as `quantity()` would give it.
-pub(in crate::cel) fn amount(value: &serde_json::Value) -> Option<crate::cel::Boxed> {
+/// Converts a JSON quantity to the value that `quantity()` returns.
+pub(in crate::cel) fn amount(value: &serde_json::Value) -> Option<crate::cel::BoxedVal> {
     Some(Box::new(Amount(Quantity::from_value(value)?)))
 }
 
@@ -17,7 +17,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         Quantity::parse(value.inner()).is_ok().into()
     }
     fn quantity(value: &CelString<'_>) -> Result<Amount, ExecutionError> {
-        Quantity::parse(value.inner()).map(Amount).map_err(|error| refuse("quantity", error))
+        Quantity::parse(value.inner()).map(Amount).map_err(|error| function_error("quantity", error))
     }
     fn compare_to(a: &Amount, b: &Amount) -> CelInt {
         CelInt::from(a.0.cmp(&b.0) as i64)
@@ -44,8 +44,8 @@ fn numbers(env: &mut Env) -> Result<(), DeclarationError> {
         amount.0.is_integer().into()
     }
     fn as_integer(amount: &Amount) -> Result<CelInt, ExecutionError> {
-        let whole = amount.0.is_integer().then(|| amount.0.value().into());
-        whole.ok_or_else(|| refuse("asInteger", "cannot convert value to integer"))
+        let integer = amount.0.is_integer().then(|| amount.0.value().into());
+        integer.ok_or_else(|| function_error("asInteger", "cannot convert value to integer"))
     }
     fn as_approximate_float(amount: &Amount) -> CelDouble {
         CelDouble::from(amount.0.ratio(&Quantity::from_units(1, Format::Decimal)))

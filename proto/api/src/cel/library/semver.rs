@@ -1,18 +1,18 @@
-//! Versions of software, as semver.org orders them: `semver('1.2.3')`.
+//! CEL semver library, with semver.org ordering: `semver('1.2.3')`.
 
-use super::{refuse, thing};
+use super::{function_error, thing};
 use cel::common::types::{CelBool, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::cmp::Ordering;
 
-/// Major, minor, patch; and what stands before a release. What was built does not count.
+/// Major, minor, patch and pre-release identifiers. Build metadata is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Version {
     numbers: [u64; 3],
-    before: Vec<Identifier>,
+    pre_release: Vec<Identifier>,
 }
 
-/// Numbers come before words.
+/// Numeric identifiers sort before alphanumeric ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
@@ -23,20 +23,21 @@ thing!(Semver(Version) = "kubernetes.Semver");
 
 impl Version {
     fn order(&self, other: &Version) -> Ordering {
-        let released = |version: &Version| version.before.is_empty();
+        let released = |version: &Version| version.pre_release.is_empty();
         self.numbers
             .cmp(&other.numbers)
             .then_with(|| released(self).cmp(&released(other)))
-            .then_with(|| self.before.cmp(&other.before))
+            .then_with(|| self.pre_release.cmp(&other.pre_release))
     }
 
     fn parse(text: &str) -> Result<Version, String> {
-        let (text, built) = text.split_once('+').map_or((text, None), |(text, built)| (text, Some(built)));
-        let (numbers, before) = text.split_once('-').map_or((text, None), |(text, before)| (text, Some(before)));
+        let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
+        let (numbers, pre_release) =
+            text.split_once('-').map_or((text, None), |(text, pre_release)| (text, Some(pre_release)));
         let parts: Vec<&str> = numbers.split('.').collect();
         let [major, minor, patch] = parts[..] else { return Err("No Major.Minor.Patch elements found".into()) };
         let is_word = |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        if let Some(odd) = built.into_iter().flat_map(|built| built.split('.')).find(|word| !is_word(word)) {
+        if let Some(odd) = build.into_iter().flat_map(|build| build.split('.')).find(|word| !is_word(word)) {
             return Err(format!("Invalid character(s) found in build meta data {odd:?}"));
         }
         let one = |word: &str| match word.bytes().all(|b| b.is_ascii_digit()) {
@@ -44,11 +45,15 @@ impl Version {
             _ if is_word(&word) => Ok(Identifier::Word(word.to_string())),
             _ => Err(format!("Invalid character(s) found in prerelease {word:?}")),
         };
-        let before = before.into_iter().flat_map(|before| before.split('.')).map(one).collect::<Result<_, _>>()?;
-        Ok(Version { numbers: [number(major)?, number(minor)?, number(patch)?], before })
+        let pre_release = pre_release
+            .into_iter()
+            .flat_map(|pre_release| pre_release.split('.'))
+            .map(one)
+            .collect::<Result<_, _>>()?;
+        Ok(Version { numbers: [number(major)?, number(minor)?, number(patch)?], pre_release })
     }
 
-    /// Takes a `v` before it, numbers that are left out, and zeros that lead.
+    /// Also accepts a `v` prefix, missing components and leading zeros.
     fn parse_tolerantly(text: &str) -> Result<Version, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(without_zeros).collect();
@@ -60,8 +65,8 @@ impl Version {
     }
 }
 
-/// A version of an object, as `semver()` would give it.
-pub(in crate::cel) fn version(text: &str) -> Option<crate::cel::Boxed> {
+/// Parses a string to the value that `semver()` returns.
+pub(in crate::cel) fn version(text: &str) -> Option<crate::cel::BoxedVal> {
     Some(Box::new(Semver(Version::parse(text).ok()?)))
 }
 
@@ -92,10 +97,10 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         read.map(Semver)
     }
     fn semver(text: &CelString<'_>) -> Result<Semver, ExecutionError> {
-        read(text, false).map_err(|why| refuse("semver", why))
+        read(text, false).map_err(|error| function_error("semver", error))
     }
     fn semver_of(text: &CelString<'_>, tolerant: &CelBool) -> Result<Semver, ExecutionError> {
-        read(text, *tolerant.inner()).map_err(|why| refuse("semver", why))
+        read(text, *tolerant.inner()).map_err(|error| function_error("semver", error))
     }
     fn is_semver(text: &CelString<'_>) -> CelBool {
         read(text, false).is_ok().into()

@@ -1,14 +1,14 @@
-//! Lists as sets: whether one holds another, or anything of it.
+//! CEL sets library: `sets.contains`, `sets.equivalent` and `sets.intersects`.
 
 use cel::common::types::{CelBool, CelList};
 use cel::{DeclarationError, Env, add_overload};
 
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn contains(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
-        holds(a, b).into()
+        contains_all(a, b).into()
     }
     fn equivalent(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
-        (holds(a, b) && holds(b, a)).into()
+        (contains_all(a, b) && contains_all(b, a)).into()
     }
     fn intersects(a: &CelList<'_>, b: &CelList<'_>) -> CelBool {
         a.inner().iter().any(|one| b.inner().iter().any(|other| one.equals(&**other))).into()
@@ -18,6 +18,6 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn intersects: (CelList, CelList) -> CelBool, name = "sets.intersects")
 }
 
-fn holds(all: &CelList<'_>, some: &CelList<'_>) -> bool {
+fn contains_all(all: &CelList<'_>, some: &CelList<'_>) -> bool {
     some.inner().iter().all(|wanted| all.inner().iter().any(|one| one.equals(&**wanted)))
 }

@@ -1,13 +1,13 @@
-//! URLs: their parts, and what is one.
+//! Kubernetes' CEL library for parsing URLs.
 
-use super::{refuse, text, texts, thing};
+use super::{function_error, text, texts, thing};
 use cel::common::types::{CelBool, CelMap, CelMapKey, CelString};
 use cel::common::value::Val;
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
 use std::collections::HashMap;
 
 thing!(
-    /// A URL by its parts: scheme, host, port, path, query.
+    /// The components of a URL: scheme, host, port, path, query.
     Url([String; 5]) = "kubernetes.URL"
 );
 
@@ -16,9 +16,9 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
         split_url(value.inner()).is_some().into()
     }
     fn url(value: &CelString<'_>) -> Result<Url, ExecutionError> {
-        split_url(value.inner())
-            .map(Url)
-            .ok_or_else(|| refuse("url", format!("URL parse error during conversion from string: {}", value.inner())))
+        split_url(value.inner()).map(Url).ok_or_else(|| {
+            function_error("url", format!("URL parse error during conversion from string: {}", value.inner()))
+        })
     }
     fn get_scheme(url: &Url) -> CelString<'static> {
         text(&*url.0[0])
@@ -36,7 +36,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn get_escaped_path(url: &Url) -> CelString<'static> {
         text(&*url.0[3])
     }
-    /// Each name with all that it is given.
+    /// Maps each query parameter to all of its values.
     fn get_query(url: &Url) -> CelMap<'static> {
         let mut all: HashMap<CelMapKey<'static>, Vec<String>> = HashMap::new();
         for pair in url.0[4].split('&').filter(|pair| !pair.is_empty()) {
@@ -59,7 +59,7 @@ pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     add_member_overload!(env, fn get_query: (Url) -> CelMap)
 }
 
-/// An absolute URL, or a path from the root.
+/// Parses an absolute URL or an absolute path.
 pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
     if text.is_empty() || text.contains(|c: char| c.is_control() || c == ' ') {
         return None;
@@ -86,7 +86,7 @@ pub(super) fn split_url(text: &str) -> Option<[String; 5]> {
     port.bytes().all(|b| b.is_ascii_digit()).then(|| [scheme, host, port, path, query].map(String::from))
 }
 
-/// A part of a query: `+` is a blank, `%41` a character by its code.
+/// Decodes a query component: `+` is a space, and `%41` is a percent-encoded byte.
 fn decoded(part: &str) -> String {
     percent_encoding::percent_decode_str(&part.replace('+', " ")).decode_utf8_lossy().into_owned()
 }

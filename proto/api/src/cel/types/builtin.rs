@@ -1,4 +1,5 @@
-//! The fields of kinds that have a [`TypeDef`], as policies see them.
+//! CEL type information for the fields of built-in Kubernetes kinds, derived from their [`TypeDef`] schemas to
+//! type-check admission policies.
 
 use super::{Fields, Schema, Type};
 use crate::cel::escape::unescaped;
@@ -17,7 +18,7 @@ impl Fields for TypeDef {
     }
 }
 
-/// Texts that stand for something else (times, amounts) are told apart nowhere: of them nothing is said.
+/// Strings that encode other values (timestamps, quantities) are not distinguished, so they are `dyn`.
 fn type_of(shape: &Shape) -> Type<'_> {
     match shape {
         Shape::String => Type::String,

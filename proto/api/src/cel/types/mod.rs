@@ -1,7 +1,7 @@
-//! What is known of a value before there is one.
+//! Static types for the CEL type checker.
 //!
-//! Rules of definitions and policies are typed by the same: an object's fields are listed ([`Object`]), or a schema knows them: that of a user's own kind
-//! ([`Declared`]), or that of a built-in one.
+//! CRD rules and admission policies share these types. An object's fields are either listed ([`Object`]) or come from a
+//! schema, of a CRD ([`Declared`]) or of a built-in kind.
 
 mod builtin;
 mod structural;
@@ -11,7 +11,7 @@ pub(crate) use structural::{Declared, REQUEST_BYTES};
 use std::fmt;
 use std::sync::Arc;
 
-/// The type of an expression. `Dyn` is anything: of it nothing wrong can be said.
+/// The type of an expression. `Dyn` matches everything and never causes a type error.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Type<'s> {
     Dyn,
@@ -29,26 +29,26 @@ pub(crate) enum Type<'s> {
     List(Box<Type<'s>>),
     Map(Box<Type<'s>>, Box<Type<'s>>),
     Optional(Box<Type<'s>>),
-    /// By a name that says all: `kubernetes.URL`, `Object.spec`.
+    /// An opaque type identified by name: `kubernetes.URL`, `Object.spec`.
     Named(std::string::String),
     Object(Arc<Object<'s>>),
     Schema(Schema<'s>),
 }
 
-/// An object whose fields are all listed.
+/// An object type with an explicit field list.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Object<'s> {
     pub name: &'static str,
     pub fields: Vec<(std::string::String, Type<'s>)>,
 }
 
-/// An object whose fields a schema knows.
+/// An object type whose fields come from a schema.
 pub(crate) trait Fields: fmt::Debug + Sync {
     fn type_name(&self) -> std::string::String;
-    /// The field that an expression calls so (`__namespace__`); None where there is none.
+    /// The type of the field with this escaped name (`__namespace__`), if it exists.
     fn field(&self, name: &str) -> Option<Type<'_>>;
-    /// Whether each place in a schema is a type of its own, whose values cannot be compared with those of another place.
-    fn is_placed(&self) -> bool {
+    /// Whether each schema location is a distinct type that cannot be compared with other locations.
+    fn is_nominal(&self) -> bool {
         false
     }
 }
@@ -80,28 +80,28 @@ impl<'s> Type<'s> {
         Type::Object(Arc::new(Object { name, fields }))
     }
 
-    /// Whether a value of one may be taken for one of the other.
-    pub fn agrees(&self, other: &Type<'s>) -> bool {
+    /// Whether the two types are compatible.
+    pub fn is_compatible(&self, other: &Type<'s>) -> bool {
         match (self, other) {
             (Type::Dyn | Type::Null, _) | (_, Type::Dyn | Type::Null) => true,
-            (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => a.agrees(b),
-            (Type::Map(ak, av), Type::Map(bk, bv)) => ak.agrees(bk) && av.agrees(bv),
-            (Type::Schema(a), Type::Schema(b)) => a == b || !a.0.is_placed() || !b.0.is_placed(),
+            (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => a.is_compatible(b),
+            (Type::Map(ak, av), Type::Map(bk, bv)) => ak.is_compatible(bk) && av.is_compatible(bv),
+            (Type::Schema(a), Type::Schema(b)) => a == b || !a.0.is_nominal() || !b.0.is_nominal(),
             (Type::Object(_) | Type::Schema(_), Type::Object(_) | Type::Schema(_)) => true,
             (a, b) => a == b,
         }
     }
 
-    /// Of what comes out of a list: nothing is known where there was nothing in it.
-    pub fn known(self) -> Type<'s> {
+    /// Replaces the placeholder element type of an empty list with `Dyn`.
+    pub fn or_dyn(self) -> Type<'s> {
         if self == Type::Null { Type::Dyn } else { self }
     }
 
-    /// What both are; anything, where they differ.
-    pub fn joined(self, other: Type<'s>) -> Type<'s> {
+    /// The common type of both, or `Dyn` if they differ.
+    pub fn unify(self, other: Type<'s>) -> Type<'s> {
         match (self, other) {
             (Type::Null, other) | (other, Type::Null) => other,
-            (Type::List(a), Type::List(b)) => Type::list(a.joined(*b)),
+            (Type::List(a), Type::List(b)) => Type::list(a.unify(*b)),
             (a, b) if a == b => a,
             _ => Type::Dyn,
         }

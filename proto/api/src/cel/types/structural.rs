@@ -1,8 +1,9 @@
-//! What a structural schema says of a value: its type in expressions, and how large it can be.
+//! CEL types and size limits derived from a CRD structural schema.
 //!
-//! A field without a type is not there for expressions, nor is one whose name they have no word for. Of metadata there are the names only.
+//! Fields with no type, or with a name that cannot be escaped, are not visible to expressions. In metadata, only `name`
+//! and `generateName` are visible.
 //!
-//! Source: Kubernetes documentation, "Validation rules", and the behaviour of the reference server, whose sizes these are.
+//! Source: Kubernetes documentation, "Validation rules". The sizes match the reference server.
 
 use super::{Fields, Schema, Type};
 use crate::cel::escape::escaped;
@@ -10,22 +11,22 @@ use crate::meta;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What a request has room for, in bytes.
+/// Maximum request size in bytes.
 pub(crate) const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
-/// How deep schemas may lie in each other.
+/// Maximum schema nesting depth.
 const DEPTH_MAX: usize = 64;
-/// The longest time and duration as JSON, in bytes.
+/// Maximum JSON size of a timestamp or duration, in bytes.
 const TIME_BYTES_MAX: u64 = 32;
-/// A date as JSON, in bytes.
+/// JSON size of a date, in bytes.
 const DATE_BYTES: u64 = 12;
 
-/// A value that a schema declares.
+/// The type and size limits that a schema declares for a value.
 #[derive(Debug)]
 pub(crate) struct Declared {
     shape: Shape,
-    /// The most characters of a text, items of a list, or members of a map. Of others nothing is counted.
+    /// Maximum characters of a string, items of a list or entries of a map. Zero for other types.
     pub size_max: u64,
-    /// The shortest JSON of such a value.
+    /// Minimum JSON size of the value.
     pub bytes_min: u64,
 }
 
@@ -34,15 +35,16 @@ enum Shape {
     Plain(Type<'static>),
     List(Box<Declared>),
     Map(Box<Declared>),
-    /// By the words that expressions have for the fields.
+    /// Keyed by escaped field name.
     Object(BTreeMap<String, Declared>),
 }
 
-/// The key of a map: how long it is counts nowhere.
+/// A map key. Its length is never counted.
 pub(crate) static KEY: Declared = Declared { shape: Shape::Plain(Type::String), size_max: 0, bytes_min: 2 };
 
 impl Declared {
-    /// Reads a schema; None where expressions do not see such a value. `is_object`: it is one with `apiVersion`, `kind` and `metadata`.
+    /// Reads a schema, or returns `None` if the value is not visible to CEL. `is_object` means that it has
+    /// `apiVersion`, `kind` and `metadata`.
     pub fn read(schema: &Value, is_object: bool) -> Option<Declared> {
         read(schema, is_object, DEPTH_MAX)
     }
@@ -56,7 +58,7 @@ impl Declared {
         }
     }
 
-    /// The items of a list, the values of a map.
+    /// The item type of a list or the value type of a map.
     pub fn inner(&self) -> Option<&Declared> {
         match &self.shape {
             Shape::List(inner) | Shape::Map(inner) => Some(inner),
@@ -68,13 +70,13 @@ impl Declared {
         matches!(self.shape, Shape::Map(_)).then_some(&KEY)
     }
 
-    /// A field by the word that expressions have for it. A reserved one may be written as it is.
-    pub fn field(&self, word: &str) -> Option<&Declared> {
+    /// Looks up a field by escaped name. Reserved words may be left unescaped.
+    pub fn field(&self, identifier: &str) -> Option<&Declared> {
         let Shape::Object(fields) = &self.shape else { return None };
-        fields.get(word).or_else(|| fields.get(&format!("__{word}__")))
+        fields.get(identifier).or_else(|| fields.get(&format!("__{identifier}__")))
     }
 
-    /// A field by its name in the schema.
+    /// Looks up a field by its schema name.
     pub fn property(&self, name: &str) -> Option<&Declared> {
         let Shape::Object(fields) = &self.shape else { return None };
         fields.get(&escaped(name)?)
@@ -94,7 +96,7 @@ impl Fields for Declared {
         Declared::field(self, name).map(Declared::kind)
     }
 
-    fn is_placed(&self) -> bool {
+    fn is_nominal(&self) -> bool {
         true
     }
 }
@@ -135,7 +137,7 @@ fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
     let required: Vec<&str> = meta::list_at(schema, &["required"]).iter().filter_map(Value::as_str).collect();
     let properties = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
     let properties = properties.filter(|(name, _)| !own.contains_key(*name));
-    // What has a default need not be sent.
+    // A field with a default may be omitted.
     let is_sent = |property: &Value| property.get("default").is_none_or(Value::is_null);
     let mut fields = BTreeMap::new();
     let mut bytes_min = 2;
@@ -143,7 +145,7 @@ fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
         if is_sent && required.contains(&name) {
             bytes_min += name.len() as u64 + field.bytes_min + 4;
         }
-        fields.extend(escaped(name).map(|word| (word, field)));
+        fields.extend(escaped(name).map(|identifier| (identifier, field)));
     };
     for (name, property) in properties {
         if let Some(field) = inner(property, depth) {
@@ -154,7 +156,7 @@ fn object(schema: &Value, is_object: bool, depth: usize) -> Declared {
     Declared { shape: Shape::Object(fields), size_max: 0, bytes_min }
 }
 
-/// What every object has.
+/// The fields that every Kubernetes object has.
 fn identity() -> [(String, Declared); 3] {
     let text = || Declared::plain(Type::String, REQUEST_BYTES - 2, 2);
     let names = ["name", "generateName"].map(|name| (name.to_string(), text()));
@@ -162,7 +164,7 @@ fn identity() -> [(String, Declared); 3] {
     [("apiVersion".into(), text()), ("kind".into(), text()), ("metadata".into(), metadata)]
 }
 
-/// Whether a schema says all of that itself: then it holds, with its limits.
+/// Whether the schema declares all of those fields itself, in which case its limits apply.
 fn is_identified(schema: &Value) -> bool {
     let text = |path: &[&str]| meta::str_at(schema, path) == "string";
     text(&["properties", "apiVersion", "type"])
@@ -181,7 +183,7 @@ fn text(schema: &Value) -> Declared {
     }
 }
 
-/// How long a text can be: a character may be four bytes.
+/// Maximum string size in bytes, at up to four bytes per character.
 fn text_max(schema: &Value) -> u64 {
     let choices = meta::list_at(schema, &["enum"]);
     match limit(schema, "maxLength") {
@@ -191,7 +193,7 @@ fn text_max(schema: &Value) -> u64 {
     }
 }
 
-/// A limit that a schema sets; one below zero is zero.
+/// Reads a schema limit. Negative values become zero.
 fn limit(schema: &Value, key: &str) -> Option<u64> {
     schema.get(key)?.as_i64().map(|most| u64::try_from(most).unwrap_or(0))
 }
@@ -223,7 +225,7 @@ mod tests {
         check(json!({"type": "object", "additionalProperties": {"type": "integer"}}), Some("map(string, int)"));
         check(json!({"type": "object"}), Some("object"));
         check(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}), Some("object"));
-        // What has no type is not seen, nor what holds such things only.
+        // Untyped fields are invisible, and so are containers of untyped values.
         check(json!({"x-kubernetes-preserve-unknown-fields": true}), None);
         check(json!({"type": "array", "items": {"x-kubernetes-preserve-unknown-fields": true}}), None);
         let unknown = json!({"x-kubernetes-preserve-unknown-fields": true});
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_have_names() {
+    fn objects_expose_name_fields() {
         let schema =
             json!({"type": "object", "properties": {"metadata": {"type": "object"}, "spec": {"type": "object"}}});
         let fields = |is_object: bool, below: &[&str]| -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Who is asked before an object is written: webhooks and policies.
+//! `admissionregistration.k8s.io`: admission webhooks and policies.
 
 mod mutating_admission_policy;
 mod mutating_admission_policy_binding;

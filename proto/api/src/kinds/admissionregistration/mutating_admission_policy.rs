@@ -1,10 +1,10 @@
-//! MutatingAdmissionPolicy: changes objects by expressions before they are written.
+//! MutatingAdmissionPolicy: mutates objects with CEL expressions during admission.
 
 use super::policies;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("admissionregistration.k8s.io", "v1", "MutatingAdmissionPolicy", MutatingAdmissionPolicy)
+    Kind::builtin("admissionregistration.k8s.io", "v1", "MutatingAdmissionPolicy", MutatingAdmissionPolicy)
         .cluster()
         .categories("api-extensions")
 }
@@ -13,9 +13,9 @@ struct MutatingAdmissionPolicy;
 
 impl Rules for MutatingAdmissionPolicy {
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Mutations", "integer", 0, "How many mutations it has"),
-            ("ParamKind", "string", 0, "The kind of its parameters"),
+        columns_from_specs(&[
+            ("Mutations", "integer", 0, "Number of mutations"),
+            ("ParamKind", "string", 0, "Kind of the parameter resource"),
             AGE,
         ])
     }
@@ -28,7 +28,7 @@ impl Rules for MutatingAdmissionPolicy {
         policies::defaults(map);
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

@@ -1,10 +1,10 @@
-//! MutatingAdmissionPolicyBinding: where a policy holds, and with which parameters.
+//! MutatingAdmissionPolicyBinding: binds a policy to resources and parameters.
 
 use super::policies;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes(
+    Kind::builtin(
         "admissionregistration.k8s.io",
         "v1",
         "MutatingAdmissionPolicyBinding",
@@ -25,7 +25,7 @@ impl Rules for MutatingAdmissionPolicyBinding {
         policies::binding_cells(object, now)
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

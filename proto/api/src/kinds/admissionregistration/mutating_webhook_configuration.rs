@@ -1,17 +1,12 @@
-//! MutatingWebhookConfiguration: services that change objects before they are written.
+//! MutatingWebhookConfiguration: webhooks that mutate objects during admission.
 
 use super::webhooks;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes(
-        "admissionregistration.k8s.io",
-        "v1",
-        "MutatingWebhookConfiguration",
-        MutatingWebhookConfiguration,
-    )
-    .cluster()
-    .categories("api-extensions")
+    Kind::builtin("admissionregistration.k8s.io", "v1", "MutatingWebhookConfiguration", MutatingWebhookConfiguration)
+        .cluster()
+        .categories("api-extensions")
 }
 
 struct MutatingWebhookConfiguration;
@@ -21,7 +16,7 @@ impl Rules for MutatingWebhookConfiguration {
         webhooks::defaults(map, true);
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

@@ -1,4 +1,6 @@
-//! What the two kinds of admission policies are when nobody says otherwise. Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`.
+//! Defaults and table columns shared by admission policies and their bindings.
+//!
+//! Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`.
 
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
@@ -23,7 +25,7 @@ fn match_resources(resources: &mut Map<String, Value>) {
     }
 }
 
-/// `apps/v1/Deployment` of a policy's parameters.
+/// Formats a policy's `paramKind`, such as `apps/v1/Deployment`.
 pub(super) fn param_kind(object: &Value) -> Value {
     match meta::at(object, &["spec", "paramKind"]).filter(|kind| !kind.is_null()) {
         Some(kind) => format!("{}/{}", meta::api_version(kind), meta::kind(kind)).into(),
@@ -32,9 +34,9 @@ pub(super) fn param_kind(object: &Value) -> Value {
 }
 
 pub(super) fn binding_columns() -> Vec<Column> {
-    heads(&[
-        ("PolicyName", "string", 0, "The policy that it puts into force"),
-        ("ParamRef", "string", 0, "The parameters that the policy gets"),
+    columns_from_specs(&[
+        ("PolicyName", "string", 0, "Name of the bound policy"),
+        ("ParamRef", "string", 0, "Parameter resource for the policy"),
         AGE,
     ])
 }
@@ -43,7 +45,7 @@ pub(super) fn binding_cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let named = |key: &str| meta::str_at(object, &["spec", "paramRef", key]);
     let param = match (named("namespace"), named("name")) {
         (_, "") => UNSET.to_owned(),
-        // Parameters without a namespace are the cluster's, or in the namespace of the object that is judged.
+        // Parameters without a namespace are cluster-scoped or in the admitted object's namespace.
         ("", name) => format!("*/{name}"),
         (namespace, name) => format!("{namespace}/{name}"),
     };

@@ -1,10 +1,10 @@
-//! ValidatingAdmissionPolicy: judges objects by expressions before they are written.
+//! ValidatingAdmissionPolicy: validates objects with CEL expressions during admission.
 
 use super::policies;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("admissionregistration.k8s.io", "v1", "ValidatingAdmissionPolicy", ValidatingAdmissionPolicy)
+    Kind::builtin("admissionregistration.k8s.io", "v1", "ValidatingAdmissionPolicy", ValidatingAdmissionPolicy)
         .cluster()
         .categories("api-extensions")
         .status()
@@ -14,9 +14,9 @@ struct ValidatingAdmissionPolicy;
 
 impl Rules for ValidatingAdmissionPolicy {
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Validations", "integer", 0, "How many validations it has"),
-            ("ParamKind", "string", 0, "The kind of its parameters"),
+        columns_from_specs(&[
+            ("Validations", "integer", 0, "Number of validations"),
+            ("ParamKind", "string", 0, "Kind of the parameter resource"),
             AGE,
         ])
     }
@@ -33,7 +33,7 @@ impl Rules for ValidatingAdmissionPolicy {
         policies::defaults(map);
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

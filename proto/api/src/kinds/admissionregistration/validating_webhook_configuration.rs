@@ -1,10 +1,10 @@
-//! ValidatingWebhookConfiguration: services that judge objects before they are written.
+//! ValidatingWebhookConfiguration: webhooks that validate objects during admission.
 
 use super::webhooks;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes(
+    Kind::builtin(
         "admissionregistration.k8s.io",
         "v1",
         "ValidatingWebhookConfiguration",
@@ -21,7 +21,7 @@ impl Rules for ValidatingWebhookConfiguration {
         webhooks::defaults(map, false);
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

@@ -1,4 +1,6 @@
-//! What the two kinds of webhook configurations share. Source: Kubernetes API reference, `ValidatingWebhook` and `MutatingWebhook`.
+//! Defaults and table columns shared by both webhook configuration kinds.
+//!
+//! Source: Kubernetes API reference, `ValidatingWebhook` and `MutatingWebhook`.
 
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
@@ -19,7 +21,7 @@ pub(super) fn defaults(map: &mut Map<String, Value>, reinvocation: bool) {
 }
 
 pub(super) fn columns() -> Vec<Column> {
-    heads(&[("Webhooks", "integer", 0, "How many services are asked"), AGE])
+    columns_from_specs(&[("Webhooks", "integer", 0, "Number of webhooks"), AGE])
 }
 
 pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {

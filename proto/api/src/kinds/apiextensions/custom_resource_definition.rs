@@ -1,13 +1,13 @@
-//! CustomResourceDefinition: a kind that a user defines. It goes when the objects of its kind are gone.
+//! CustomResourceDefinition: defines a custom kind. It is removed only after all its custom resources are deleted.
 //!
-//! What a definition is served as stands in [`crate::custom`]. Rules: Kubernetes API reference, "CustomResourceDefinition".
+//! [`crate::custom`] builds the served kinds. Source: Kubernetes API reference, "CustomResourceDefinition".
 
-use crate::custom::{CLEANUP, CONDITION_TERMINATING};
+use crate::custom::{CLEANUP_FINALIZER, CONDITION_TERMINATING};
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apiextensions.k8s.io", "v1", "CustomResourceDefinition", CustomResourceDefinition)
+    Kind::builtin("apiextensions.k8s.io", "v1", "CustomResourceDefinition", CustomResourceDefinition)
         .cluster()
         .short("crd,crds")
         .categories("api-extensions")
@@ -41,14 +41,14 @@ impl Rules for CustomResourceDefinition {
         strategy::set_or_remove(object, "status", Some(status));
     }
 
-    /// Objects may be there in every version that was stored once.
+    /// Objects may exist in any version that was ever the storage version.
     fn prepare_update(&self, new: &mut Value, _old: &Value) {
         if let Some(version) = storage_version(new).map(String::from) {
             strategy::add_to_list(new, &["status", "storedVersions"], &version);
         }
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
@@ -61,35 +61,35 @@ impl Rules for CustomResourceDefinition {
     }
 
     fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::definition::name(errs, object);
-        validate::definition::spec(errs, object);
-        validate::definition::rules(errs, object, None);
-        validate::definition::stored_versions(errs, object);
+        validate::crd::name(errs, object);
+        validate::crd::spec(errs, object);
+        validate::crd::rules(errs, object, None);
+        validate::crd::stored_versions(errs, object);
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::definition::spec(errs, object);
-        validate::definition::stored_versions(errs, object);
+        validate::crd::spec(errs, object);
+        validate::crd::stored_versions(errs, object);
     }
 
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::definition::change(errs, new, old);
+        validate::crd::change(errs, new, old);
     }
 
     fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::definition::rules(errs, new, Some(old));
+        validate::crd::rules(errs, new, Some(old));
     }
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::definition::accepted_names(errs, new);
+        validate::crd::accepted_names(errs, new);
     }
 
     fn deletion(&self) -> Deletion {
-        Deletion::Emptied
+        Deletion::AfterContents
     }
 
-    fn begin_end(&self, object: &mut Value, now: Timestamp) {
-        strategy::add_to_list(object, &["metadata", "finalizers"], CLEANUP);
+    fn mark_terminating(&self, object: &mut Value, now: Timestamp) {
+        strategy::add_to_list(object, &["metadata", "finalizers"], CLEANUP_FINALIZER);
         let condition = json!({
             "type": CONDITION_TERMINATING,
             "status": "True",

@@ -1,4 +1,4 @@
-//! Definitions of kinds that users bring.
+//! Kinds of the API group `apiextensions.k8s.io`: CustomResourceDefinitions.
 
 mod custom_resource_definition;
 

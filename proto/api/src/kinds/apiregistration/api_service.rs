@@ -1,10 +1,12 @@
-//! APIService: a group and version, and who answers for it. Rules: Kubernetes API reference, "APIService"; what it does stands in [`crate::aggregation`].
+//! APIService: registers the server for an API group version.
+//!
+//! See [`crate::aggregation`]. Source: Kubernetes API reference, "APIService".
 
 use crate::aggregation;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apiregistration.k8s.io", "v1", "APIService", APIService)
+    Kind::builtin("apiregistration.k8s.io", "v1", "APIService", APIService)
         .cluster()
         .categories("api-extensions")
         .status()
@@ -19,21 +21,21 @@ impl Rules for APIService {
         });
     }
 
-    /// What this server answers itself is there from the first moment.
+    /// A local APIService is available from creation.
     fn prepare_create(&self, object: &mut Value) {
         if meta::at(object, &["spec", "service"]).is_none_or(Value::is_null)
             && let Some(now) = meta::creation_timestamp(object)
         {
-            let status = aggregation::judged(object, &aggregation::local(), now);
+            let status = aggregation::updated_status(object, &aggregation::local(), now);
             strategy::set_or_remove(object, "status", status);
         }
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
-    /// The name follows from what it is for, and `v1.` is one, though no domain ends so.
+    /// The name is derived from version and group, and `v1.` is valid although it is not a DNS name.
     fn name_rule(&self) -> NameRule {
         validate::metadata::segment
     }
@@ -45,12 +47,16 @@ impl Rules for APIService {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Service", "string", 0, "Who answers"), ("Available", "string", 0, "Whether it does"), AGE])
+        columns_from_specs(&[
+            ("Service", "string", 0, "Service that serves this API"),
+            ("Available", "string", 0, "Whether the service is available"),
+            AGE,
+        ])
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let service = |key| meta::str_at(object, &["spec", "service", key]);
-        let answers = if service("name").is_empty() {
+        let backend = if service("name").is_empty() {
             "Local".into()
         } else {
             format!("{}/{}", service("namespace"), service("name"))
@@ -61,7 +67,7 @@ impl Rules for APIService {
             "True" => "True".to_owned(),
             status => format!("{status} ({})", meta::str_at(c, &["reason"])),
         });
-        vec![answers.into(), available.into(), age(object, now)]
+        vec![backend.into(), available.into(), age(object, now)]
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {

@@ -1,4 +1,4 @@
-//! Servers that answer for a part of the API.
+//! `apiregistration.k8s.io`: aggregated API servers.
 
 mod api_service;
 

@@ -1,9 +1,9 @@
-//! ControllerRevision: a template as it was. Rules: Kubernetes API reference, "ControllerRevision".
+//! ControllerRevision: an immutable snapshot of a template. Source: Kubernetes API reference, "ControllerRevision".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apps", "v1", "ControllerRevision", ControllerRevision)
+    Kind::builtin("apps", "v1", "ControllerRevision", ControllerRevision)
 }
 
 struct ControllerRevision;
@@ -18,7 +18,11 @@ impl Rules for ControllerRevision {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Controller", "string", 0, "Who made the revision"), ("Revision", "string", 0, "Its number"), AGE])
+        columns_from_specs(&[
+            ("Controller", "string", 0, "Controller that owns the revision"),
+            ("Revision", "string", 0, "Revision number"),
+            AGE,
+        ])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

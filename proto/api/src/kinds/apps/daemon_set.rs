@@ -1,10 +1,10 @@
-//! DaemonSet: a pod on every node. Rules: Kubernetes documentation, "DaemonSet".
+//! DaemonSet: runs one pod on every node. Source: Kubernetes documentation, "DaemonSet".
 
 use crate::defaults::TEMPLATE_GENERATION;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apps", "v1", "DaemonSet", DaemonSet).short("ds").categories("all").status()
+    Kind::builtin("apps", "v1", "DaemonSet", DaemonSet).short("ds").categories("all").status()
 }
 
 struct DaemonSet;
@@ -41,13 +41,13 @@ impl Rules for DaemonSet {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             ("Desired", "integer", 0, "Nodes that should run the pod"),
-            ("Current", "integer", 0, "Nodes that run it"),
-            ("Ready", "integer", 0, "Nodes where it is ready"),
+            ("Current", "integer", 0, "Nodes that are running the pod"),
+            ("Ready", "integer", 0, "Nodes where the pod is ready"),
             ("Up-to-date", "integer", 0, "Nodes with the newest template"),
-            ("Available", "integer", 0, "Nodes where it has been ready long enough"),
-            ("Node Selector", "string", 0, "Labels of the nodes that should run it"),
+            ("Available", "integer", 0, "Nodes where the pod is available"),
+            ("Node Selector", "string", 0, "Labels of the nodes that should run the pod"),
             AGE,
             CONTAINERS,
             IMAGES,

@@ -1,10 +1,10 @@
-//! Deployment: so many pods of a template, replaced step by step when it changes. Rules: Kubernetes documentation, "Deployments".
+//! Deployment: replicated pods with rolling updates. Source: Kubernetes documentation, "Deployments".
 
 use crate::kinds::prelude::*;
-use crate::table::workloads::ready_of_wanted;
+use crate::table::workloads::ready_of_desired;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apps", "v1", "Deployment", Deployment).short("deploy").categories("all").status().scale()
+    Kind::builtin("apps", "v1", "Deployment", Deployment).short("deploy").categories("all").status().scale()
 }
 
 struct Deployment;
@@ -39,9 +39,9 @@ impl Rules for Deployment {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Ready", "string", 0, "Pods ready, of those wanted"),
-            ("Up-to-date", "integer", 0, "Pods of the newest template"),
+        columns_from_specs(&[
+            ("Ready", "string", 0, "Ready pods out of desired pods"),
+            ("Up-to-date", "integer", 0, "Pods that use the latest template"),
             ("Available", "integer", 0, "Pods that have been ready long enough"),
             AGE,
             CONTAINERS,
@@ -53,7 +53,7 @@ impl Rules for Deployment {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let [names, images] = template_containers(obj);
         vec![
-            ready_of_wanted(obj),
+            ready_of_desired(obj),
             number(obj, &["status", "updatedReplicas"]).into(),
             number(obj, &["status", "availableReplicas"]).into(),
             age(obj, now),

@@ -1,4 +1,4 @@
-//! Workloads that run on.
+//! Kinds of the API group `apps`: long-running workloads.
 
 mod controller_revision;
 mod daemon_set;

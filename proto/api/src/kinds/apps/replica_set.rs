@@ -1,10 +1,10 @@
-//! ReplicaSet: so many pods of a template. Rules: Kubernetes documentation, "ReplicaSet".
+//! ReplicaSet: maintains a number of identical pods. Source: Kubernetes documentation, "ReplicaSet".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::{REPLICAS, replicas};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apps", "v1", "ReplicaSet", ReplicaSet).short("rs").categories("all").status().scale()
+    Kind::builtin("apps", "v1", "ReplicaSet", ReplicaSet).short("rs").categories("all").status().scale()
 }
 
 struct ReplicaSet;
@@ -31,7 +31,7 @@ impl Rules for ReplicaSet {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(REPLICAS)
+        columns_from_specs(REPLICAS)
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

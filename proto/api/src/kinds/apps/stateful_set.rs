@@ -1,10 +1,10 @@
-//! StatefulSet: pods with names that stay. Rules: Kubernetes documentation, "StatefulSets".
+//! StatefulSet: pods with stable identities. Source: Kubernetes documentation, "StatefulSets".
 
 use crate::kinds::prelude::*;
-use crate::table::workloads::ready_of_wanted;
+use crate::table::workloads::ready_of_desired;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("apps", "v1", "StatefulSet", StatefulSet).short("sts").categories("all").status().scale()
+    Kind::builtin("apps", "v1", "StatefulSet", StatefulSet).short("sts").categories("all").status().scale()
 }
 
 struct StatefulSet;
@@ -22,7 +22,7 @@ impl Rules for StatefulSet {
         validate::workloads::stateful_set(errs, object);
     }
 
-    /// The spec as a whole is looked at first: what may not change is told once.
+    /// Compares the entire spec, so that changes to immutable fields produce a single error.
     fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
         validate::workloads::stateful_set_update(errs, new, old);
     }
@@ -32,12 +32,12 @@ impl Rules for StatefulSet {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Ready", "string", 0, "Pods ready, of those wanted"), AGE, CONTAINERS, IMAGES])
+        columns_from_specs(&[("Ready", "string", 0, "Ready pods out of desired pods"), AGE, CONTAINERS, IMAGES])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let [names, images] = template_containers(obj);
-        vec![ready_of_wanted(obj), age(obj, now), names, images]
+        vec![ready_of_desired(obj), age(obj, now), names, images]
     }
 
     fn pod_template(&self) -> Option<&'static [&'static str]> {
@@ -50,11 +50,11 @@ impl Rules for StatefulSet {
         warnings::template(out, object, &["spec", "template"]);
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if !subresource.is_empty() {
             return;
         }
-        warnings::idle::pod(out, meta::at(object, &["spec", "template", "spec"]), "spec.template.spec");
+        warnings::no_effect::pod(out, meta::at(object, &["spec", "template", "spec"]), "spec.template.spec");
     }
 
     fn revalidates_metadata(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Who somebody is: reviews of tokens, and requests for them.
+//! `authentication.k8s.io`: token reviews and token requests.
 
 mod self_subject_review;
 mod token_request;

@@ -1,7 +1,7 @@
-//! SelfSubjectReview: who am I. Answered, never stored.
+//! SelfSubjectReview: returns the caller's identity. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authentication.k8s.io", "v1", "SelfSubjectReview", NoRules).answered("create").cluster()
+    Kind::builtin("authentication.k8s.io", "v1", "SelfSubjectReview", NoRules).unstored("create").cluster()
 }

@@ -1,9 +1,9 @@
-//! TokenRequest: a token for a service account; spoken by its `token`. Rules: Kubernetes API reference, "TokenRequest".
+//! TokenRequest: the `token` subresource of a ServiceAccount. Source: Kubernetes API reference, "TokenRequest".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authentication.k8s.io", "v1", "TokenRequest", TokenRequest).spoken()
+    Kind::builtin("authentication.k8s.io", "v1", "TokenRequest", TokenRequest).subresource_only()
 }
 
 struct TokenRequest;

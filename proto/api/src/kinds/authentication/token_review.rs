@@ -1,7 +1,7 @@
-//! TokenReview: whose token is this. Answered, never stored.
+//! TokenReview: authenticates a token. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authentication.k8s.io", "v1", "TokenReview", NoRules).answered("create").cluster()
+    Kind::builtin("authentication.k8s.io", "v1", "TokenReview", NoRules).unstored("create").cluster()
 }

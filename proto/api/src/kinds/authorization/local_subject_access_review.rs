@@ -1,7 +1,7 @@
-//! LocalSubjectAccessReview: may somebody do this, in a namespace. Answered, never stored.
+//! LocalSubjectAccessReview: checks a subject's access within a namespace. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authorization.k8s.io", "v1", "LocalSubjectAccessReview", NoRules).answered("create")
+    Kind::builtin("authorization.k8s.io", "v1", "LocalSubjectAccessReview", NoRules).unstored("create")
 }

@@ -1,4 +1,4 @@
-//! What somebody may do.
+//! Kinds of the API group `authorization.k8s.io`: access reviews.
 
 mod local_subject_access_review;
 mod self_subject_access_review;

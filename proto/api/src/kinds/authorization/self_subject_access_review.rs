@@ -1,7 +1,7 @@
-//! SelfSubjectAccessReview: may I do this. Answered, never stored.
+//! SelfSubjectAccessReview: checks the caller's access. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authorization.k8s.io", "v1", "SelfSubjectAccessReview", NoRules).answered("create").cluster()
+    Kind::builtin("authorization.k8s.io", "v1", "SelfSubjectAccessReview", NoRules).unstored("create").cluster()
 }

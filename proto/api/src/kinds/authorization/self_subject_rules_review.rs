@@ -1,7 +1,7 @@
-//! SelfSubjectRulesReview: what may I do. Answered, never stored.
+//! SelfSubjectRulesReview: lists the caller's permissions. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authorization.k8s.io", "v1", "SelfSubjectRulesReview", NoRules).answered("create").cluster()
+    Kind::builtin("authorization.k8s.io", "v1", "SelfSubjectRulesReview", NoRules).unstored("create").cluster()
 }

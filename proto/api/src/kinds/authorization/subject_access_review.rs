@@ -1,7 +1,7 @@
-//! SubjectAccessReview: may somebody do this. Answered, never stored.
+//! SubjectAccessReview: checks a subject's access. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("authorization.k8s.io", "v1", "SubjectAccessReview", NoRules).answered("create").cluster()
+    Kind::builtin("authorization.k8s.io", "v1", "SubjectAccessReview", NoRules).unstored("create").cluster()
 }

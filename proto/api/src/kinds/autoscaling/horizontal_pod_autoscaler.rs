@@ -1,18 +1,18 @@
-//! HorizontalPodAutoscaler: replicas by load, in two versions of one object; it is stored in the one in which it was written.
+//! HorizontalPodAutoscaler (HPA), versions v1 and v2. An object is stored in the version in which it was written.
 //!
-//! Rules: Kubernetes documentation, "Horizontal Pod Autoscaling"; what becomes what is in `autoscaling.rs`.
+//! Conversion is in `autoscaling.rs`. Source: Kubernetes documentation, "Horizontal Pod Autoscaling".
 
 use crate::defaults::{empty, or, with};
 use crate::kinds::prelude::*;
 use crate::quantity::Quantity;
 
 pub(super) fn v2() -> Kind {
-    named(Kind::of_kubernetes("autoscaling", "v2", "HorizontalPodAutoscaler", V2))
+    named(Kind::builtin("autoscaling", "v2", "HorizontalPodAutoscaler", V2))
 }
 
-/// The same objects in their older form.
+/// The v1 representation of the same objects.
 pub(super) fn v1() -> Kind {
-    let kind = Kind::of_kubernetes("autoscaling", "v1", "HorizontalPodAutoscaler", V1);
+    let kind = Kind::builtin("autoscaling", "v1", "HorizontalPodAutoscaler", V1);
     named(kind.stored_as("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers"))
 }
 
@@ -47,7 +47,7 @@ impl Rules for V2 {
         autoscaler(object, now)
     }
 
-    fn has_forms(&self) -> bool {
+    fn has_other_versions(&self) -> bool {
         true
     }
 
@@ -85,7 +85,7 @@ impl Rules for V1 {
         autoscaler(object, now)
     }
 
-    fn has_forms(&self) -> bool {
+    fn has_other_versions(&self) -> bool {
         true
     }
 
@@ -95,12 +95,12 @@ impl Rules for V1 {
 }
 
 fn columns() -> Vec<Column> {
-    heads(&[
-        ("Reference", "string", 0, "What is scaled"),
-        ("Targets", "string", 0, "Metrics: now and wanted"),
-        ("MinPods", "string", 0, "Least pods"),
-        ("MaxPods", "string", 0, "Most pods"),
-        ("Replicas", "string", 0, "Pods now"),
+    columns_from_specs(&[
+        ("Reference", "string", 0, "Scale target"),
+        ("Targets", "string", 0, "Current and target metric values"),
+        ("MinPods", "string", 0, "Minimum number of replicas"),
+        ("MaxPods", "string", 0, "Maximum number of replicas"),
+        ("Replicas", "string", 0, "Current number of replicas"),
         AGE,
     ])
 }
@@ -122,7 +122,7 @@ fn autoscaler(obj: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// `cpu: 20%/80%, ...`: two metrics at most, then how many more.
+/// Formats up to two metrics (`cpu: 20%/80%, ...`), followed by the number of others.
 fn metrics(obj: &Value) -> String {
     let specs = meta::list_at(obj, &["spec", "metrics"]);
     if specs.is_empty() {

@@ -1,4 +1,4 @@
-//! How many replicas there are to be.
+//! `autoscaling`: HorizontalPodAutoscaler and Scale.
 
 mod horizontal_pod_autoscaler;
 mod scale;

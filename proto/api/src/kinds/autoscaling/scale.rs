@@ -1,9 +1,9 @@
-//! Scale: how many replicas an object has, for every kind that has them; spoken by their `scale`. Rules: Kubernetes API reference, "Scale".
+//! Scale: the `scale` subresource of scalable kinds. Source: Kubernetes API reference, "Scale".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("autoscaling", "v1", "Scale", Scale).spoken()
+    Kind::builtin("autoscaling", "v1", "Scale", Scale).subresource_only()
 }
 
 struct Scale;
@@ -14,7 +14,11 @@ impl Rules for Scale {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Desired", "integer", 0, "Pods wanted"), ("Available", "integer", 0, "Pods there are"), AGE])
+        columns_from_specs(&[
+            ("Desired", "integer", 0, "Desired number of pods"),
+            ("Available", "integer", 0, "Current number of pods"),
+            AGE,
+        ])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

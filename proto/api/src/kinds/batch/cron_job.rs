@@ -1,9 +1,9 @@
-//! CronJob: jobs by the clock. Rules: Kubernetes documentation, "CronJob".
+//! CronJob: runs Jobs on a schedule. Source: Kubernetes documentation, "CronJob".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("batch", "v1", "CronJob", CronJob).short("cj").categories("all").status()
+    Kind::builtin("batch", "v1", "CronJob", CronJob).short("cj").categories("all").status()
 }
 
 struct CronJob;
@@ -31,11 +31,11 @@ impl Rules for CronJob {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Schedule", "string", 0, "When jobs start, in cron's form"),
+        columns_from_specs(&[
+            ("Schedule", "string", 0, "Schedule in cron format"),
             ("Timezone", "string", 0, "Time zone of the schedule"),
-            ("Suspend", "boolean", 0, "Whether no job starts for now"),
-            ("Active", "integer", 0, "Jobs that run"),
+            ("Suspend", "boolean", 0, "Whether new jobs are suspended"),
+            ("Active", "integer", 0, "Number of running jobs"),
             ("Last Schedule", "string", 0, "Time since a job was last started"),
             AGE,
             CONTAINERS,

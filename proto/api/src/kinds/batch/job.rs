@@ -1,9 +1,9 @@
-//! Job: pods until so many of them succeeded. Rules: Kubernetes documentation, "Jobs".
+//! Job: runs pods until a given number succeed. Source: Kubernetes documentation, "Jobs".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("batch", "v1", "Job", Job).categories("all").status()
+    Kind::builtin("batch", "v1", "Job", Job).categories("all").status()
 }
 
 struct Job;
@@ -25,7 +25,7 @@ impl Rules for Job {
         validate::batch::job(errs, object);
     }
 
-    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: Facts<'_>, new: &Value, old: &Value) {
+    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
         self.validate(errs, new);
         validate::metadata::update(errs, new, old);
         validate::metadata::revalidate(errs, new, self.name_rule());
@@ -43,14 +43,14 @@ impl Rules for Job {
     fn field(&self, object: &Value, field: &str) -> String {
         match field {
             "status.successful" => number(object, &["status", "succeeded"]).to_string(),
-            _ => places::text(object, field),
+            _ => field_paths::text(object, field),
         }
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Status", "string", 0, "State of the job in a word"),
-            ("Completions", "string", 0, "Pods that succeeded, of those wanted"),
+        columns_from_specs(&[
+            ("Status", "string", 0, "Status of the job"),
+            ("Completions", "string", 0, "Succeeded pods out of desired completions"),
             ("Duration", "string", 0, "Time from start to completion, or until now"),
             AGE,
             CONTAINERS,
@@ -87,11 +87,11 @@ impl Rules for Job {
         Some(&["spec", "template"])
     }
 
-    fn orphans(&self) -> bool {
+    fn orphans_by_default(&self) -> bool {
         true
     }
 
-    fn told_of_orphans(&self) -> Option<&'static str> {
+    fn orphan_warning(&self) -> Option<&'static str> {
         Some(
             "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set \
              propagationPolicy=Orphan to suppress this warning",
@@ -108,7 +108,7 @@ impl Rules for Job {
     }
 }
 
-/// A selector is made of the uid, so that two jobs never take each other's pods.
+/// Generates a selector from the UID, so that two Jobs never select each other's pods.
 fn create(obj: &mut Value) {
     if meta::bool_at(obj, &["spec", "manualSelector"]) {
         return;
@@ -123,7 +123,7 @@ fn create(obj: &mut Value) {
     let Some(spec) = obj.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if let Some(template) = spec.get_mut("template") {
         for (key, value) in labels {
-            // A label that is there with another value stays: validation then tells that the selector does not fit.
+            // An existing label with a different value is left alone. Validation then reports the selector mismatch.
             if meta::label(template, key).is_none() {
                 meta::set_label(template, key, value);
             }
@@ -141,7 +141,7 @@ fn create(obj: &mut Value) {
             wanted.insert("batch.kubernetes.io/controller-uid".into(), uid.clone().into());
         }
     }
-    // A job without labels of its own is labelled as its pods are.
+    // A Job without labels gets its pod template's labels.
     if meta::labels(obj).is_none_or(Map::is_empty)
         && let Some(labels) = obj.pointer("/spec/template/metadata/labels").cloned()
     {

@@ -1,4 +1,4 @@
-//! Workloads that come to an end.
+//! `batch`: Jobs and CronJobs.
 
 mod cron_job;
 mod job;

@@ -1,6 +1,6 @@
-//! CertificateSigningRequest: a certificate that somebody asks for. What is asked for never changes.
+//! CertificateSigningRequest (CSR). Its spec is immutable.
 //!
-//! Rules: Kubernetes documentation, "Certificates and Certificate Signing Requests".
+//! Source: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
 use crate::kinds::prelude::*;
 use crate::meta::names;
@@ -8,14 +8,14 @@ use crate::validate::check::{Path, int, list, required_formatted, shown};
 use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("certificates.k8s.io", "v1", "CertificateSigningRequest", CertificateSigningRequest)
+    Kind::builtin("certificates.k8s.io", "v1", "CertificateSigningRequest", CertificateSigningRequest)
         .cluster()
         .short("csr")
         .status()
         .sub("approval", RW)
 }
 
-/// What a certificate may be for, in order: the values of `KeyUsage` in the API reference of `certificates.k8s.io/v1`.
+/// The sorted `KeyUsage` values from the `certificates.k8s.io/v1` API reference.
 const USAGES: &[&str] = &[
     "any",
     "cert sign",
@@ -72,35 +72,35 @@ impl Rules for CertificateSigningRequest {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             AGE,
-            ("SignerName", "string", 0, "Who shall sign"),
-            ("Requestor", "string", 0, "Who asked"),
-            ("RequestedDuration", "string", 0, "How long it shall be valid"),
+            ("SignerName", "string", 0, "Requested signer"),
+            ("Requestor", "string", 0, "User that created the request"),
+            ("RequestedDuration", "string", 0, "Requested validity period of the certificate"),
             ("Condition", "string", 0, "Approved, denied, issued"),
         ])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let duration = meta::i64_at(obj, &["spec", "expirationSeconds"]).map_or(NONE.to_string(), human_duration);
-        let mut words = Vec::new();
+        let mut states = Vec::new();
         for condition in ["Approved", "Denied", "Failed"] {
             if meta::list_at(obj, &["status", "conditions"]).iter().any(|c| meta::str_at(c, &["type"]) == condition) {
-                words.push(condition);
+                states.push(condition);
             }
         }
-        if words.is_empty() {
-            words.push("Pending");
+        if states.is_empty() {
+            states.push("Pending");
         }
         if !meta::str_at(obj, &["status", "certificate"]).is_empty() {
-            words.push("Issued");
+            states.push("Issued");
         }
         vec![
             age(obj, now),
             text(obj, &["spec", "signerName"]),
             text(obj, &["spec", "username"]),
             duration.into(),
-            words.join(",").into(),
+            states.join(",").into(),
         ]
     }
 }

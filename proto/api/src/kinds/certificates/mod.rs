@@ -1,4 +1,4 @@
-//! Certificates that are asked for.
+//! `certificates.k8s.io`: certificate signing requests.
 
 mod certificate_signing_request;
 

@@ -1,20 +1,20 @@
-//! Lease: who holds something, and until when. Rules: Kubernetes API reference, "Lease".
+//! Lease: a time-limited lock. Source: Kubernetes API reference, "Lease".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{NEGATIVE, Path, int};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("coordination.k8s.io", "v1", "Lease", Lease)
+    Kind::builtin("coordination.k8s.io", "v1", "Lease", Lease)
 }
 
 struct Lease;
 
 impl Rules for Lease {
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
@@ -23,14 +23,14 @@ impl Rules for Lease {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Holder", "string", 0, "Who holds it"), AGE])
+        columns_from_specs(&[("Holder", "string", 0, "Identity of the lease holder"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         vec![text(obj, &["spec", "holderIdentity"]), age(obj, now)]
     }
 
-    /// Coordinated leader election is off, as upstream, which then drops its fields.
+    /// Drops the coordinated leader election fields, because that feature is off, as upstream.
     fn defaults(&self, map: &mut Map<String, Value>) {
         defaults::with(map, "spec", |spec| spec.retain(|key, _| key != "strategy" && key != "preferredHolder"));
     }

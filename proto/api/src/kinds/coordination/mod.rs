@@ -1,4 +1,4 @@
-//! Who leads, and who lives.
+//! `coordination.k8s.io`: Leases for leader election and heartbeats.
 
 mod lease;
 

@@ -1,10 +1,10 @@
-//! Binding: the scheduler's word that a pod runs on a node; answered, never stored. Rules: Kubernetes API reference, "Binding".
+//! Binding: assigns a pod to a node. Not stored. Source: Kubernetes API reference, "Binding".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{Path, required};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Binding", Binding).answered("create")
+    Kind::builtin("", "v1", "Binding", Binding).unstored("create")
 }
 
 struct Binding;

@@ -1,11 +1,11 @@
-//! ComponentStatus: whether the parts of the control plane are well, in an old form. Answered, never stored.
+//! ComponentStatus: deprecated health report of control plane components. Not stored.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "ComponentStatus", ComponentStatus)
+    Kind::builtin("", "v1", "ComponentStatus", ComponentStatus)
         .plural("componentstatuses")
-        .answered("get,list")
+        .unstored("get,list")
         .cluster()
         .short("cs")
 }

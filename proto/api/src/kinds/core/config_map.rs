@@ -1,9 +1,9 @@
-//! ConfigMap: settings of pods, as text or bytes. Rules: Kubernetes documentation, "ConfigMaps".
+//! ConfigMap: text or binary configuration data. Source: Kubernetes documentation, "ConfigMaps".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "ConfigMap", ConfigMap).short("cm")
+    Kind::builtin("", "v1", "ConfigMap", ConfigMap).short("cm")
 }
 
 struct ConfigMap;
@@ -18,7 +18,7 @@ impl Rules for ConfigMap {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Data", "string", 0, "Number of entries"), AGE])
+        columns_from_specs(&[("Data", "string", 0, "Number of entries"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

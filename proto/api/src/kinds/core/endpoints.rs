@@ -1,10 +1,11 @@
-//! Endpoints: the addresses behind a service, in the form before EndpointSlices. Rules: Kubernetes API reference, "Endpoints".
+//! Endpoints: a Service's backend addresses, superseded by EndpointSlices. Source: Kubernetes API reference,
+//! "Endpoints".
 
 use crate::defaults::{each, or};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Endpoints", Endpoints).short("ep")
+    Kind::builtin("", "v1", "Endpoints", Endpoints).short("ep")
 }
 
 struct Endpoints;
@@ -14,7 +15,7 @@ impl Rules for Endpoints {
         each(map, "subsets", |subset| each(subset, "ports", |port| or(port, "protocol", "TCP")));
     }
 
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
@@ -23,7 +24,7 @@ impl Rules for Endpoints {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Endpoints", "string", 0, "Addresses behind the service"), AGE])
+        columns_from_specs(&[("Endpoints", "string", 0, "Addresses behind the service"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

@@ -1,18 +1,19 @@
-//! Event: what happened to an object. It is the object of `events.k8s.io/v1` under other names, and is stored in the form in which it was written.
+//! Core Event. It shares storage with the `events.k8s.io/v1` Event, which has different field names, and is stored in
+//! the version in which it was written.
 //!
-//! Rules: Kubernetes API reference, "Event".
+//! Source: Kubernetes API reference, "Event".
 
 use crate::events;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Event", Event).short("ev")
+    Kind::builtin("", "v1", "Event", Event).short("ev")
 }
 
 struct Event;
 
 impl Rules for Event {
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
@@ -48,7 +49,7 @@ impl Rules for Event {
         None
     }
 
-    fn has_forms(&self) -> bool {
+    fn has_other_versions(&self) -> bool {
         true
     }
 

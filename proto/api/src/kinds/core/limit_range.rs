@@ -1,16 +1,18 @@
-//! LimitRange: the least and the most that containers, pods and claims of a namespace may ask for. Rules: Kubernetes documentation, "Limit Ranges".
+//! LimitRange: minimum and maximum resources for containers, pods and PVCs in a namespace. Source: Kubernetes
+//! documentation, "Limit Ranges".
 
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "LimitRange", LimitRange).short("limits")
+    Kind::builtin("", "v1", "LimitRange", LimitRange).short("limits")
 }
 
 struct LimitRange;
 
 impl Rules for LimitRange {
-    /// For containers: the default limit follows from `max`, the default request from the default limit, then from `min`.
+    /// For containers, the default limit falls back to `max`, and the default request to the default limit, then to
+    /// `min`.
     fn defaults(&self, map: &mut Map<String, Value>) {
         with(map, "spec", |spec| {
             each(spec, "limits", |limit| {
@@ -26,7 +28,7 @@ impl Rules for LimitRange {
         });
     }
 
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 

@@ -1,4 +1,4 @@
-//! The core group: pods, services, nodes, and what they are made of.
+//! The core API group: pods, services, nodes and related kinds.
 
 mod binding;
 mod component_status;

@@ -1,11 +1,12 @@
-//! Namespace: what names live in. It goes when its content is gone. Rules: Kubernetes documentation, "Namespaces".
+//! The Namespace kind's API definition. It is removed only after its contents are deleted. Source: Kubernetes
+//! documentation, "Namespaces".
 
 use crate::defaults::{empty, or, with};
 use crate::kinds::prelude::*;
 use crate::validate::check::Path;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Namespace", Namespace)
+    Kind::builtin("", "v1", "Namespace", Namespace)
         .verbs("create,delete,get,list,patch,update,watch")
         .cluster()
         .short("ns")
@@ -16,7 +17,7 @@ pub(super) fn kind() -> Kind {
 struct Namespace;
 
 impl Rules for Namespace {
-    /// A namespace carries its own name as a label, so that selectors can name it.
+    /// Adds the namespace's name as a label, so that selectors can match it.
     fn defaults(&self, map: &mut Map<String, Value>) {
         with(map, "metadata", |meta| {
             let name = defaults::text(meta, "name").to_string();
@@ -49,10 +50,10 @@ impl Rules for Namespace {
     }
 
     fn deletion(&self) -> Deletion {
-        Deletion::Emptied
+        Deletion::AfterContents
     }
 
-    fn begin_end(&self, object: &mut Value, _now: Timestamp) {
+    fn mark_terminating(&self, object: &mut Value, _now: Timestamp) {
         strategy::set_member(object, "status", "phase", Some("Terminating".into()));
     }
 
@@ -61,7 +62,7 @@ impl Rules for Namespace {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Status", "string", 0, "Whether it is being deleted"), AGE])
+        columns_from_specs(&[("Status", "string", 0, "Phase of the namespace"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
@@ -89,7 +90,7 @@ fn namespace(errs: &mut Vec<FieldError>, obj: &Value) {
     }
 }
 
-/// The labels that set a namespace's pod security level.
+/// Validates the Pod Security labels.
 fn pod_security_labels(errs: &mut Vec<FieldError>, obj: &Value) {
     for mode in ["enforce", "audit", "warn"] {
         let key = format!("pod-security.kubernetes.io/{mode}");

@@ -1,10 +1,11 @@
-//! Node: a machine that runs pods. It registers together with its status. Rules: Kubernetes API reference, "Node".
+//! The Node kind's API definition. Unlike other kinds, it may be created with a status. Source: Kubernetes API
+//! reference, "Node".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Node", Node).cluster().short("no").status().sub_of(
+    Kind::builtin("", "v1", "Node", Node).cluster().short("no").status().sub_of(
         "proxy",
         "",
         "v1",
@@ -16,9 +17,9 @@ pub(super) fn kind() -> Kind {
 struct Node;
 
 impl Rules for Node {
-    /// What a node has can all be used, until it says otherwise.
+    /// `allocatable` defaults to `capacity`.
     fn defaults(&self, map: &mut Map<String, Value>) {
-        // The old field is the first of the new one; a writer may give either.
+        // `podCIDR` is the first of `podCIDRs`. A client may set either.
         with(map, "spec", |spec| {
             let single = defaults::text(spec, "podCIDR").to_string();
             let first = spec.get("podCIDRs").and_then(|l| l.get(0)).and_then(Value::as_str).unwrap_or("").to_string();
@@ -35,7 +36,7 @@ impl Rules for Node {
         });
     }
 
-    fn brings_status(&self) -> bool {
+    fn allows_status_on_create(&self) -> bool {
         true
     }
 
@@ -53,22 +54,22 @@ impl Rules for Node {
 
     fn field(&self, object: &Value, field: &str) -> String {
         match field {
-            "spec.unschedulable" => meta::bool_at(object, &places::path(field)).to_string(),
-            _ => places::text(object, field),
+            "spec.unschedulable" => meta::bool_at(object, &field_paths::path(field)).to_string(),
+            _ => field_paths::text(object, field),
         }
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Status", "string", 0, "Whether pods run there"),
-            ("Roles", "string", 0, "What the node is for"),
+        columns_from_specs(&[
+            ("Status", "string", 0, "Readiness of the node"),
+            ("Roles", "string", 0, "Roles of the node"),
             AGE,
-            ("Version", "string", 0, "Version of its agent"),
-            ("Internal-IP", "string", 1, "Its address inside the cluster"),
-            ("External-IP", "string", 1, "Its address outside"),
+            ("Version", "string", 0, "Version of the node's agent"),
+            ("Internal-IP", "string", 1, "IP address inside the cluster"),
+            ("External-IP", "string", 1, "External IP address of the node"),
             ("OS-Image", "string", 1, "Operating system"),
             ("Kernel-Version", "string", 1, "Kernel"),
-            ("Container-Runtime", "string", 1, "What runs its containers"),
+            ("Container-Runtime", "string", 1, "Container runtime of the node"),
         ])
     }
 

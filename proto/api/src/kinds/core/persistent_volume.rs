@@ -1,11 +1,11 @@
-//! PersistentVolume: storage of the cluster. Rules: Kubernetes documentation, "Persistent Volumes".
+//! PersistentVolume (PV). Source: Kubernetes documentation, "Persistent Volumes".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 use crate::table::storage::{access_modes, phase, size};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "PersistentVolume", PersistentVolume).cluster().short("pv").status()
+    Kind::builtin("", "v1", "PersistentVolume", PersistentVolume).cluster().short("pv").status()
 }
 
 struct PersistentVolume;
@@ -39,15 +39,15 @@ impl Rules for PersistentVolume {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             ("Capacity", "string", 0, "Size of the volume"),
-            ("Access Modes", "string", 0, "How it can be mounted"),
-            ("Reclaim Policy", "string", 0, "What happens to it after its claim"),
-            ("Status", "string", 0, "Whether it is bound"),
-            ("Claim", "string", 0, "Claim it is bound to"),
-            ("StorageClass", "string", 0, "Class it is of"),
-            ("VolumeAttributesClass", "string", 0, "Class of its attributes"),
-            ("Reason", "string", 0, "Why it failed"),
+            ("Access Modes", "string", 0, "Access modes of the volume"),
+            ("Reclaim Policy", "string", 0, "Action taken when the volume is released from its claim"),
+            ("Status", "string", 0, "Phase of the volume"),
+            ("Claim", "string", 0, "PVC that the volume is bound to"),
+            ("StorageClass", "string", 0, "StorageClass of the volume"),
+            ("VolumeAttributesClass", "string", 0, "VolumeAttributesClass of the volume"),
+            ("Reason", "string", 0, "Reason for the volume's failure"),
             AGE,
             ("VolumeMode", "string", 1, "Filesystem or block device"),
         ])
@@ -71,11 +71,11 @@ impl Rules for PersistentVolume {
         ]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         let spec = &object["spec"];
         if ["hostPath", "local", "csi", "nfs"].iter().all(|source| spec[source].is_null()) {
-            let why = "nodes cannot mount this volume: they have csi, nfs, hostPath and local";
-            warnings::idle::on_own_path(out, subresource, why);
+            let reason = "nodes cannot mount this volume: the supported types are csi, nfs, hostPath and local";
+            warnings::no_effect::on_main_resource(out, subresource, reason);
         }
     }
 }

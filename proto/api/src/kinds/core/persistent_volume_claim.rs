@@ -1,10 +1,10 @@
-//! PersistentVolumeClaim: storage that somebody asks for. Rules: Kubernetes documentation, "Persistent Volumes".
+//! PersistentVolumeClaim (PVC). Source: Kubernetes documentation, "Persistent Volumes".
 
 use crate::kinds::prelude::*;
 use crate::table::storage::{access_modes, phase, size};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "PersistentVolumeClaim", PersistentVolumeClaim).short("pvc").status()
+    Kind::builtin("", "v1", "PersistentVolumeClaim", PersistentVolumeClaim).short("pvc").status()
 }
 
 struct PersistentVolumeClaim;
@@ -34,13 +34,13 @@ impl Rules for PersistentVolumeClaim {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Status", "string", 0, "Whether it is bound"),
-            ("Volume", "string", 0, "Volume it is bound to"),
+        columns_from_specs(&[
+            ("Status", "string", 0, "Phase of the claim"),
+            ("Volume", "string", 0, "Name of the bound volume"),
             ("Capacity", "string", 0, "Size of the volume"),
-            ("Access Modes", "string", 0, "How it can be mounted"),
-            ("StorageClass", "string", 0, "Class it asks for"),
-            ("VolumeAttributesClass", "string", 0, "Class of its attributes"),
+            ("Access Modes", "string", 0, "Access modes of the volume"),
+            ("StorageClass", "string", 0, "Requested storage class"),
+            ("VolumeAttributesClass", "string", 0, "VolumeAttributesClass of the claim"),
             AGE,
             ("VolumeMode", "string", 1, "Filesystem or block device"),
         ])

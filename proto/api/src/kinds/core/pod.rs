@@ -1,10 +1,11 @@
-//! Pod: containers that run together on a node. Rules: Kubernetes API reference, "Pod"; what is long stands in `defaults`, `validate`, `strategy` and `table`.
+//! The Pod kind's API definition. Most of its logic is in `defaults`, `validate`, `strategy` and `table`. Source:
+//! Kubernetes API reference, "Pod".
 
 use crate::kinds::prelude::*;
 use crate::table::pods;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Pod", Pod)
+    Kind::builtin("", "v1", "Pod", Pod)
         .short("po")
         .categories("all")
         .status()
@@ -41,7 +42,7 @@ impl Rules for Pod {
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_metadata(new, old, &["ownerReferences", "deletionTimestamp"]);
-        // A client that does not know these fields leaves them out.
+        // Older clients omit these fields.
         for key in ["qosClass", "observedGeneration"] {
             if meta::at(new, &["status", key]).is_none() {
                 strategy::set_member(new, "status", key, meta::at(old, &["status", key]).cloned());
@@ -57,15 +58,15 @@ impl Rules for Pod {
         &["deletionTimestamp", "ownerReferences"]
     }
 
-    fn validate_create(&self, errs: &mut Vec<FieldError>, _kind: Facts<'_>, object: &Value) {
+    fn validate_create(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, object: &Value) {
         validate::pod::create(errs, object);
     }
 
-    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: Facts<'_>, new: &Value, old: &Value) {
+    fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
         validate::pod::update(errs, new, old);
     }
 
-    fn validate_status_update(&self, errs: &mut Vec<FieldError>, _kind: Facts<'_>, new: &Value, old: &Value) {
+    fn validate_status_update(&self, errs: &mut Vec<FieldError>, _kind: KindFacts<'_>, new: &Value, old: &Value) {
         validate::pod::status_update(errs, new, old);
     }
 
@@ -73,8 +74,8 @@ impl Rules for Pod {
         Deletion::Graceful
     }
 
-    fn grace_period(&self, object: &Value, asked: Option<i64>) -> i64 {
-        strategy::pod::grace_period(object, asked)
+    fn grace_period(&self, object: &Value, requested: Option<i64>) -> i64 {
+        strategy::pod::grace_period(object, requested)
     }
 
     fn is_returned_by_deletion(&self) -> bool {
@@ -97,24 +98,24 @@ impl Rules for Pod {
 
     fn field(&self, object: &Value, field: &str) -> String {
         match field {
-            "spec.hostNetwork" => meta::bool_at(object, &places::path(field)).to_string(),
+            "spec.hostNetwork" => meta::bool_at(object, &field_paths::path(field)).to_string(),
             "status.podIPs" => {
-                let ips = meta::list_at(object, &places::path(field)).iter().map(|ip| meta::str_at(ip, &["ip"]));
+                let ips = meta::list_at(object, &field_paths::path(field)).iter().map(|ip| meta::str_at(ip, &["ip"]));
                 ips.collect::<Vec<_>>().join(",")
             }
-            _ => places::text(object, field),
+            _ => field_paths::text(object, field),
         }
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&pods::COLUMNS)
+        columns_from_specs(&pods::COLUMNS)
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         pods::cells(object, now)
     }
 
-    /// A pod that has ended says so, and clients leave it out when asked for live ones.
+    /// Marks the rows of terminated pods, so that clients can hide them.
     fn row_conditions(&self, object: &Value) -> Option<Value> {
         let (reason, message) = match meta::str_at(object, &["status", "phase"]) {
             "Succeeded" => ("Succeeded", "The pod has completed successfully."),
@@ -129,13 +130,13 @@ impl Rules for Pod {
         warnings::pod(out, object, "");
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if subresource.is_empty() {
-            warnings::idle::pod(out, object.get("spec"), "spec");
+            warnings::no_effect::pod(out, object.get("spec"), "spec");
         }
     }
 
-    /// A pod that has ended uses nothing but its place in the store.
+    /// A terminated pod counts only toward the object count.
     fn usage(&self, object: &Value, used: &mut Usage) {
         if !matches!(meta::str_at(object, &["status", "phase"]), "Succeeded" | "Failed") {
             quota::count(used, "pods");

@@ -1,9 +1,9 @@
-//! PodTemplate: a pod to be copied, kept by itself. Rules: Kubernetes API reference, "PodTemplate".
+//! PodTemplate: a standalone pod template. Source: Kubernetes API reference, "PodTemplate".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "PodTemplate", PodTemplate)
+    Kind::builtin("", "v1", "PodTemplate", PodTemplate)
 }
 
 struct PodTemplate;
@@ -27,10 +27,10 @@ impl Rules for PodTemplate {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             ("Containers", "string", 0, "Names of the containers in the template"),
             ("Images", "string", 0, "Images of the containers in the template"),
-            ("Pod Labels", "string", 0, "Labels that pods of the template get"),
+            ("Pod Labels", "string", 0, "Labels of the pods created from the template"),
         ])
     }
 

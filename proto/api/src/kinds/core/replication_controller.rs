@@ -1,10 +1,10 @@
-//! ReplicationController: so many pods, in the form before ReplicaSets. Rules: Kubernetes documentation, "ReplicationController".
+//! ReplicationController: the predecessor of ReplicaSet. Source: Kubernetes documentation, "ReplicationController".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::{REPLICAS, replicas};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "ReplicationController", ReplicationController)
+    Kind::builtin("", "v1", "ReplicationController", ReplicationController)
         .short("rc")
         .categories("all")
         .status()
@@ -36,20 +36,20 @@ impl Rules for ReplicationController {
 
     fn field(&self, object: &Value, field: &str) -> String {
         match field {
-            "status.replicas" => number(object, &places::path(field)).to_string(),
-            _ => places::text(object, field),
+            "status.replicas" => number(object, &field_paths::path(field)).to_string(),
+            _ => field_paths::text(object, field),
         }
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(REPLICAS)
+        columns_from_specs(REPLICAS)
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         replicas(obj, now, labels(obj, &["spec", "selector"]))
     }
 
-    fn orphans(&self) -> bool {
+    fn orphans_by_default(&self) -> bool {
         true
     }
 

@@ -1,9 +1,9 @@
-//! ResourceQuota: what a namespace may use in all. Rules: Kubernetes documentation, "Resource Quotas".
+//! ResourceQuota: limits a namespace's total resource usage. Source: Kubernetes documentation, "Resource Quotas".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "ResourceQuota", ResourceQuota).short("quota").status()
+    Kind::builtin("", "v1", "ResourceQuota", ResourceQuota).short("quota").status()
 }
 
 struct ResourceQuota;
@@ -26,9 +26,9 @@ impl Rules for ResourceQuota {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Request", "string", 0, "Used and allowed, of what is requested or counted"),
-            ("Limit", "string", 0, "Used and allowed, of limits"),
+        columns_from_specs(&[
+            ("Request", "string", 0, "Usage and quota for requests and object counts"),
+            ("Limit", "string", 0, "Usage and quota for limits"),
             AGE,
         ])
     }

@@ -1,17 +1,17 @@
-//! Secret: settings that not everybody may read. Rules: Kubernetes documentation, "Secrets".
+//! Secret: confidential data. Source: Kubernetes documentation, "Secrets".
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;
 use base64::Engine as _;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Secret", Secret)
+    Kind::builtin("", "v1", "Secret", Secret)
 }
 
 struct Secret;
 
 impl Rules for Secret {
-    /// What was written as text is kept as data; the text wins over data of the same key (Kubernetes API, `Secret.stringData`).
+    /// Merges `stringData` into `data`, overwriting equal keys (Kubernetes API, `Secret.stringData`).
     fn defaults(&self, map: &mut Map<String, Value>) {
         or(map, "type", "Opaque");
         let Some(Value::Object(text)) = map.remove("stringData") else { return };
@@ -44,7 +44,11 @@ impl Rules for Secret {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Type", "string", 0, "What it is used for"), ("Data", "string", 0, "Number of entries"), AGE])
+        columns_from_specs(&[
+            ("Type", "string", 0, "Type of the secret"),
+            ("Data", "string", 0, "Number of entries"),
+            AGE,
+        ])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

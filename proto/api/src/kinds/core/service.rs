@@ -1,10 +1,11 @@
-//! Service: a name and an address for pods. Rules: Kubernetes documentation, "Service"; addresses and ports are allocated by the server.
+//! The Service kind's API definition. The API server allocates its cluster IPs and node ports. Source: Kubernetes
+//! documentation, "Service".
 
 use crate::kinds::prelude::*;
 use crate::table::cells::balancer;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "Service", Service).short("svc").categories("all").status().sub_of(
+    Kind::builtin("", "v1", "Service", Service).short("svc").categories("all").status().sub_of(
         "proxy",
         "",
         "v1",
@@ -32,7 +33,7 @@ impl Rules for Service {
         strategy::service::update(new, old);
     }
 
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
@@ -61,10 +62,10 @@ impl Rules for Service {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Type", "string", 0, "Who can reach the service"),
-            ("Cluster-IP", "string", 0, "Its address inside the cluster"),
-            ("External-IP", "string", 0, "Its addresses outside"),
+        columns_from_specs(&[
+            ("Type", "string", 0, "Type of the service"),
+            ("Cluster-IP", "string", 0, "IP address inside the cluster"),
+            ("External-IP", "string", 0, "External IP addresses of the service"),
             ("Port(s)", "string", 0, "Ports and node ports"),
             AGE,
             SELECTOR,

@@ -1,9 +1,9 @@
-//! ServiceAccount: who a pod is to the API. Rules: Kubernetes documentation, "Service Accounts".
+//! ServiceAccount: the API identity of pods. Source: Kubernetes documentation, "Service Accounts".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("", "v1", "ServiceAccount", ServiceAccount).short("sa").sub_of(
+    Kind::builtin("", "v1", "ServiceAccount", ServiceAccount).short("sa").sub_of(
         "token",
         "authentication.k8s.io",
         "v1",
@@ -20,7 +20,7 @@ impl Rules for ServiceAccount {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Secrets", "string", 0, "Number of secrets it lists"), AGE])
+        columns_from_specs(&[("Secrets", "string", 0, "Number of referenced secrets"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
@@ -36,7 +36,7 @@ impl Rules for ServiceAccount {
         }
     }
 
-    /// Of a reference to a Secret, only the name counts.
+    /// Secret references retain only their name.
     fn defaults(&self, map: &mut Map<String, Value>) {
         defaults::each(map, "secrets", |secret| secret.retain(|key, _| key == "name"));
     }

@@ -1,10 +1,10 @@
-//! EndpointSlice: some of the addresses behind a service. Rules: Kubernetes documentation, "EndpointSlices".
+//! EndpointSlice: a subset of a Service's backend addresses. Source: Kubernetes documentation, "EndpointSlices".
 
 use crate::defaults::{each, or};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("discovery.k8s.io", "v1", "EndpointSlice", EndpointSlice)
+    Kind::builtin("discovery.k8s.io", "v1", "EndpointSlice", EndpointSlice)
 }
 
 struct EndpointSlice;
@@ -31,7 +31,7 @@ impl Rules for EndpointSlice {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             ("AddressType", "string", 0, "Family of the addresses"),
             ("Ports", "string", 0, "Ports of each endpoint"),
             ("Endpoints", "string", 0, "Addresses behind the service"),

@@ -1,4 +1,4 @@
-//! Who answers for a service.
+//! Kinds of the API group `discovery.k8s.io`: EndpointSlices.
 
 mod endpoint_slice;
 

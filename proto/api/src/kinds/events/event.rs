@@ -1,16 +1,19 @@
-//! Event of `events.k8s.io/v1`: the object of the core group under other names, stored in the form in which it was written. Rules: Kubernetes API reference, "Event".
+//! The `events.k8s.io/v1` Event. It shares storage with the core Event, which has different field names, and is stored
+//! in the version in which it was written.
+//!
+//! Source: Kubernetes API reference, "Event".
 
 use crate::events;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("events.k8s.io", "v1", "Event", Event).stored_as("", "v1", "Event", "events").short("ev")
+    Kind::builtin("events.k8s.io", "v1", "Event", Event).stored_as("", "v1", "Event", "events").short("ev")
 }
 
 struct Event;
 
 impl Rules for Event {
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
@@ -50,7 +53,7 @@ impl Rules for Event {
         None
     }
 
-    fn has_forms(&self) -> bool {
+    fn has_other_versions(&self) -> bool {
         true
     }
 

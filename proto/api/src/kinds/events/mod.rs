@@ -1,4 +1,4 @@
-//! The newer form of events.
+//! `events.k8s.io`: the newer Event API.
 
 mod event;
 

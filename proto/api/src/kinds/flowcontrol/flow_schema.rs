@@ -1,10 +1,10 @@
-//! FlowSchema: which requests belong together, and to which priority level. What is done by it: [`crate::fairness`].
+//! FlowSchema: assigns requests to a priority level. See [`crate::fairness`].
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("flowcontrol.apiserver.k8s.io", "v1", "FlowSchema", FlowSchema).cluster().status()
+    Kind::builtin("flowcontrol.apiserver.k8s.io", "v1", "FlowSchema", FlowSchema).cluster().status()
 }
 
 struct FlowSchema;
@@ -32,12 +32,12 @@ impl Rules for FlowSchema {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("PriorityLevel", "string", 0, "The level that its requests go to"),
-            ("MatchingPrecedence", "string", 0, "Of several that match, the lowest counts"),
-            ("DistinguisherMethod", "string", 0, "What tells its flows apart"),
+        columns_from_specs(&[
+            ("PriorityLevel", "string", 0, "Priority level of matching requests"),
+            ("MatchingPrecedence", "string", 0, "Matching precedence; the lowest value wins"),
+            ("DistinguisherMethod", "string", 0, "How requests are divided into flows"),
             AGE,
-            ("MissingPL", "string", 0, "Whether its level is missing"),
+            ("MissingPL", "string", 0, "Whether the referenced priority level is missing"),
         ])
     }
 

@@ -1,4 +1,4 @@
-//! How the API is shared among those who ask.
+//! `flowcontrol.apiserver.k8s.io`: API Priority and Fairness configuration.
 
 mod flow_schema;
 mod priority_level_configuration;

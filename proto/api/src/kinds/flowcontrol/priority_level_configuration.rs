@@ -1,10 +1,10 @@
-//! PriorityLevelConfiguration: how many requests of a level are answered at once. What is done by it: [`crate::fairness`].
+//! PriorityLevelConfiguration: the concurrency limit and queuing of a priority level. See [`crate::fairness`].
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("flowcontrol.apiserver.k8s.io", "v1", "PriorityLevelConfiguration", PriorityLevelConfiguration)
+    Kind::builtin("flowcontrol.apiserver.k8s.io", "v1", "PriorityLevelConfiguration", PriorityLevelConfiguration)
         .cluster()
         .status()
 }
@@ -39,12 +39,12 @@ impl Rules for PriorityLevelConfiguration {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Type", "string", 0, "Whether its requests are limited"),
-            ("NominalConcurrencyShares", "string", 0, "Its part of the requests that are answered at once"),
-            ("Queues", "string", 0, "How many queues there are"),
-            ("HandSize", "string", 0, "Over how many of them a flow is spread"),
-            ("QueueLengthLimit", "string", 0, "How many requests one queue takes"),
+        columns_from_specs(&[
+            ("Type", "string", 0, "Whether the level is limited or exempt"),
+            ("NominalConcurrencyShares", "string", 0, "Share of the server's concurrency limit"),
+            ("Queues", "string", 0, "Number of queues"),
+            ("HandSize", "string", 0, "Number of queues that a flow is shuffle-sharded across"),
+            ("QueueLengthLimit", "string", 0, "Maximum number of requests per queue"),
             AGE,
         ])
     }
@@ -68,7 +68,7 @@ impl Rules for PriorityLevelConfiguration {
     }
 }
 
-/// A number that is 0 is one that was not given.
+/// Zero is treated as unset.
 fn queuing(queuing: &mut Map<String, Value>) {
     for (key, number) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
         if queuing.get(key).and_then(Value::as_i64).unwrap_or(0) == 0 {

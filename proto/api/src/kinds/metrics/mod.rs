@@ -1,4 +1,4 @@
-//! What nodes and pods use now: answered from what nodes tell, never stored.
+//! `metrics.k8s.io`: current resource usage, served from node reports and not stored.
 
 mod node_metrics;
 mod pod_metrics;

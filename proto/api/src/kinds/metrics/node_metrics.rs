@@ -1,21 +1,21 @@
-//! NodeMetrics: what a node uses.
+//! NodeMetrics: the resource usage of a node.
 
 use crate::kinds::prelude::*;
-use crate::table::{Column, heads};
+use crate::table::{Column, columns_from_specs};
 
-/// Of both kinds.
+/// Columns shared by both kinds.
 pub(super) fn columns() -> Vec<Column> {
-    heads(&[
-        ("CPU", "string", 0, "Processor time, in cores"),
-        ("Memory", "string", 0, "The working set"),
-        ("Window", "string", 0, "The time over which processor time was counted"),
+    columns_from_specs(&[
+        ("CPU", "string", 0, "CPU usage in cores"),
+        ("Memory", "string", 0, "Memory working set"),
+        ("Window", "string", 0, "Time window over which CPU usage was measured"),
     ])
 }
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("metrics.k8s.io", "v1beta1", "NodeMetrics", NodeMetrics)
+    Kind::builtin("metrics.k8s.io", "v1beta1", "NodeMetrics", NodeMetrics)
         .plural("nodes")
-        .answered("get,list")
+        .unstored("get,list")
         .cluster()
 }
 

@@ -1,10 +1,10 @@
-//! PodMetrics: what the containers of a pod use.
+//! PodMetrics: the resource usage of a pod's containers.
 
 use crate::kinds::prelude::*;
 use crate::quantity::Quantity;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("metrics.k8s.io", "v1beta1", "PodMetrics", PodMetrics).plural("pods").answered("get,list")
+    Kind::builtin("metrics.k8s.io", "v1beta1", "PodMetrics", PodMetrics).plural("pods").unstored("get,list")
 }
 
 struct PodMetrics;

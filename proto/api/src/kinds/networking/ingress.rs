@@ -1,10 +1,10 @@
-//! Ingress: routes from outside to services. Rules: Kubernetes documentation, "Ingress".
+//! Ingress: routes external traffic to Services. Source: Kubernetes documentation, "Ingress".
 
 use crate::kinds::prelude::*;
 use crate::table::cells::balancer;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("networking.k8s.io", "v1", "Ingress", Ingress).short("ing").status()
+    Kind::builtin("networking.k8s.io", "v1", "Ingress", Ingress).short("ing").status()
 }
 
 struct Ingress;
@@ -23,10 +23,10 @@ impl Rules for Ingress {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Class", "string", 0, "Class that serves it"),
-            ("Hosts", "string", 0, "Hosts of its rules"),
-            ("Address", "string", 0, "Where it is reached"),
+        columns_from_specs(&[
+            ("Class", "string", 0, "Name of the IngressClass"),
+            ("Hosts", "string", 0, "Hosts in the rules"),
+            ("Address", "string", 0, "Addresses of the Ingress"),
             ("Ports", "string", 0, "Ports it listens on"),
             AGE,
         ])

@@ -1,10 +1,10 @@
-//! IngressClass: who serves ingresses. Rules: Kubernetes documentation, "Ingress".
+//! IngressClass: selects an ingress controller. Source: Kubernetes documentation, "Ingress".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("networking.k8s.io", "v1", "IngressClass", IngressClass).cluster()
+    Kind::builtin("networking.k8s.io", "v1", "IngressClass", IngressClass).cluster()
 }
 
 struct IngressClass;
@@ -27,9 +27,9 @@ impl Rules for IngressClass {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Controller", "string", 0, "Who serves the class"),
-            ("Parameters", "string", 0, "Where its settings are"),
+        columns_from_specs(&[
+            ("Controller", "string", 0, "Controller that handles this class"),
+            ("Parameters", "string", 0, "Resource with the controller's parameters"),
             AGE,
         ])
     }

@@ -1,16 +1,18 @@
-//! IPAddress: an address that is taken, and by what. That of a Service comes and goes with it. Rules: Kubernetes documentation, "Service ClusterIP allocation".
+//! IPAddress: an allocated address and its owner. A Service's IPAddress is created and deleted with it.
+//!
+//! Source: Kubernetes documentation, "Service ClusterIP allocation".
 
 use crate::kinds::prelude::*;
 use crate::meta::names;
 use std::net::IpAddr;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("networking.k8s.io", "v1", "IPAddress", IpAddress).cluster().short("ip")
+    Kind::builtin("networking.k8s.io", "v1", "IPAddress", IpAddress).cluster().short("ip")
 }
 
 struct IpAddress;
 
-/// Two names for one address would be two owners of it.
+/// Requires the canonical form, because two spellings of one address could have two owners.
 fn canonical(name: &str, _prefix: bool) -> Vec<String> {
     match name.parse::<IpAddr>() {
         Ok(address) if address.to_string() != name => vec!["must be a valid canonical format IP address".into()],
@@ -32,7 +34,7 @@ impl Rules for IpAddress {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("ParentRef", "string", 0, "What has the address"), AGE])
+        columns_from_specs(&[("ParentRef", "string", 0, "Object that owns the address"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

@@ -1,4 +1,4 @@
-//! What reaches pods from outside, what may reach them at all, and the addresses of Services.
+//! `networking.k8s.io`: Ingress, NetworkPolicy and Service IP allocation.
 
 mod ingress;
 mod ingress_class;

@@ -1,10 +1,10 @@
-//! NetworkPolicy: what may reach pods, and what they may reach. Rules: Kubernetes documentation, "Network Policies".
+//! NetworkPolicy: ingress and egress rules for pods. Source: Kubernetes documentation, "Network Policies".
 
 use crate::defaults::{each, or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("networking.k8s.io", "v1", "NetworkPolicy", NetworkPolicy).short("netpol")
+    Kind::builtin("networking.k8s.io", "v1", "NetworkPolicy", NetworkPolicy).short("netpol")
 }
 
 struct NetworkPolicy;
@@ -29,7 +29,7 @@ impl Rules for NetworkPolicy {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Pod-Selector", "string", 0, "Pods it applies to"), AGE])
+        columns_from_specs(&[("Pod-Selector", "string", 0, "Pods that the policy applies to"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

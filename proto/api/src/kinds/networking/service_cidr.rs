@@ -1,10 +1,11 @@
-//! ServiceCIDR: a range that Services get their addresses from. The one called `kubernetes` is the server's own; others extend it. Rules: Kubernetes documentation,
-//! "Extend Service IP Ranges".
+//! ServiceCIDR: an IP range for Services. The server manages the one named `kubernetes`, and others extend it.
+//!
+//! Source: Kubernetes documentation, "Extend Service IP Ranges".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("networking.k8s.io", "v1", "ServiceCIDR", ServiceCidr).cluster().status()
+    Kind::builtin("networking.k8s.io", "v1", "ServiceCIDR", ServiceCidr).cluster().status()
 }
 
 struct ServiceCidr;
@@ -19,7 +20,7 @@ impl Rules for ServiceCidr {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("CIDRs", "string", 0, "The ranges, one for each family"), AGE])
+        columns_from_specs(&[("CIDRs", "string", 0, "IP ranges, one per IP family"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

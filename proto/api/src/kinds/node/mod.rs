@@ -1,4 +1,4 @@
-//! How a node is to run pods.
+//! Kinds of the API group `node.k8s.io`: RuntimeClasses.
 
 mod runtime_class;
 

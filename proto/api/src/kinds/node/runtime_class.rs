@@ -1,4 +1,4 @@
-//! RuntimeClass: what runs containers. Rules: Kubernetes documentation, "Runtime Class".
+//! RuntimeClass: selects a container runtime handler. Source: Kubernetes documentation, "Runtime Class".
 
 use crate::handlers::HANDLERS;
 use crate::kinds::prelude::*;
@@ -7,13 +7,13 @@ use crate::validate::check::{Path, field, indexed, invalid_all, list, some};
 use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("node.k8s.io", "v1", "RuntimeClass", RuntimeClass).cluster()
+    Kind::builtin("node.k8s.io", "v1", "RuntimeClass", RuntimeClass).cluster()
 }
 
 struct RuntimeClass;
 
 impl Rules for RuntimeClass {
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
@@ -26,18 +26,21 @@ impl Rules for RuntimeClass {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Handler", "string", 0, "Runtime that handles it"), AGE])
+        columns_from_specs(&[("Handler", "string", 0, "Name of the runtime handler"), AGE])
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         vec![text(obj, &["handler"]), age(obj, now)]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         let handler = validate::check::text(object, "handler");
         if !handler.is_empty() && !HANDLERS.contains(&handler) {
-            let why = format!("nodes have the handlers {} only, and start no pod of this class", HANDLERS.join(", "));
-            warnings::idle::on_own_path(out, subresource, &why);
+            let reason = format!(
+                "nodes support only the handlers {}, so pods of this class will not start",
+                HANDLERS.join(", ")
+            );
+            warnings::no_effect::on_main_resource(out, subresource, &reason);
         }
     }
 }
@@ -48,7 +51,7 @@ fn runtime_class(errs: &mut Vec<FieldError>, obj: &Value) {
     if let Some(scheduling) = some(obj, "scheduling") {
         let path = Path::new("scheduling");
         validate::metadata::labels(errs, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
-        // Upstream names the field twice.
+        // Upstream repeats the field name in this path.
         validate::pod::tolerations(errs, list(scheduling, "tolerations"), &path.child("tolerations.tolerations"));
         let mut seen = HashSet::new();
         for (toleration, at) in indexed(scheduling, "tolerations", &path) {

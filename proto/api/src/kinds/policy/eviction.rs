@@ -1,7 +1,7 @@
-//! Eviction: a pod is asked to go, as its budgets allow; spoken by its `eviction`.
+//! Eviction: the `eviction` subresource of a Pod, which deletes it subject to disruption budgets.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("policy", "v1", "Eviction", NoRules).spoken()
+    Kind::builtin("policy", "v1", "Eviction", NoRules).subresource_only()
 }

@@ -1,4 +1,4 @@
-//! How many pods may be missing.
+//! `policy`: PodDisruptionBudgets and evictions.
 
 mod eviction;
 mod pod_disruption_budget;

@@ -1,9 +1,9 @@
-//! PodDisruptionBudget: how many pods may be missing on purpose. Rules: Kubernetes documentation, "Disruptions".
+//! PodDisruptionBudget (PDB): limits voluntary disruptions. Source: Kubernetes documentation, "Disruptions".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("policy", "v1", "PodDisruptionBudget", PodDisruptionBudget).short("pdb").status()
+    Kind::builtin("policy", "v1", "PodDisruptionBudget", PodDisruptionBudget).short("pdb").status()
 }
 
 struct PodDisruptionBudget;
@@ -13,7 +13,7 @@ impl Rules for PodDisruptionBudget {
         Generation::Of(&["spec"])
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 
@@ -26,9 +26,9 @@ impl Rules for PodDisruptionBudget {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Min Available", "string", 0, "Pods that must stay"),
-            ("Max Unavailable", "string", 0, "Pods that may be missing"),
+        columns_from_specs(&[
+            ("Min Available", "string", 0, "Minimum number of available pods"),
+            ("Max Unavailable", "string", 0, "Maximum number of unavailable pods"),
             ("Allowed Disruptions", "integer", 0, "Pods that may be evicted now"),
             AGE,
         ])

@@ -1,15 +1,16 @@
-//! ClusterRole: rights, in the whole cluster or to be bound in a namespace. Rules: Kubernetes documentation, "Using RBAC Authorization".
+//! ClusterRole: permissions that can be bound cluster-wide or in a namespace. Source: Kubernetes documentation, "Using
+//! RBAC Authorization".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("rbac.authorization.k8s.io", "v1", "ClusterRole", ClusterRole).cluster()
+    Kind::builtin("rbac.authorization.k8s.io", "v1", "ClusterRole", ClusterRole).cluster()
 }
 
 struct ClusterRole;
 
 impl Rules for ClusterRole {
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 

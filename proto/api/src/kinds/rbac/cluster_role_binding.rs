@@ -1,10 +1,10 @@
-//! ClusterRoleBinding: who has the rights of a role, everywhere. Rules: Kubernetes documentation, "Using RBAC Authorization".
+//! ClusterRoleBinding: grants a role cluster-wide. Source: Kubernetes documentation, "Using RBAC Authorization".
 
 use crate::kinds::prelude::*;
 use crate::table;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("rbac.authorization.k8s.io", "v1", "ClusterRoleBinding", ClusterRoleBinding).cluster()
+    Kind::builtin("rbac.authorization.k8s.io", "v1", "ClusterRoleBinding", ClusterRoleBinding).cluster()
 }
 
 struct ClusterRoleBinding;
@@ -14,7 +14,7 @@ impl Rules for ClusterRoleBinding {
         defaults::rbac::role_binding(object);
     }
 
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 
@@ -31,7 +31,7 @@ impl Rules for ClusterRoleBinding {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(table::rbac::BINDING)
+        columns_from_specs(table::rbac::BINDING)
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {

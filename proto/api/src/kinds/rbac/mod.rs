@@ -1,4 +1,4 @@
-//! Rights, and who has them by which role.
+//! `rbac.authorization.k8s.io`: roles and role bindings.
 
 mod cluster_role;
 mod cluster_role_binding;

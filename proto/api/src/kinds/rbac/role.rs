@@ -1,15 +1,15 @@
-//! Role: rights in a namespace. Rules: Kubernetes documentation, "Using RBAC Authorization".
+//! Role: permissions in a namespace. Source: Kubernetes documentation, "Using RBAC Authorization".
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("rbac.authorization.k8s.io", "v1", "Role", Role)
+    Kind::builtin("rbac.authorization.k8s.io", "v1", "Role", Role)
 }
 
 struct Role;
 
 impl Rules for Role {
-    fn is_created_by_update(&self) -> bool {
+    fn allows_create_on_update(&self) -> bool {
         true
     }
 

@@ -1,9 +1,9 @@
-//! DeviceClass: devices that can be claimed by a name.
+//! DeviceClass: a named category of devices that claims can request.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("resource.k8s.io", "v1", "DeviceClass", DeviceClass).cluster()
+    Kind::builtin("resource.k8s.io", "v1", "DeviceClass", DeviceClass).cluster()
 }
 
 struct DeviceClass;
@@ -17,12 +17,12 @@ impl Rules for DeviceClass {
         Generation::Of(&["spec"])
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         if !meta::str_at(object, &["spec", "extendedResourceName"]).is_empty() {
-            warnings::idle::on_own_path(
+            warnings::no_effect::on_main_resource(
                 out,
                 subresource,
-                "spec.extendedResourceName: devices of a class are given by claims only",
+                "spec.extendedResourceName: devices can only be requested through ResourceClaims",
             );
         }
     }

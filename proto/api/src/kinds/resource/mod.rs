@@ -1,4 +1,4 @@
-//! Devices, and who has them.
+//! `resource.k8s.io`: Dynamic Resource Allocation (DRA).
 
 mod device_class;
 mod resource_claim;

@@ -1,11 +1,11 @@
-//! ResourceClaim: devices that a pod asks for.
+//! ResourceClaim: a request for devices.
 
 use crate::defaults::with;
 use crate::kinds::prelude::*;
 use crate::validate::devices::{allocated, identity};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("resource.k8s.io", "v1", "ResourceClaim", ResourceClaim).status()
+    Kind::builtin("resource.k8s.io", "v1", "ResourceClaim", ResourceClaim).status()
 }
 
 struct ResourceClaim;
@@ -24,7 +24,7 @@ impl Rules for ResourceClaim {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("State", "string", 0, "Whether devices were given, and whether somebody uses them"), AGE])
+        columns_from_specs(&[("State", "string", 0, "Whether the claim is allocated and reserved"), AGE])
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -51,12 +51,13 @@ impl Rules for ResourceClaim {
 
 /// `pending`, `allocated,reserved`, `deleted,allocated`.
 fn state(object: &Value) -> String {
-    let (gone, given) = (meta::is_being_deleted(object), meta::at(object, &["status", "allocation"]).is_some());
-    let words = [
-        (gone, "deleted"),
-        (!gone && !given, "pending"),
-        (given, "allocated"),
-        (given && !meta::list_at(object, &["status", "reservedFor"]).is_empty(), "reserved"),
+    let (deleted, is_allocated) =
+        (meta::is_being_deleted(object), meta::at(object, &["status", "allocation"]).is_some());
+    let states = [
+        (deleted, "deleted"),
+        (!deleted && !is_allocated, "pending"),
+        (is_allocated, "allocated"),
+        (is_allocated && !meta::list_at(object, &["status", "reservedFor"]).is_empty(), "reserved"),
     ];
-    words.iter().filter(|(holds, _)| *holds).map(|(_, word)| *word).collect::<Vec<_>>().join(",")
+    states.iter().filter(|(holds, _)| *holds).map(|(_, word)| *word).collect::<Vec<_>>().join(",")
 }

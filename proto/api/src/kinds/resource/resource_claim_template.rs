@@ -1,10 +1,10 @@
-//! ResourceClaimTemplate: what each pod of a workload asks for.
+//! ResourceClaimTemplate: generates a ResourceClaim for each pod.
 
 use crate::defaults::with;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("resource.k8s.io", "v1", "ResourceClaimTemplate", ResourceClaimTemplate)
+    Kind::builtin("resource.k8s.io", "v1", "ResourceClaimTemplate", ResourceClaimTemplate)
 }
 
 struct ResourceClaimTemplate;

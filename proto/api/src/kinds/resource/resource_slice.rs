@@ -1,9 +1,9 @@
-//! ResourceSlice: devices of a node.
+//! ResourceSlice: the devices that a driver publishes for a node.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("resource.k8s.io", "v1", "ResourceSlice", ResourceSlice).cluster()
+    Kind::builtin("resource.k8s.io", "v1", "ResourceSlice", ResourceSlice).cluster()
 }
 
 struct ResourceSlice;
@@ -22,10 +22,10 @@ impl Rules for ResourceSlice {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Node", "string", 0, "Where the devices are"),
-            ("Driver", "string", 0, "Who offers them"),
-            ("Pool", "string", 0, "What they belong to"),
+        columns_from_specs(&[
+            ("Node", "string", 0, "Node that has the devices"),
+            ("Driver", "string", 0, "Driver that provides the devices"),
+            ("Pool", "string", 0, "Resource pool that the devices belong to"),
             AGE,
         ])
     }
@@ -39,14 +39,14 @@ impl Rules for ResourceSlice {
         ]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         let mut taints =
             meta::list_at(object, &["spec", "devices"]).iter().flat_map(|one| meta::list_at(one, &["taints"]));
         if taints.any(|taint| taint["effect"] == "NoExecute") {
-            warnings::idle::on_own_path(
+            warnings::no_effect::on_main_resource(
                 out,
                 subresource,
-                "a device's taint NoExecute keeps new claims away, but ends no pod yet",
+                "a NoExecute device taint blocks new claims but does not evict pods yet",
             );
         }
     }

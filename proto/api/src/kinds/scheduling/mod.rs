@@ -1,4 +1,4 @@
-//! Which pods go before others.
+//! Kinds of the API group `scheduling.k8s.io`: PriorityClasses.
 
 mod priority_class;
 

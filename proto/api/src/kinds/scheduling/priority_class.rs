@@ -1,13 +1,13 @@
-//! PriorityClass: which pods come first. Rules: Kubernetes documentation, "Pod Priority and Preemption".
+//! PriorityClass: a named pod priority. Source: Kubernetes documentation, "Pod Priority and Preemption".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{IMMUTABLE, Path, int, one_of, shown, some};
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("scheduling.k8s.io", "v1", "PriorityClass", PriorityClass).cluster().short("pc")
+    Kind::builtin("scheduling.k8s.io", "v1", "PriorityClass", PriorityClass).cluster().short("pc")
 }
 
-/// The highest priority a user may define; the rest is the system's.
+/// The highest user-defined priority. Higher values are reserved for the system.
 const PRIORITY_MAX: i64 = 1_000_000_000;
 
 struct PriorityClass;
@@ -39,11 +39,11 @@ impl Rules for PriorityClass {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Value", "integer", 0, "The priority"),
-            ("Global-Default", "boolean", 0, "Whether pods without a class get it"),
+        columns_from_specs(&[
+            ("Value", "integer", 0, "Priority value"),
+            ("Global-Default", "boolean", 0, "Whether this is the default for pods without a priority class"),
             AGE,
-            ("PreemptionPolicy", "string", 0, "Whether it may displace pods"),
+            ("PreemptionPolicy", "string", 0, "Whether pods of this class may preempt other pods"),
         ])
     }
 

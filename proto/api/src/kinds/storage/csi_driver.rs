@@ -1,10 +1,10 @@
-//! CSIDriver: what a volume driver can do. Rules: Kubernetes API reference, "CSIDriver".
+//! CSIDriver: the capabilities of a CSI driver. Source: Kubernetes API reference, "CSIDriver".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "CSIDriver", CSIDriver).cluster()
+    Kind::builtin("storage.k8s.io", "v1", "CSIDriver", CSIDriver).cluster()
 }
 
 struct CSIDriver;
@@ -23,13 +23,13 @@ impl Rules for CSIDriver {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
+        columns_from_specs(&[
             ("AttachRequired", "boolean", 0, "Whether volumes are attached before they are mounted"),
-            ("PodInfoOnMount", "boolean", 0, "Whether the driver hears of the pod"),
-            ("StorageCapacity", "boolean", 0, "Whether the driver says how much room it has"),
-            ("TokenRequests", "string", 0, "Whom the tokens are for that the driver gets"),
-            ("RequiresRepublish", "boolean", 0, "Whether mounted volumes are told of again"),
-            ("Modes", "string", 0, "What its volumes can be"),
+            ("PodInfoOnMount", "boolean", 0, "Whether the driver receives pod information on mount"),
+            ("StorageCapacity", "boolean", 0, "Whether the driver reports storage capacity"),
+            ("TokenRequests", "string", 0, "Audiences of the tokens that the driver receives"),
+            ("RequiresRepublish", "boolean", 0, "Whether mounted volumes are periodically republished"),
+            ("Modes", "string", 0, "Supported volume lifecycle modes"),
             AGE,
         ])
     }

@@ -1,9 +1,9 @@
-//! CSINode: the volume drivers of a node.
+//! CSINode: the CSI drivers installed on a node.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "CSINode", CSINode).cluster()
+    Kind::builtin("storage.k8s.io", "v1", "CSINode", CSINode).cluster()
 }
 
 struct CSINode;
@@ -18,7 +18,7 @@ impl Rules for CSINode {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("Drivers", "integer", 0, "How many drivers the node has"), AGE])
+        columns_from_specs(&[("Drivers", "integer", 0, "Number of drivers on the node"), AGE])
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

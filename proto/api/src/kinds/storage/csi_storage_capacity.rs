@@ -1,9 +1,9 @@
-//! CSIStorageCapacity: how much room a volume driver has.
+//! CSIStorageCapacity: the available capacity that a CSI driver reports.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "CSIStorageCapacity", CSIStorageCapacity)
+    Kind::builtin("storage.k8s.io", "v1", "CSIStorageCapacity", CSIStorageCapacity)
 }
 
 struct CSIStorageCapacity;
@@ -18,9 +18,9 @@ impl Rules for CSIStorageCapacity {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("StorageClassName", "string", 0, "The class that the volumes would be of"),
-            ("Capacity", "string", 0, "How much room there is"),
+        columns_from_specs(&[
+            ("StorageClassName", "string", 0, "Storage class that the capacity applies to"),
+            ("Capacity", "string", 0, "Available capacity"),
         ])
     }
 
@@ -28,7 +28,7 @@ impl Rules for CSIStorageCapacity {
         vec![text(object, &["storageClassName"]), crate::table::storage::size(object, &["capacity"])]
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 }

@@ -1,4 +1,4 @@
-//! Classes and drivers of volumes.
+//! `storage.k8s.io`: storage classes and CSI objects.
 
 mod csi_driver;
 mod csi_node;

@@ -1,10 +1,10 @@
-//! StorageClass: how volumes are made. Rules: Kubernetes documentation, "Storage Classes".
+//! StorageClass: parameters for provisioning volumes. Source: Kubernetes documentation, "Storage Classes".
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "StorageClass", StorageClass).cluster().short("sc")
+    Kind::builtin("storage.k8s.io", "v1", "StorageClass", StorageClass).cluster().short("sc")
 }
 
 struct StorageClass;
@@ -24,11 +24,11 @@ impl Rules for StorageClass {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Provisioner", "string", 0, "Who makes its volumes"),
-            ("ReclaimPolicy", "string", 0, "What happens to a volume after its claim"),
-            ("VolumeBindingMode", "string", 0, "When a claim is bound"),
-            ("AllowVolumeExpansion", "boolean", 0, "Whether volumes can grow"),
+        columns_from_specs(&[
+            ("Provisioner", "string", 0, "Provisioner that creates the volumes"),
+            ("ReclaimPolicy", "string", 0, "What happens to a volume when its claim is deleted"),
+            ("VolumeBindingMode", "string", 0, "When PVCs are bound and provisioned"),
+            ("AllowVolumeExpansion", "boolean", 0, "Whether volumes can be expanded"),
             AGE,
         ])
     }

@@ -1,9 +1,9 @@
-//! VolumeAttachment: a volume that shall be at a node.
+//! VolumeAttachment: a request to attach a volume to a node.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "VolumeAttachment", VolumeAttachment).cluster().status()
+    Kind::builtin("storage.k8s.io", "v1", "VolumeAttachment", VolumeAttachment).cluster().status()
 }
 
 struct VolumeAttachment;
@@ -18,11 +18,11 @@ impl Rules for VolumeAttachment {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[
-            ("Attacher", "string", 0, "The driver that attaches it"),
-            ("PV", "string", 0, "The volume"),
-            ("Node", "string", 0, "Where it shall be"),
-            ("Attached", "boolean", 0, "Whether it is there"),
+        columns_from_specs(&[
+            ("Attacher", "string", 0, "Driver that attaches the volume"),
+            ("PV", "string", 0, "Name of the PersistentVolume"),
+            ("Node", "string", 0, "Node to attach the volume to"),
+            ("Attached", "boolean", 0, "Whether the volume is attached"),
             AGE,
         ])
     }
@@ -51,7 +51,7 @@ impl Rules for VolumeAttachment {
         true
     }
 
-    fn must_name_version(&self) -> bool {
+    fn requires_resource_version(&self) -> bool {
         true
     }
 

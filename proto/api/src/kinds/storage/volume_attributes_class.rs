@@ -1,9 +1,9 @@
-//! VolumeAttributesClass: attributes of volumes that can change.
+//! VolumeAttributesClass: mutable volume attributes.
 
 use crate::kinds::prelude::*;
 
 pub(super) fn kind() -> Kind {
-    Kind::of_kubernetes("storage.k8s.io", "v1", "VolumeAttributesClass", VolumeAttributesClass).cluster().short("vac")
+    Kind::builtin("storage.k8s.io", "v1", "VolumeAttributesClass", VolumeAttributesClass).cluster().short("vac")
 }
 
 struct VolumeAttributesClass;
@@ -18,15 +18,15 @@ impl Rules for VolumeAttributesClass {
     }
 
     fn columns(&self) -> Vec<Column> {
-        heads(&[("DriverName", "string", 0, "Whose volumes can have these attributes"), AGE])
+        columns_from_specs(&[("DriverName", "string", 0, "CSI driver that the attributes apply to"), AGE])
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![text(object, &["driverName"]), age(object, now)]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(
+    fn no_effect_warnings(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
+        warnings::no_effect::on_main_resource(
             out,
             subresource,
             "a VolumeAttributesClass is stored, but no volume is changed by it yet",

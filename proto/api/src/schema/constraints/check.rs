@@ -1,4 +1,4 @@
-//! Walks a schema's demands beside an object, and says what does not conform, in upstream's words and order.
+//! Validates an object against schema constraints, with upstream's messages and error order.
 
 use super::{Composed, Constraints, Type, Uniqueness, numbers};
 use crate::schema::{Step, Trail};
@@ -6,56 +6,57 @@ use crate::validate::FieldError;
 use serde_json::{Map, Value};
 use std::collections::HashSet;
 
-/// Places that are looked at in one object. Compositions in compositions multiply them: a small schema can ask for more than a lifetime.
+/// Maximum nodes visited per object. Nested compositions multiply the work, so a small schema could otherwise run
+/// practically forever.
 const STEPS_MAX: u32 = 1_000_000;
-/// The walk ends after this many errors.
+/// Validation stops after this many errors.
 const ERRORS_MAX: usize = 1000;
 
-/// What was found, in the order in which it is told: by the schema, of embedded objects, of lists.
+/// Errors in reporting order: schema, embedded resources, list uniqueness.
 #[derive(Default)]
-struct Found {
+struct Violations {
     schema: Vec<FieldError>,
     embedded: Vec<FieldError>,
     lists: Vec<FieldError>,
 }
 
 struct Walk {
-    found: Found,
+    found: Violations,
     steps: u32,
 }
 
-type Place<'t> = Option<&'t Trail<'t>>;
+type Location<'t> = Option<&'t Trail<'t>>;
 
-fn path(at: Place<'_>) -> String {
+fn path(at: Location<'_>) -> String {
     at.map(ToString::to_string).unwrap_or_default()
 }
 
-/// A complaint about a composition: it has no field of its own.
+/// A composition error, which has no field path.
 fn composition(detail: String) -> FieldError {
     FieldError::invalid("<nil>", "", detail)
 }
 
 impl Constraints {
-    /// Appends what is wrong with an object. What is as it was in `old` is not looked at: a schema may have become stricter since, and who changes
-    /// something else is not to blame for that.
+    /// Appends validation errors for an object. Values that are unchanged from `old` are skipped, so that a stricter
+    /// schema does not block unrelated updates.
     ///
     /// Source: Kubernetes documentation, "CustomResourceDefinition validation ratcheting".
     pub fn check(&self, object: &Value, old: Option<&Value>, errs: &mut Vec<FieldError>) {
-        let mut walk = Walk { found: Found::default(), steps: 0 };
+        let mut walk = Walk { found: Violations::default(), steps: 0 };
         walk.value(self, object, old, None);
         let Walk { found, steps } = walk;
         errs.extend(found.schema.into_iter().chain(found.embedded).chain(found.lists));
-        self.judge(object, old, errs);
+        self.check_rules(object, old, errs);
         if steps >= STEPS_MAX {
             let detail =
-                "its schema asks for too many checks of an object of this size; simplify anyOf, oneOf and allOf in it";
+                "the schema requires too many checks for an object of this size; simplify its anyOf, oneOf and allOf";
             errs.push(FieldError::internal("<nil>", detail));
         }
     }
 }
 
 impl Walk {
-    fn value(&mut self, want: &Constraints, value: &Value, old: Option<&Value>, at: Place<'_>) {
+    fn value(&mut self, want: &Constraints, value: &Value, old: Option<&Value>, at: Location<'_>) {
         self.steps += 1;
         if self.found.schema.len() > ERRORS_MAX {
             return;
@@ -87,7 +88,7 @@ impl Walk {
         }
     }
 
-    fn kind(&mut self, want: &Constraints, value: &Value, at: Place<'_>) {
+    fn kind(&mut self, want: &Constraints, value: &Value, at: Location<'_>) {
         let (fits, wanted) = match want.kind {
             _ if want.int_or_string => (matches!(type_of(value), "integer" | "string"), "integer,string"),
             None => return,
@@ -101,7 +102,7 @@ impl Walk {
         }
     }
 
-    fn text(&mut self, want: &Constraints, text: &str, at: Place<'_>) {
+    fn text(&mut self, want: &Constraints, text: &str, at: Location<'_>) {
         let errs = &mut self.found.schema;
         let length = || text.chars().count();
         if let Some(max) = want.size.max
@@ -116,18 +117,18 @@ impl Walk {
             let path = path(at);
             errs.push(FieldError::invalid(&*path, text, format!("{path} in body should be at least {min} chars long")));
         }
-        if let Some(pattern) = want.pattern.as_ref().filter(|pattern| !pattern.is_in(text)) {
+        if let Some(pattern) = want.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
             let path = path(at);
             errs.push(FieldError::invalid(&*path, text, format!("{path} in body should match '{}'", pattern.text)));
         }
-        if let Some(format) = want.format.filter(|format| !format.fits(text)) {
+        if let Some(format) = want.format.filter(|format| !format.is_valid(text)) {
             let path = path(at);
             let detail = format!("{path} in body must be of type {}: {}", format.name(), Value::from(text));
             errs.push(FieldError::type_invalid(path, text, detail));
         }
     }
 
-    fn items(&mut self, want: &Constraints, items: &[Value], old: Option<&Value>, at: Place<'_>) {
+    fn items(&mut self, want: &Constraints, items: &[Value], old: Option<&Value>, at: Location<'_>) {
         if let Some(inner) = &want.items {
             for (index, item) in items.iter().enumerate() {
                 let before = old.and_then(|old| want.uniqueness.same(item, old));
@@ -145,7 +146,7 @@ impl Walk {
         }
     }
 
-    fn members(&mut self, want: &Constraints, members: &Map<String, Value>, old: Option<&Value>, at: Place<'_>) {
+    fn members(&mut self, want: &Constraints, members: &Map<String, Value>, old: Option<&Value>, at: Location<'_>) {
         let before = |key: &str| old.and_then(|old| old.get(key));
         self.size(want, members.len(), "properties", at);
         if let Some(inner) = &want.additional {
@@ -171,7 +172,7 @@ impl Walk {
         }
     }
 
-    fn size(&mut self, want: &Constraints, size: usize, what: &str, at: Place<'_>) {
+    fn size(&mut self, want: &Constraints, size: usize, what: &str, at: Location<'_>) {
         if let Some(max) = want.size.max.filter(|max| size > *max) {
             self.found.schema.push(FieldError::too_many(path(at), size, max));
         }
@@ -182,7 +183,7 @@ impl Walk {
         }
     }
 
-    fn composed(&mut self, want: &Composed, value: &Value, at: Place<'_>) {
+    fn composed(&mut self, want: &Composed, value: &Value, at: Location<'_>) {
         let name = path(at);
         if !want.any_of.is_empty() {
             let (fit, nearest) = self.alternatives(&want.any_of, value, at, true);
@@ -201,28 +202,29 @@ impl Walk {
             }
         }
         let failed: Vec<_> =
-            want.all_of.iter().map(|one| self.apart(one, value, at)).filter(|e| !e.is_empty()).collect();
+            want.all_of.iter().map(|one| self.check_isolated(one, value, at)).filter(|e| !e.is_empty()).collect();
         if !failed.is_empty() {
             let some = if failed.len() == want.all_of.len() { ". None validated" } else { "" };
             self.found.schema.extend(failed.into_iter().flatten());
             self.found.schema.push(composition(format!("\"{name}\" must validate all the schemas (allOf){some}")));
         }
-        if want.not.as_ref().is_some_and(|not| self.apart(not, value, at).is_empty()) {
+        if want.not.as_ref().is_some_and(|not| self.check_isolated(not, value, at).is_empty()) {
             self.found.schema.push(composition(format!("\"{name}\" must not validate the schema (not)")));
         }
     }
 
-    /// How many of the schemas fit, and what is wrong by the one that is nearest. With `first`, one that fits is enough.
+    /// Returns the number of matching schemas and the errors of the closest one. With `first`, stops at the first
+    /// match.
     fn alternatives(
         &mut self,
         all: &[Constraints],
         value: &Value,
-        at: Place<'_>,
+        at: Location<'_>,
         first: bool,
     ) -> (usize, Vec<FieldError>) {
         let (mut fit, mut nearest) = (0, None::<Vec<FieldError>>);
         for one in all {
-            let errs = self.apart(one, value, at);
+            let errs = self.check_isolated(one, value, at);
             if errs.is_empty() {
                 fit += 1;
                 if first {
@@ -235,8 +237,8 @@ impl Walk {
         (fit, nearest.unwrap_or_default())
     }
 
-    /// What is wrong by a schema that may be wrong.
-    fn apart(&mut self, want: &Constraints, value: &Value, at: Place<'_>) -> Vec<FieldError> {
+    /// Validates against a subschema and returns its errors without recording them.
+    fn check_isolated(&mut self, want: &Constraints, value: &Value, at: Location<'_>) -> Vec<FieldError> {
         let before = std::mem::take(&mut self.found);
         self.value(want, value, None, at);
         std::mem::replace(&mut self.found, before).schema
@@ -244,11 +246,11 @@ impl Walk {
 }
 
 impl Uniqueness {
-    /// What of an item may be there once only; None where items may repeat.
+    /// The part of an item that must be unique, or `None` if duplicates are allowed.
     fn identity(&self, item: &Value) -> Option<Value> {
         match self {
             Uniqueness::None => None,
-            Uniqueness::Whole => Some(item.clone()),
+            Uniqueness::Set => Some(item.clone()),
             Uniqueness::Keys(keys) => {
                 let member = |key: &str| item.get(key).map(|value| (key.to_string(), value.clone()));
                 Some(Value::Object(keys.iter().filter_map(|key| member(key)).collect()))
@@ -256,7 +258,7 @@ impl Uniqueness {
         }
     }
 
-    /// The item of an older list that this one was. Only the items of a map list have an identity.
+    /// The corresponding item in the old list. Only items of a map list can be correlated.
     pub(super) fn same<'v>(&self, item: &Value, old: &'v Value) -> Option<&'v Value> {
         let Uniqueness::Keys(_) = self else { return None };
         let identity = self.identity(item)?;
@@ -274,7 +276,7 @@ fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
-        Value::Number(number) if numbers::whole(number).is_some() => "integer",
+        Value::Number(number) if numbers::as_integer(number).is_some() => "integer",
         Value::Number(_) => "number",
         Value::String(_) => "string",
         Value::Array(_) => "array",
@@ -282,7 +284,7 @@ fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// A text without its quotes, anything else as JSON.
+/// Formats a string without quotes, and any other value as JSON.
 fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_string)
 }

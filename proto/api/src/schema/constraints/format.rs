@@ -1,11 +1,11 @@
-//! Formats of texts: what `format` says beside `type: string`.
+//! Validators for the OpenAPI string formats of CRD schemas (`format` on `type: string`).
 
 use crate::meta;
 use regex::Regex;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
-/// A format that is looked at; others say nothing.
+/// A validated format. Unknown formats are ignored.
 ///
 /// Source: Kubernetes API reference, `JSONSchemaProps.format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum Format {
     RgbColor,
     Ssn,
     Uri,
-    /// Of this version; 0 for any.
+    /// The UUID version, or 0 for any.
     Uuid(u8),
 }
 
@@ -63,7 +63,7 @@ impl Format {
         })
     }
 
-    /// As messages name it.
+    /// The name used in error messages.
     pub fn name(self) -> &'static str {
         match self {
             Format::Byte => "byte",
@@ -92,7 +92,7 @@ impl Format {
         }
     }
 
-    pub fn fits(self, text: &str) -> bool {
+    pub fn is_valid(self, text: &str) -> bool {
         match self {
             Format::Byte => crate::base64::decode(text).is_some(),
             Format::Cidr => is_cidr(text),
@@ -108,7 +108,7 @@ impl Format {
             Format::Hostname => is_hostname(text),
             Format::Ipv4 => text.parse::<Ipv4Addr>().is_ok(),
             Format::Ipv6 => text.parse::<Ipv6Addr>().is_ok(),
-            Format::Isbn => Format::Isbn10.fits(text) || Format::Isbn13.fits(text),
+            Format::Isbn => Format::Isbn10.is_valid(text) || Format::Isbn13.is_valid(text),
             Format::Isbn10 => isbn10(text),
             Format::Isbn13 => digits(text).is_some_and(|d| d.len() == 13 && checksum_13(&d)),
             Format::Mac => is_mac(text),
@@ -128,10 +128,10 @@ static RGB: LazyLock<Regex> = LazyLock::new(|| {
 static SSN: LazyLock<Regex> = LazyLock::new(|| regex(r"^[0-9]{3}[- ]?[0-9]{2}[- ]?[0-9]{4}$"));
 
 fn regex(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of this file")
+    Regex::new(text).expect("the built-in pattern is valid")
 }
 
-/// The digits of a number that may be written with blanks and hyphens; None where there is anything else.
+/// The digits of a number, ignoring spaces and hyphens. `None` if it contains anything else.
 fn digits(text: &str) -> Option<Vec<u32>> {
     text.chars().filter(|c| !matches!(c, ' ' | '-')).map(|c| c.to_digit(10)).collect()
 }
@@ -158,7 +158,7 @@ fn is_cidr(text: &str) -> bool {
     skiff_types::cidr::parse_network(text).is_some() && !text.ends_with("/+0")
 }
 
-/// As Go writes them (`1h30m`), and as words (`3 days`).
+/// Accepts Go syntax (`1h30m`) and unit names (`3 days`).
 fn is_duration(text: &str) -> bool {
     static WORDS: LazyLock<Regex> =
         LazyLock::new(|| regex(r"^[0-9.]+\s*(ns|nano|us|µs|micro|ms|milli|s|sec|m|min|h|hr|hour|d|day|w|week|wk)s?$"));
@@ -194,7 +194,7 @@ fn is_mac(text: &str) -> bool {
     separated(':', 2) || separated('-', 2) || separated('.', 4)
 }
 
-/// With a scheme, or a path from the root, as a request names it.
+/// An absolute URI or an absolute path, as in an HTTP request.
 fn is_uri(text: &str) -> bool {
     let clean = !text.is_empty() && !text.chars().any(|c| c.is_control() || c == ' ');
     let scheme = text.split_once(':').is_some_and(|(scheme, rest)| {
@@ -218,7 +218,7 @@ fn is_uuid(text: &str, version: u8) -> bool {
 mod tests {
     use super::*;
 
-    /// A format, what fits (before the bar) and what does not.
+    /// Each case has a format, valid values (before the bar) and invalid values.
     #[test]
     fn formats() {
         for (name, good, bad) in [
@@ -248,8 +248,8 @@ mod tests {
         ] {
             let format = Format::named(name).unwrap();
             assert_eq!(format.name(), name);
-            good.iter().for_each(|text| assert!(format.fits(text), "{name}: {text:?}"));
-            bad.iter().for_each(|text| assert!(!format.fits(text), "{name}: {text:?}"));
+            good.iter().for_each(|text| assert!(format.is_valid(text), "{name}: {text:?}"));
+            bad.iter().for_each(|text| assert!(!format.is_valid(text), "{name}: {text:?}"));
         }
         assert_eq!(Format::named("password"), None);
     }

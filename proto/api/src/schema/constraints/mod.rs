@@ -1,9 +1,10 @@
-//! What a schema demands of values: types, bounds, patterns, enumerations, and the compositions of these.
+//! Value constraints of a CRD schema: types, bounds, patterns, enums and their compositions.
 //!
-//! Built-in kinds have rules in code. A kind of a user's own says in its schema what its objects may be; this is that part of the schema, read
-//! into a tree that walks beside the object ([`Constraints::check`]). Which fields there are is the business of [`TypeDef`](super::TypeDef).
+//! Built-in kinds are validated in code. For custom resources, the schema's constraints are parsed into a tree that is
+//! traversed with the object ([`Constraints::check`]). The set of fields is described by [`TypeDef`](super::TypeDef).
 //!
-//! Source: OpenAPI 3.0 "Schema Object", and the Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions".
+//! Source: OpenAPI 3.0 "Schema Object", and the Kubernetes documentation, "Extend the Kubernetes API with
+//! CustomResourceDefinitions".
 
 mod check;
 mod format;
@@ -21,20 +22,20 @@ use numbers::Numbers;
 use rules::Rule;
 use serde_json::Value;
 
-/// The demands of one schema on one value, and of its parts on the parts of the value.
+/// The constraints on one value and its children.
 #[derive(Debug, Default)]
 pub struct Constraints {
-    /// None: any.
+    /// `None` allows any type.
     kind: Option<Type>,
     nullable: bool,
     int_or_string: bool,
-    /// It has `apiVersion`, `kind` and `metadata`.
+    /// An embedded resource, with `apiVersion`, `kind` and `metadata`.
     embedded: bool,
     format: Option<Format>,
     enumeration: Vec<Value>,
     numbers: Option<Box<Numbers>>,
     pattern: Option<Box<Pattern>>,
-    /// Of a text its characters, of a list its items, of an object its members.
+    /// Bounds on a string's characters, a list's items or an object's properties.
     size: Size,
     uniqueness: Uniqueness,
     required: Vec<Box<str>>,
@@ -43,9 +44,9 @@ pub struct Constraints {
     items: Option<Box<Constraints>>,
     composed: Option<Box<Composed>>,
     rules: Vec<Rule>,
-    /// There are rules here or below.
+    /// Whether this node or a descendant has CEL rules.
     has_rules: bool,
-    /// There are some among them that compare a value with what it was.
+    /// Whether any of those are transition rules, which use `oldSelf`.
     has_transitions: bool,
 }
 
@@ -65,13 +66,13 @@ struct Size {
     max: Option<usize>,
 }
 
-/// Which items of a list count as the same, and may not stand in it twice (`x-kubernetes-list-type`).
+/// The uniqueness requirement for list items (`x-kubernetes-list-type`).
 #[derive(Debug, Default)]
 enum Uniqueness {
     #[default]
     None,
-    Whole,
-    /// By the values of these members.
+    Set,
+    /// Items are identified by these fields.
     Keys(Vec<Box<str>>),
 }
 
@@ -84,13 +85,13 @@ struct Composed {
 }
 
 impl Constraints {
-    /// Reads a schema. What it says that is no constraint, or cannot be understood, demands nothing: what is wrong with a schema is told when its
-    /// definition is written.
+    /// Parses a schema. Unrecognized or malformed keywords are ignored, because schemas are validated when the CRD is
+    /// written.
     pub fn read(schema: &Value) -> Constraints {
         Constraints::read_at(schema, super::structural::DEPTH_MAX)
     }
 
-    /// Whatever lies deeper than `depth` demands nothing.
+    /// Ignores anything nested deeper than `depth`.
     fn read_at(schema: &Value, depth: usize) -> Constraints {
         let Some(below) = depth.checked_sub(1) else { return Constraints::default() };
         let part = |key: &str| schema.get(key).filter(|v| v.is_object()).map(|v| Constraints::read_at(v, below));
@@ -118,7 +119,7 @@ impl Constraints {
             pattern: schema.get("pattern").and_then(Value::as_str).map(|p| Box::new(Pattern::new(p))),
             size: Size::read(schema, kind),
             uniqueness: match text(schema, "x-kubernetes-list-type") {
-                "set" => Uniqueness::Whole,
+                "set" => Uniqueness::Set,
                 "map" => Uniqueness::Keys(names("x-kubernetes-list-map-keys")),
                 _ => Uniqueness::None,
             },
@@ -163,7 +164,7 @@ impl Type {
 }
 
 impl Size {
-    /// Compositions bound sizes without saying the type again; then the words say which is meant.
+    /// Subschemas of a composition set size bounds without a type, so the keyword determines which bound applies.
     fn read(schema: &Value, kind: Option<Type>) -> Size {
         let number = |key: &str| schema.get(key).and_then(Value::as_u64).and_then(|n| usize::try_from(n).ok());
         let of = |min: &str, max: &str| Size { min: number(min), max: number(max) };

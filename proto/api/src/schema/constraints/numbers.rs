@@ -1,14 +1,14 @@
-//! Bounds of numbers, and the ranges of their formats.
+//! Numeric constraints of CRD schemas: bounds, multiples and format ranges.
 
 use super::Type;
 use crate::validate::FieldError;
 use serde_json::{Number, Value};
 
-/// What a schema demands of a number.
+/// The constraints on a number.
 #[derive(Debug)]
 pub(super) struct Numbers {
     kind: Option<Type>,
-    /// `int32`, `uint32`, ...; empty for the largest of its type.
+    /// `int32`, `uint32`, and so on. Empty for the widest format of the type.
     format: Box<str>,
     minimum: Option<(Number, bool)>,
     maximum: Option<(Number, bool)>,
@@ -16,7 +16,7 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// None where the schema is not about numbers.
+    /// Returns `None` if the schema is not numeric.
     pub fn read(schema: &Value, kind: Option<Type>) -> Option<Numbers> {
         let number = |key: &str| schema.get(key).and_then(Value::as_number).cloned();
         let bound = |key: &str, exclusive: &str| number(key).map(|n| (n, super::flag(schema, exclusive)));
@@ -31,11 +31,12 @@ impl Numbers {
         (bounds || matches!(kind, Some(Type::Integer | Type::Number))).then_some(all)
     }
 
-    /// Appends what is wrong with `number`, which stands at `path`.
+    /// Appends validation errors for `number` at `path`.
     pub fn check(&self, number: &Number, path: &str, errs: &mut Vec<FieldError>) {
         self.fits(number, "Checked", path, errs);
-        let invalid =
-            |why: String| FieldError::invalid(path, number.clone(), format!("{path} in body should be {why}"));
+        let invalid = |requirement: String| {
+            FieldError::invalid(path, number.clone(), format!("{path} in body should be {requirement}"))
+        };
         if let Some(factor) = &self.multiple_of {
             self.fits(factor, "MultipleOf", path, errs);
             if !is_multiple(number, factor) {
@@ -62,10 +63,11 @@ impl Numbers {
         }
     }
 
-    /// Whether a number fits into the type and format; the bounds of a schema are asked, too, as upstream does.
+    /// Checks that a number is in range for the type and format. As upstream, this also applies to the schema's own
+    /// bounds.
     fn fits(&self, number: &Number, what: &str, path: &str, errs: &mut Vec<FieldError>) {
         let Some(kind) = self.kind else { return };
-        let whole = whole(number);
+        let whole = as_integer(number);
         let (fits, format) = match (kind, &*self.format) {
             (Type::Integer, "int32") => (whole.is_some_and(|n| i32::try_from(n).is_ok()), "with format int32"),
             (Type::Integer, "uint32") => (whole.is_some_and(|n| u32::try_from(n).is_ok()), "with format uint32"),
@@ -82,22 +84,22 @@ impl Numbers {
     }
 }
 
-/// The integer that a number is; None for one with a fraction. `2.0` is 2.
-pub(super) fn whole(number: &Number) -> Option<i128> {
+/// The number as an integer, or `None` if it has a fractional part. `2.0` is 2.
+pub(super) fn as_integer(number: &Number) -> Option<i128> {
     let float = || number.as_f64().filter(|n| n.fract() == 0.0 && n.abs() < 1e30);
-    #[expect(clippy::cast_possible_truncation, reason = "it is whole and far below the largest")]
+    #[expect(clippy::cast_possible_truncation, reason = "the value is an integer far below the maximum")]
     number.as_i128().or_else(|| float().map(|n| n as i128))
 }
 
 fn compare(a: &Number, b: &Number) -> std::cmp::Ordering {
-    match (whole(a), whole(b)) {
+    match (as_integer(a), as_integer(b)) {
         (Some(a), Some(b)) => a.cmp(&b),
         _ => a.as_f64().unwrap_or(f64::NAN).total_cmp(&b.as_f64().unwrap_or(f64::NAN)),
     }
 }
 
 fn is_multiple(number: &Number, factor: &Number) -> bool {
-    match (whole(number), whole(factor)) {
+    match (as_integer(number), as_integer(factor)) {
         (_, Some(0)) => true,
         (Some(number), Some(factor)) => number % factor == 0,
         _ => number.as_f64().zip(factor.as_f64()).is_some_and(|(number, factor)| {

@@ -1,4 +1,4 @@
-//! The `pattern` of a string in a CRD's schema.
+//! Regex `pattern` constraint for strings in a CRD schema.
 
 use crate::go_regex::GoRegex;
 use std::sync::OnceLock;
@@ -15,13 +15,14 @@ impl Pattern {
         Pattern { text: text.into(), compiled: OnceLock::new() }
     }
 
-    /// Why the pattern is invalid.
+    /// The compile error, if the pattern is invalid.
     pub fn problem(&self) -> Option<String> {
         GoRegex::new(&self.text).err()
     }
 
-    /// Whether it matches somewhere in `text`. An invalid pattern matches everything: only a CRD that another release accepted can have one.
-    pub fn is_in(&self, text: &str) -> bool {
+    /// Whether it matches somewhere in `text`. An invalid pattern matches everything: only a CRD that another release
+    /// accepted can have one.
+    pub fn is_match(&self, text: &str) -> bool {
         self.compiled.get_or_init(|| GoRegex::new(&self.text).ok()).as_ref().is_none_or(|regex| regex.is_match(text))
     }
 }

@@ -1,12 +1,14 @@
-//! Rules that a schema gives as expressions (`x-kubernetes-validations`), and what they say of an object.
+//! CEL validation rules of a CRD schema (`x-kubernetes-validations`).
 //!
-//! They are asked last, and only of objects in which nothing else is wrong that would confuse them. A rule about `oldSelf` compares with what was there; it
-//! is asked where there was something, or always, where it says so (`optionalOldSelf`).
+//! Rules run last, and only if no earlier error would invalidate them. A transition rule, which uses `oldSelf`, runs
+//! only if there is an old value, unless it sets `optionalOldSelf`.
 //!
 //! Source: Kubernetes documentation, "Validation rules".
 
 use super::Constraints;
-use crate::cel::{Boxed, DEAR, Program, SPENT, Said, Scope, Typed, UNITS, of_json};
+use crate::cel::{
+    BUDGET_EXHAUSTED, BoxedVal, COST_LIMIT_EXCEEDED, EvalResult, Program, Scope, UNITS, ValueSchema, from_json,
+};
 use crate::schema::{Step, Trail};
 use crate::validate::{FieldError, FieldErrorKind};
 use serde_json::Value;
@@ -15,16 +17,16 @@ use std::sync::OnceLock;
 const SELF: &str = "self";
 const OLD: &str = "oldSelf";
 
-/// One rule, read when it is first asked.
+/// A rule, compiled on first use.
 #[derive(Debug)]
 pub struct Rule {
     text: Box<str>,
     message: Option<Box<str>>,
     message_expression: Option<Box<str>>,
     reason: FieldErrorKind,
-    /// Below the place of the rule: `.name`.
+    /// Relative to the rule's location: `.name`.
     field_path: Box<str>,
-    /// `oldSelf` is an optional value, which is none for a new one.
+    /// `oldSelf` is an optional, which is none on create.
     optional_old: bool,
     programs: OnceLock<Programs>,
 }
@@ -59,7 +61,7 @@ impl Rule {
         rules.map(one).collect()
     }
 
-    /// Whether it compares a value with what it was. Its text may only say so in passing: then it is asked once too often.
+    /// Whether the rule uses `oldSelf`. This is a substring test, and a false positive only causes an extra evaluation.
     pub fn is_transition(&self) -> bool {
         self.text.contains(OLD)
     }
@@ -71,49 +73,49 @@ impl Rule {
         })
     }
 
-    /// What the rule says of a value; None where it holds, or is not asked.
-    fn complaint(&self, place: &Place<'_>, scope: &mut Scope<'_>) -> Option<FieldError> {
+    /// Evaluates the rule. Returns `None` if it passes or does not apply.
+    fn evaluate(&self, input: &RuleInput<'_>, scope: &mut Scope<'_>) -> Option<FieldError> {
         let programs = self.programs();
-        // A rule that cannot be read was refused with its definition, or is older than this server.
+        // A rule that does not compile was rejected with its CRD, or predates this server version.
         let program = programs.rule.as_ref().ok()?;
         if program.mentions(OLD) {
-            scope.set(OLD, self.old(place)?);
+            scope.set(OLD, self.old(input)?);
         }
-        let at = || format!("{}{}", place.path, self.field_path).trim_start_matches('.').to_string();
+        let at = || format!("{}{}", input.path, self.field_path).trim_start_matches('.').to_string();
         match program.run(scope) {
-            Ok(Said::Bool(true)) => None,
+            Ok(EvalResult::Bool(true)) => None,
             Ok(_) => {
                 let own = programs.message.as_ref().and_then(|message| match message.run(scope) {
-                    Ok(Said::Text(text)) if !text.trim().is_empty() => Some(text.trim().to_string()),
+                    Ok(EvalResult::Text(text)) if !text.trim().is_empty() => Some(text.trim().to_string()),
                     _ => None,
                 });
                 let default = || match &self.message {
                     Some(message) => message.to_string(),
                     None => format!("failed rule: {}", self.text.trim()),
                 };
-                Some(FieldError::ruled(self.reason, at(), place.json, own.unwrap_or_else(default)))
+                Some(FieldError::from_rule(self.reason, at(), input.json, own.unwrap_or_else(default)))
             }
-            Err(why) => {
-                let kind = if place.json.is_object() { Value::from("object") } else { place.json.clone() };
-                let told = self.message.as_deref().unwrap_or_else(|| self.text.trim());
-                let why = match why.as_str() {
-                    SPENT => why,
-                    DEAR => {
-                        scope.grant(-1);
+            Err(error_text) => {
+                let kind = if input.json.is_object() { Value::from("object") } else { input.json.clone() };
+                let rule_text = self.message.as_deref().unwrap_or_else(|| self.text.trim());
+                let error_text = match error_text.as_str() {
+                    BUDGET_EXHAUSTED => error_text,
+                    COST_LIMIT_EXCEEDED => {
+                        scope.reset_budget(-1);
                         format!(
-                            "'{why}': no further validation rules will be run due to call cost exceeds limit for rule: {told}"
+                            "'{error_text}': no further validation rules will be run due to call cost exceeds limit for rule: {rule_text}"
                         )
                     }
-                    _ => format!("{why} evaluating rule: {told}"),
+                    _ => format!("{error_text} evaluating rule: {rule_text}"),
                 };
-                Some(FieldError::invalid(&*place.path, kind, why))
+                Some(FieldError::invalid(&*input.path, kind, error_text))
             }
         }
     }
 
-    /// `oldSelf`; None where the rule is not asked without one.
-    fn old(&self, place: &Place<'_>) -> Option<Boxed> {
-        match (&place.old, self.optional_old) {
+    /// The value of `oldSelf`, or `None` if the rule must be skipped.
+    fn old(&self, input: &RuleInput<'_>) -> Option<BoxedVal> {
+        match (&input.old, self.optional_old) {
             (Some(old), false) => Some(old.clone()),
             (old, true) => Some(crate::cel::optional(old.clone())),
             (None, false) => None,
@@ -121,73 +123,84 @@ impl Rule {
     }
 }
 
-/// What rules are asked about.
-struct Place<'v> {
+/// The value that rules are evaluated on.
+struct RuleInput<'v> {
     path: String,
     json: &'v Value,
-    old: Option<Boxed>,
+    old: Option<BoxedVal>,
 }
 
 impl Constraints {
-    /// Appends what the rules say of an object. Of what is as it was only those are asked that compare it with what it was: a rule may have come later than the value,
-    /// but one like "a ship that sank stays as it is" is about every change around it.
-    pub(super) fn judge(&self, object: &Value, old: Option<&Value>, errs: &mut Vec<FieldError>) {
+    /// Appends CEL rule errors for an object. On unchanged values only transition rules run: a rule may be newer than
+    /// the value, but a transition rule also restricts changes to other fields.
+    pub(super) fn check_rules(&self, object: &Value, old: Option<&Value>, errs: &mut Vec<FieldError>) {
         if !self.has_rules {
             return;
         }
-        let confuses = |error: &FieldError| {
+        let blocks_rules = |error: &FieldError| {
             use FieldErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
             matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
         };
-        if errs.iter().any(confuses) {
+        if errs.iter().any(blocks_rules) {
             let detail = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
             errs.push(FieldError::invalid("<nil>", Value::Null, detail));
             return;
         }
-        self.judge_at(
+        self.check_rules_at(
             object,
-            Before { value: old, is_same: false },
+            OldValue { value: old, is_unchanged: false },
             None,
-            &mut Judging { scope: Scope::new(UNITS), errs },
+            &mut RuleContext { scope: Scope::new(UNITS), errs },
         );
     }
 
-    fn judge_at(&self, value: &Value, before: Before<'_>, at: Option<&Trail<'_>>, judging: &mut Judging<'_>) {
-        let is_same = before.is_same || before.value == Some(value);
-        let (old, is_asked) = (before.value, if is_same { self.has_transitions } else { self.has_rules });
-        if !is_asked || value.is_null() {
+    fn check_rules_at(
+        &self,
+        value: &Value,
+        before: OldValue<'_>,
+        at: Option<&Trail<'_>>,
+        context: &mut RuleContext<'_>,
+    ) {
+        let is_unchanged = before.is_unchanged || before.value == Some(value);
+        let (old, applies) = (before.value, if is_unchanged { self.has_transitions } else { self.has_rules });
+        if !applies || value.is_null() {
             return;
         }
         if !self.rules.is_empty() {
-            let place = Place {
+            let input = RuleInput {
                 path: at.map(ToString::to_string).unwrap_or_default(),
                 json: value,
-                old: old.map(|old| of_json(old, self)),
+                old: old.map(|old| from_json(old, self)),
             };
-            judging.scope.set(SELF, of_json(value, self));
-            for rule in self.rules.iter().filter(|rule| !is_same || rule.is_transition()) {
-                // The rule that used up what rules may cost is the last one.
-                if judging.scope.budget().is_spent() {
+            context.scope.set(SELF, from_json(value, self));
+            for rule in self.rules.iter().filter(|rule| !is_unchanged || rule.is_transition()) {
+                // Stop after the rule that exhausted the cost budget.
+                if context.scope.budget().is_exhausted() {
                     return;
                 }
-                judging.errs.extend(rule.complaint(&place, &mut judging.scope));
+                context.errs.extend(rule.evaluate(&input, &mut context.scope));
             }
         }
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    let before = Before { value: old.and_then(|old| self.uniqueness.same(item, old)), is_same };
+                    let before = OldValue { value: old.and_then(|old| self.uniqueness.same(item, old)), is_unchanged };
                     if let Some(inner) = &self.items {
-                        inner.judge_at(item, before, Some(&Trail { parent: at, step: Step::Index(index) }), judging);
+                        inner.check_rules_at(
+                            item,
+                            before,
+                            Some(&Trail { parent: at, step: Step::Index(index) }),
+                            context,
+                        );
                     }
                 }
             }
             Value::Object(members) => {
                 for (key, member) in members {
                     if let Some(inner) = self.property(key).or(self.additional.as_deref()) {
-                        let before = Before { value: old.and_then(|old| old.get(key)), is_same };
+                        let before = OldValue { value: old.and_then(|old| old.get(key)), is_unchanged };
                         let step = if self.property(key).is_some() { Step::Key(key) } else { Step::Entry(key) };
-                        inner.judge_at(member, before, Some(&Trail { parent: at, step }), judging);
+                        inner.check_rules_at(member, before, Some(&Trail { parent: at, step }), context);
                     }
                 }
             }
@@ -196,39 +209,39 @@ impl Constraints {
     }
 }
 
-/// What a value was.
+/// The old value at a location.
 #[derive(Clone, Copy)]
-struct Before<'v> {
-    /// None where there was none, or nobody can tell which it was.
+struct OldValue<'v> {
+    /// `None` if there was no old value or it cannot be correlated.
     value: Option<&'v Value>,
-    /// It lies in something that is as it was.
-    is_same: bool,
+    /// Whether an ancestor is unchanged.
+    is_unchanged: bool,
 }
 
-/// The judging of one object: what all its rules may cost together, and what they said.
-struct Judging<'e> {
+/// Rule evaluation state for one object: the shared cost budget and the errors.
+struct RuleContext<'e> {
     scope: Scope<'static>,
     errs: &'e mut Vec<FieldError>,
 }
 
-impl Typed for Constraints {
+impl ValueSchema for Constraints {
     fn format(&self) -> &str {
         self.format.map_or("", super::format::Format::name)
     }
 
-    fn is_fraction(&self) -> bool {
+    fn is_double(&self) -> bool {
         self.kind == Some(super::Type::Number)
     }
 
-    fn member(&self, name: &str) -> Option<&dyn Typed> {
-        self.property(name).map(|inner| inner as &dyn Typed)
+    fn member(&self, name: &str) -> Option<&dyn ValueSchema> {
+        self.property(name).map(|inner| inner as &dyn ValueSchema)
     }
 
-    fn others(&self) -> Option<&dyn Typed> {
-        self.additional.as_deref().map(|inner| inner as &dyn Typed)
+    fn additional(&self) -> Option<&dyn ValueSchema> {
+        self.additional.as_deref().map(|inner| inner as &dyn ValueSchema)
     }
 
-    fn item(&self) -> Option<&dyn Typed> {
-        self.items.as_deref().map(|inner| inner as &dyn Typed)
+    fn item(&self) -> Option<&dyn ValueSchema> {
+        self.items.as_deref().map(|inner| inner as &dyn ValueSchema)
     }
 }

@@ -1,27 +1,27 @@
-//! What a schema refuses, and in which words: those of a kube-apiserver 1.36.
+//! Tests that schema validation errors match those of kube-apiserver 1.36.
 
 use super::Constraints;
 use serde_json::{Value, json};
 
-fn told(schema: &Value, value: &Value) -> String {
+fn errors(schema: &Value, value: &Value) -> String {
     let mut errs = Vec::new();
     Constraints::read(schema).check(value, None, &mut errs);
     errs.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// A schema of a field `x`, a value of it, and what is told.
+/// Each case has a schema for field `x`, a value and the expected errors.
 #[test]
-fn each_demand_has_its_words() {
+fn each_constraint_reports_upstream_message() {
     let check = |schema: Value, x: Value, expect: &str| {
-        let whole = json!({"type": "object", "properties": {"x": schema}});
-        assert_eq!(told(&whole, &json!({"x": x})), expect, "{schema} {x}");
+        let root = json!({"type": "object", "properties": {"x": schema}});
+        assert_eq!(errors(&root, &json!({"x": x})), expect, "{schema} {x}");
     };
     let of = |mut schema: Value, kind: &str| {
         schema["type"] = kind.into();
         schema
     };
     let text = |schema| of(schema, "string");
-    let whole = |schema| of(schema, "integer");
+    let root = |schema| of(schema, "integer");
     check(text(json!({})), json!(5), r#"x: Invalid value: "integer": x in body must be of type string: "integer""#);
     check(text(json!({})), json!(null), r#"x: Invalid value: "null": x in body must be of type string: "null""#);
     check(text(json!({"nullable": true})), json!(null), "");
@@ -43,35 +43,31 @@ fn each_demand_has_its_words() {
         json!("1.2.3"),
         r#"x: Invalid value: "1.2.3": x in body must be of type ipv4: "1.2.3""#,
     );
+    check(root(json!({"minimum": 1})), json!(0), "x: Invalid value: 0: x in body should be greater than or equal to 1");
     check(
-        whole(json!({"minimum": 1})),
-        json!(0),
-        "x: Invalid value: 0: x in body should be greater than or equal to 1",
-    );
-    check(
-        whole(json!({"minimum": 0, "exclusiveMinimum": true})),
+        root(json!({"minimum": 0, "exclusiveMinimum": true})),
         json!(0),
         "x: Invalid value: 0: x in body should be greater than 0",
     );
     check(
-        whole(json!({"maximum": 10})),
+        root(json!({"maximum": 10})),
         json!(11),
         "x: Invalid value: 11: x in body should be less than or equal to 10",
     );
-    check(whole(json!({"multipleOf": 5})), json!(7), "x: Invalid value: 7: x in body should be a multiple of 5");
-    check(whole(json!({})), json!(2.0), "");
+    check(root(json!({"multipleOf": 5})), json!(7), "x: Invalid value: 7: x in body should be a multiple of 5");
+    check(root(json!({})), json!(2.0), "");
     check(
-        whole(json!({})),
+        root(json!({})),
         json!(1.5),
         r#"x: Invalid value: "number": x in body must be of type integer: "number"; <nil>: Invalid value: "": Checked value must be of type integer (default format) in x"#,
     );
     check(
-        whole(json!({"format": "int32"})),
+        root(json!({"format": "int32"})),
         json!(4_294_967_296_i64),
         r#"<nil>: Invalid value: "": Checked value must be of type integer with format int32 in x"#,
     );
     check(
-        whole(json!({"format": "int32", "maximum": 4_294_967_295_i64})),
+        root(json!({"format": "int32", "maximum": 4_294_967_295_i64})),
         json!(5),
         r#"<nil>: Invalid value: "": Maximum boundary value must be of type integer with format int32 in x"#,
     );
@@ -102,12 +98,12 @@ fn each_demand_has_its_words() {
 }
 
 #[test]
-fn compositions_say_what_was_nearest() {
+fn compositions_report_closest_match() {
     let check = |composition: Value, value: Value, expect: &str| {
         let mut schema = json!({"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": "string"}}});
         schema.as_object_mut().unwrap().extend(composition.as_object().unwrap().clone());
-        let whole = json!({"type": "object", "properties": {"x": schema}});
-        assert_eq!(told(&whole, &json!({"x": value})), expect, "{composition} {value}");
+        let root = json!({"type": "object", "properties": {"x": schema}});
+        assert_eq!(errors(&root, &json!({"x": value})), expect, "{composition} {value}");
     };
     let both = || json!([{"required": ["a"]}, {"required": ["b"]}]);
     let nil = "<nil>: Invalid value: \"\": \"x\" must";
@@ -136,9 +132,9 @@ fn compositions_say_what_was_nearest() {
     check(json!({"not": {"required": ["a"]}}), json!({"b": "1"}), "");
 }
 
-/// A schema that became stricter: who changes something else may keep what was there.
+/// After a schema becomes stricter, unrelated updates may retain invalid values.
 #[test]
-fn what_is_as_it_was_is_not_looked_at() {
+fn unchanged_values_are_ratcheted() {
     let item =
         json!({"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer", "maximum": 1}}});
     let schema = json!({"type": "object", "required": ["new"], "properties": {
@@ -156,9 +152,9 @@ fn what_is_as_it_was_is_not_looked_at() {
     check(json!({"a": "long"}), &["new"]);
 }
 
-/// A rule about what was there is asked at every change of the object, the others of what is another only.
+/// Transition rules run on every update. Other rules run only on changed values.
 #[test]
-fn rules_of_what_is_as_it_was() {
+fn only_transition_rules_run_on_unchanged_values() {
     let rules = json!([{"rule": "self.phase != 'Adrift'", "message": "late"}, {"rule": "oldSelf.phase != 'Sunk'", "message": "sunk"}]);
     let spec =
         json!({"type": "object", "properties": {"phase": {"type": "string"}}, "x-kubernetes-validations": rules});
@@ -178,9 +174,9 @@ fn rules_of_what_is_as_it_was() {
     check("Sunk", "Adrift", &["late", "sunk"]);
 }
 
-/// Alternatives of alternatives: each level asks everything below it twice.
+/// Nested alternatives: each level evaluates everything below it twice.
 #[test]
-fn a_schema_that_explodes_ends() {
+fn exponential_schema_terminates() {
     let mut schema = json!({"required": ["none"]});
     for _ in 0..40 {
         schema = json!({"oneOf": [schema.clone(), {"required": ["x"]}], "anyOf": [schema, {"required": ["y"]}]});
@@ -188,13 +184,13 @@ fn a_schema_that_explodes_ends() {
             break;
         }
     }
-    let told = told(&schema, &json!({}));
+    let told = errors(&schema, &json!({}));
     assert!(told.len() < 10_000_000, "{}", told.len());
 }
 
-/// Whatever stands in a schema, reading and asking it ends without a panic.
+/// Parsing and validation terminate without a panic for any schema.
 #[test]
-fn odd_schemas_demand_nothing() {
+fn malformed_schemas_are_ignored() {
     for odd in [json!(7), json!(null), json!([]), json!("x"), json!({"a": 1}), json!(-1), json!(1e300)] {
         for key in [
             "type",
@@ -213,7 +209,7 @@ fn odd_schemas_demand_nothing() {
             "minimum",
         ] {
             for value in [json!({}), json!([1, "x"]), json!("text"), json!(5), json!(null), json!(1.5)] {
-                let _ = told(&json!({ key: odd }), &value);
+                let _ = errors(&json!({ key: odd }), &value);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Pod annotations that have a meaning: mirror pods, deletion cost, tolerations, and the older form of seccomp and AppArmor profiles.
+//! Validation of well-known pod annotations: mirror pods, deletion cost, tolerations, and legacy seccomp and AppArmor
+//! profiles.
 
 use super::{all_containers, scheduling};
 use crate::meta;
@@ -94,7 +95,8 @@ pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
     }
 }
 
-/// Admission checks AppArmor profiles when a pod is created, and a node removes a mirror pod that it has no file for. So neither annotation may change.
+/// The mirror pod and AppArmor annotations are immutable: admission checks AppArmor profiles on create, and a node
+/// deletes a mirror pod that has no manifest.
 pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let mut changed = |from: &Value, to: &Value, is_removal: bool| {
         for (key, value) in annotations(from) {

@@ -1,4 +1,4 @@
-//! Containers: the three lists of a pod, and what all three have in common.
+//! Validation of regular, init and ephemeral containers.
 
 use super::{Context, env, probes, resources, restart, security};
 use crate::meta::names;
@@ -43,7 +43,7 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
         let at = path.index(i);
         common(errs, container, context, &at);
         let sidecar = text(container, "restartPolicy") == "Always";
-        // A sidecar runs beside the others, so it may be probed; what runs to its end may not.
+        // Sidecars are long-running, so they may have probes. Other init containers may not.
         if sidecar {
             probes::lifecycle(errs, container, context, &at);
             probes::all(errs, container, context, &at);
@@ -65,7 +65,7 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
             }
         }
         restart::policy(errs, container, &at);
-        // Init containers run one after the other, so only conflicts inside one count.
+        // Init containers run sequentially, so ports conflict only within one container.
         host_port_conflicts(errs, std::slice::from_ref(container), &path);
     }
 }

@@ -11,7 +11,7 @@ pub(super) fn all_containers<'a>(spec: &'a Value, path: &'a Path) -> impl Iterat
     CONTAINER_LISTS.into_iter().flat_map(move |key| indexed(spec, key, path))
 }
 
-/// What the parts of a pod need to know of the whole.
+/// Pod-wide information needed to validate its parts.
 pub(crate) struct Context<'a> {
     pub spec: &'a Value,
     /// Name of the pod; empty in a template.

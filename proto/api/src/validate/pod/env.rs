@@ -1,4 +1,4 @@
-//! Environment variables and where their values come from.
+//! Validation of environment variables and their sources.
 
 use crate::meta::names;
 use crate::quantity::Quantity;
@@ -7,7 +7,7 @@ use crate::validate::error::FieldError;
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// Fields of a pod that may stand in an environment variable.
+/// Pod fields allowed in an environment variable.
 const ENV_FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",
@@ -19,10 +19,10 @@ const ENV_FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields of a pod that may stand in a file of a volume.
+/// Pod fields allowed in a downward API volume.
 pub(crate) const VOLUME_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Fields that exist at all for the downward API.
+/// All fields known to the downward API.
 const KNOWN_FIELDS: [&str; 14] = [
     "metadata.annotations",
     "metadata.labels",

@@ -1,16 +1,16 @@
-//! Pods and pod templates, in the order their parts are checked.
+//! Pod and pod template validation, in upstream's order.
 
 mod annotations;
 mod containers;
 mod context;
 mod env;
-mod parts;
 mod probes;
 pub(crate) mod resources;
 mod restart;
 mod scheduling;
 mod security;
 mod status;
+mod subresources;
 mod update;
 mod volumes;
 mod windows;
@@ -24,17 +24,17 @@ use std::collections::HashMap;
 
 pub(crate) use context::Context;
 use context::{CONTAINER_LISTS, all_containers};
-pub(crate) use parts::{ephemeral_containers, resize};
 pub(crate) use scheduling::tolerations;
 pub(crate) use status::status_update;
+pub(crate) use subresources::{ephemeral_containers, resize};
 pub(crate) use update::update;
 
-/// The kernel's limit for a host name.
+/// The kernel's hostname length limit.
 const HOSTNAME_BYTES_MAX: usize = 64;
 
 pub(crate) fn create(errs: &mut Errors, pod: &Value) {
     metadata::create(errs, true, pod, metadata::subdomain);
-    whole(errs, pod);
+    common_rules(errs, pod);
     annotations::match_fields(errs, pod, &Path::new("spec"));
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
@@ -47,8 +47,8 @@ pub(crate) fn create(errs: &mut Errors, pod: &Value) {
     }
 }
 
-/// The rules that hold for metadata and spec of a pod at any time.
-pub(crate) fn whole(errs: &mut Errors, pod: &Value) {
+/// Metadata and spec rules that apply to every write of a pod.
+pub(crate) fn common_rules(errs: &mut Errors, pod: &Value) {
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     annotations::values(errs, pod, &Path::new("metadata.annotations"));
@@ -80,7 +80,7 @@ pub(crate) fn whole(errs: &mut Errors, pod: &Value) {
 
 /// A pod template inside a workload.
 pub(crate) fn template(errs: &mut Errors, template: &Value, path: &Path) {
-    // Upstream leaves `metadata` out of these paths.
+    // Upstream omits `metadata` from these paths.
     metadata::labels(errs, meta::labels(template), &path.child("labels"));
     metadata::annotations(errs, meta::annotations(template), &path.child("annotations"));
     annotations::values(errs, template, &path.child("annotations"));
@@ -162,7 +162,7 @@ fn host_aliases(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-/// The classes that a pod names: of its priority, where an empty name is none, and of its runtime.
+/// Validates the priority and runtime class names. An empty priority class name counts as unset.
 fn classes(errs: &mut Errors, spec: &Value, path: &Path) {
     let priority = Some(text(spec, "priorityClassName")).filter(|class| !class.is_empty());
     let runtime = some(spec, "runtimeClassName").map(|class| class.as_str().unwrap_or_default());

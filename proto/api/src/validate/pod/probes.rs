@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks.
+//! Validation of probes and lifecycle hooks.
 
 use super::Context;
 use crate::meta::names;
@@ -69,7 +69,7 @@ fn is_linux_signal(signal: &str) -> bool {
     NAMES.split(' ').any(|known| known == name) || is_real_time("RTMIN+", 15) || is_real_time("RTMAX-", 14)
 }
 
-/// Exactly one way to ask.
+/// Exactly one handler type must be set.
 fn handler(errs: &mut Errors, holder: &Value, context: &Context, path: &Path) {
     let mut found = 0;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {

@@ -1,4 +1,4 @@
-//! Requests and limits, of containers and of the pod as a whole.
+//! Validation of container and pod-level resource requests and limits.
 
 use crate::defaults::pod::{container_totals, is_pod_level};
 use crate::meta::{self, names};
@@ -12,11 +12,11 @@ use serde_json::{Map, Value};
 use std::cmp::Ordering;
 use std::collections::HashSet;
 
-/// Resources that containers can ask for without a domain in the name.
+/// Standard container resource names, which have no domain.
 const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 const HUGE_PAGES: &str = "hugepages-";
 
-/// Resources that come in whole numbers, beside the extended ones.
+/// Integer-valued resources, in addition to extended resources.
 const COUNTED: [&str; 9] = [
     "pods",
     "resourcequotas",
@@ -33,7 +33,7 @@ pub(crate) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// `example.com/gpu`: counted, never shared.
+/// An extended resource such as `example.com/gpu`: integer-valued and never overcommitted.
 pub(crate) fn is_extended(name: &str) -> bool {
     !is_native(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
@@ -78,8 +78,8 @@ pub(crate) fn amount(errs: &mut Errors, name: &str, value: &Value, path: &Path) 
     }
 }
 
-/// Huge pages come in whole pages.
-fn whole_pages(errs: &mut Errors, name: &str, value: &Value, path: &Path) {
+/// A huge page quantity must be a multiple of the page size.
+fn page_multiple(errs: &mut Errors, name: &str, value: &Value, path: &Path) {
     let (Some(size), Some(quantity)) = (name.strip_prefix(HUGE_PAGES), Quantity::from_value(value)) else { return };
     let size = Quantity::parse(size).ok().filter(|size| size.sign() == Ordering::Greater && size.is_integer());
     if size.is_none_or(|size| quantity.value() % size.value() != 0) {
@@ -103,7 +103,7 @@ fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resourc
         let at = limits_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
-        whole_pages(errs, name, value, &at);
+        page_multiple(errs, name, value, &at);
         base |= matches!(name.as_str(), "cpu" | "memory");
         huge |= name.starts_with(HUGE_PAGES);
     }
@@ -111,7 +111,7 @@ fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resourc
         let at = requests_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
-        whole_pages(errs, name, value, &at);
+        page_multiple(errs, name, value, &at);
         within_limit(errs, name, value, limits, &requests_path, &limits_path);
         base |= matches!(name.as_str(), "cpu" | "memory");
         huge |= name.starts_with(HUGE_PAGES);
@@ -145,7 +145,7 @@ fn within_limit(
     }
 }
 
-/// Resources of the pod as a whole: what its containers ask for must fit in.
+/// Validates pod-level resources, which must cover the containers' totals.
 pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>, spec_path: &Path) {
     let Some(resources) = some(spec, "resources") else { return };
     let path = spec_path.child("resources");
@@ -182,7 +182,7 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>,
     }
 }
 
-/// The claims that a container uses are among the pod's, and each is named once: as a whole or by its requests.
+/// A container's claims must exist in the pod, and each may be referenced once, either entirely or per request.
 pub(crate) fn claim_references(errs: &mut Errors, resources: &Value, known: &HashSet<&str>, path: &Path) {
     let (mut names, mut seen) = (HashSet::new(), HashSet::new());
     for (claim, at) in indexed(resources, "claims", path) {
@@ -205,7 +205,7 @@ pub(crate) fn claim_references(errs: &mut Errors, resources: &Value, known: &Has
     }
 }
 
-/// Claims of devices: each named once, each with one source.
+/// Each of the pod's resource claims needs a unique name and exactly one source.
 pub(crate) fn claims(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     let mut seen = HashSet::new();
     for (i, claim) in list(spec, "resourceClaims").iter().enumerate() {

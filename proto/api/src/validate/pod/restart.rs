@@ -1,4 +1,6 @@
-//! A container's own restart policy and rules: their form, and which restarts a status may tell of because of them. Rules: Kubernetes API reference, "Pod".
+//! Validation of per-container restart policies and rules, and the restarts that they permit in a status.
+//!
+//! Source: Kubernetes API reference, "Pod".
 
 use crate::meta;
 use crate::validate::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
@@ -35,8 +37,9 @@ pub(crate) fn policy(errs: &mut Errors, container: &Value, at: &Path) {
     }
 }
 
-/// Whether a rule may start a container again that ended with this code. The exit that restarts all need never show in a status, so that rule always may.
-pub(crate) fn by_rule(pod: &Value, name: &str, code: i64) -> bool {
+/// Whether a rule may restart a container that exited with this code. `RestartAllContainers` always may, because the
+/// triggering exit might never appear in a status.
+pub(crate) fn may_restart_by_rule(pod: &Value, name: &str, code: i64) -> bool {
     let fits = |codes: &Value| {
         let listed = list(codes, "values").iter().any(|value| *value == code);
         text(codes, "operator") == if listed { "In" } else { "NotIn" }
@@ -60,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_of_rules() {
+    fn validates_restart_rules() {
         let check = |rules: &[Value], expect: &[&str]| {
             let mut errs = Errors::new();
             policy(&mut errs, &json!({"restartPolicy": "Never", "restartPolicyRules": rules}), &Path::new("c"));
@@ -74,10 +77,10 @@ mod tests {
     }
 
     #[test]
-    fn who_may_come_back() {
+    fn rules_determine_allowed_restarts() {
         let check = |rule: Value, name: &str, code: i64, expect: bool| {
             let pod = json!({"spec": {"containers": [{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]}});
-            assert_eq!(by_rule(&pod, name, code), expect, "{pod} {name} {code}");
+            assert_eq!(may_restart_by_rule(&pod, name, code), expect, "{pod} {name} {code}");
         };
         check(rule("Restart", "In"), "a", 7, true);
         check(rule("Restart", "In"), "a", 1, false);

@@ -1,4 +1,4 @@
-//! Where a pod may run: affinity, tolerations, spreading, gates; and its DNS settings.
+//! Validation of pod affinity, tolerations, topology spread, scheduling gates and DNS settings.
 
 use crate::meta::names;
 use crate::validate::check::{Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
@@ -73,7 +73,7 @@ fn match_label_keys(errs: &mut Errors, term: &Value, at: &Path) {
             invalid_all(errs, &at.child(name).index(i), key, names::qualified_name(key));
         }
     }
-    // The server adds one requirement for each key, so only a second one is the writer's.
+    // The server adds one requirement per key, so only a second one can come from the client.
     let keys: HashMap<&str, usize> = strings(term, "matchLabelKeys").zip(0..).collect();
     let selector = selector.unwrap_or(&Value::Null);
     let mut seen: HashSet<&str> = entries(selector, "matchLabels").map(|(key, _)| key).collect();
@@ -190,7 +190,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-/// The resolver's own limits: three servers, 32 domains of 2048 characters.
+/// Enforces the resolver's limits: three nameservers, and 32 search domains of 2048 characters in total.
 pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     let policy_is_none = text(spec, "dnsPolicy") == "None";
     let path = spec_path.child("dnsConfig");

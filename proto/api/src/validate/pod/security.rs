@@ -1,4 +1,4 @@
-//! Security contexts, of pods and of containers.
+//! Validation of pod and container security contexts.
 
 use super::{Context, all_containers, windows};
 use crate::validate::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
@@ -44,7 +44,7 @@ fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     for (i, container) in list(spec, "containers").iter().enumerate() {
         for (j, port) in list(container, "ports").iter().enumerate() {
             let (inside, outside) = (int(port, "containerPort").unwrap_or(0), int(port, "hostPort").unwrap_or(0));
-            // In a template the host's port may still be open; a pod's was filled in.
+            // `hostPort` may be unset in a template. In a pod it has been defaulted.
             if outside != 0 && inside != outside {
                 let at = spec_path.child("containers").index(i).child("ports").index(j).child("hostPort");
                 errs.push(FieldError::invalid(at, outside, "must match `containerPort` when `hostNetwork` is true"));
@@ -71,7 +71,7 @@ fn sysctls(errs: &mut Errors, context: &Value, spec: &Value, path: &Path) {
     }
 }
 
-/// The field of the pod that makes this sysctl one of the host.
+/// The pod field that would put this sysctl in a host namespace.
 fn host_namespace(name: &str) -> Option<&'static str> {
     const IPC: [&str; 10] =
         ["sem", "shm", "shmall", "shmmax", "shmmni", "shm_rmid_forced", "msg", "msgmax", "msgmnb", "msgmni"];
@@ -185,7 +185,7 @@ pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path:
     app_armor(errs, context, path);
 }
 
-/// A container's security context as messages show it: the fields under the names of the reference implementation.
+/// Formats a container's security context for error messages, with upstream's internal field names.
 fn internal_form(context: &Value) -> Value {
     let mut out = Map::new();
     let capabilities = some(context, "capabilities")
@@ -238,7 +238,7 @@ const LINUX_ONLY_CONTAINER: [&str; 10] = [
     "runAsGroup",
 ];
 
-/// What only the other operating system has.
+/// Rejects fields that only the other operating system supports.
 pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
     let contexts = all_containers(spec, path).map(|(c, at)| (at.child("securityContext"), c.get("securityContext")));
     let pod_path = path.child("securityContext");

@@ -1,4 +1,4 @@
-//! What a write to a pod's `status` may contain.
+//! Validation of a Pod's status subresource.
 
 use super::annotations;
 use crate::meta::{self, names};
@@ -159,19 +159,19 @@ fn allocated(errs: &mut Errors, status: &Value, container: Option<&Value>, path:
     }
 }
 
-/// A container that must not run again does not come back from the dead.
+/// A terminated container that is not allowed to restart must remain terminated.
 fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let policy = meta::str_at(old, &["spec", "restartPolicy"]);
     for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
         for (i, was) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
             let name = text(was, "name");
-            let Some(ended) = was.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
+            let Some(terminated) = was.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
             let own = meta::list_at(old, &["spec", specs]).iter().find(|c| text(c, "name") == name);
             let own_policy = own.map(|c| text(c, "restartPolicy")).filter(|p| !p.is_empty());
             let policy = own_policy.unwrap_or(policy);
-            let code = int(ended, "exitCode").unwrap_or(0);
+            let code = int(terminated, "exitCode").unwrap_or(0);
             let may_restart = policy == "Always" || (code != 0 && policy == "OnFailure");
-            if may_restart || super::restart::by_rule(old, name, code) {
+            if may_restart || super::restart::may_restart_by_rule(old, name, code) {
                 continue;
             }
             let now = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);

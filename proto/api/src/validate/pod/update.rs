@@ -1,6 +1,7 @@
-//! What may change in a pod: images, deadlines, added tolerations, and a little more while it is gated.
+//! Pod update validation. Images, deadlines and added tolerations are mutable, as are some scheduling fields while the
+//! pod is gated.
 
-use super::{annotations, whole};
+use super::{annotations, common_rules};
 use crate::meta;
 use crate::validate::check::{Errors, Path, int, list, required, some, text, texts};
 use crate::validate::error::FieldError;
@@ -14,7 +15,7 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errs, new, old);
     metadata::revalidate(errs, new, metadata::subdomain);
     annotations::update(errs, new, old);
-    whole(errs, new);
+    common_rules(errs, new);
     let null = Value::Null;
     let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
     if meta::equal(new_spec, old_spec) {
@@ -105,7 +106,7 @@ fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     }
 }
 
-/// Every old toleration is still there; only how long it holds may change.
+/// Existing tolerations must remain, and only their `tolerationSeconds` may change.
 fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let lasting = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
     let kept: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
@@ -115,7 +116,7 @@ fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     }
 }
 
-/// A gated pod may be pinned down further, never loosened.
+/// A gated pod's node selection may be narrowed but not widened.
 fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let (now, was) = (meta::map_at(new, &["nodeSelector"]), meta::map_at(old, &["nodeSelector"]));
     for (key, value) in was.into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Volumes: exactly one source each, and the rules of each source.
+//! Validation of pod volumes, each of which must have exactly one source.
 
 use super::{Context, env};
 use crate::meta::{self, names};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
-/// The sources in the order they are looked at: of two, the later one is the one too many.
+/// Sources in validation order. If two are set, the later one is reported.
 const SOURCES: [&str; 30] = [
     "emptyDir",
     "hostPath",
@@ -83,7 +83,7 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
         let at = path.child(kind);
         found += 1;
         if found > 1 {
-            errs.push(sources::one_too_many(kind, path));
+            errs.push(sources::extra_source_error(kind, path));
             continue;
         }
         match kind {
@@ -185,20 +185,20 @@ fn projected(errs: &mut Errors, source: &Value, path: &Path) {
             if found == 2 {
                 errs.push(FieldError::forbidden(&at, "may not specify more than 1 volume type per source"));
             }
-            let mut claim = |errs: &mut Errors, target: &str, who: &str| {
+            let mut claim = |errs: &mut Errors, target: &str, source_name: &str| {
                 if target.is_empty() {
                     return;
                 }
                 if !paths.insert(target.to_string()) {
-                    errs.push(FieldError::invalid(path, who, "conflicting duplicate paths"));
+                    errs.push(FieldError::invalid(path, source_name, "conflicting duplicate paths"));
                 }
             };
             match kind {
                 "secret" | "configMap" => {
                     required(errs, inner, "name", &inner_at);
                     items(errs, inner, &inner_at.child("items"));
-                    let who = text(inner, "name");
-                    list(inner, "items").iter().for_each(|item| claim(errs, text(item, "path"), who));
+                    let source_name = text(inner, "name");
+                    list(inner, "items").iter().for_each(|item| claim(errs, text(item, "path"), source_name));
                 }
                 "downwardAPI" => {
                     for item in list(inner, "items") {
@@ -254,7 +254,8 @@ fn ephemeral(errs: &mut Errors, source: &Value, at: &Path) {
     storage::claim_spec(errs, field(template, "spec"), &at.child("spec"));
 }
 
-/// The PVC of an ephemeral volume is named after pod and volume. That must be a valid name, and no other volume may use it.
+/// The PVC of an ephemeral volume is named after pod and volume. That must be a valid name, and no other volume may use
+/// it.
 fn generated_claim(errs: &mut Errors, volume: &Value, context: &Context, generated: &HashSet<String>, at: &Path) {
     if context.name.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! Windows options of pods. Skiff has no Windows nodes, but manifests for mixed clusters contain them.
+//! Validation of Windows pod options. Skiff has no Windows nodes, but manifests for mixed clusters contain them.
 
 use super::all_containers;
 use crate::meta::{self, names};

@@ -1,10 +1,10 @@
-//! Every instruction in its forms, and what is said of those that are wrong.
+//! Tests of every instruction's forms and error messages.
 
 use super::*;
 
-fn one(text: &str) -> Read<Kind> {
+fn one(text: &str) -> ParseResult<Kind> {
     let line = super::super::lines::read("f", text.as_bytes()).unwrap().lines.remove(0);
-    read(line, '\\').map(|instruction| instruction.kind).map_err(|error| error.why)
+    read(line, '\\').map(|instruction| instruction.kind).map_err(|error| error.message)
 }
 
 fn texts(words: &[&str]) -> Vec<String> {
@@ -89,24 +89,24 @@ fn copies() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn reports_invalid_instructions() {
     let check = |text: &str, expect: &str| {
-        let why = one(text).err().unwrap_or_default();
-        assert!(why.contains(expect), "{text}: {why}");
+        let message = one(text).err().unwrap_or_default();
+        assert!(message.contains(expect), "{text}: {message}");
     };
     check("RUNN make", "no instruction RUNN; there are ADD");
-    check("RUN", "RUN says nothing");
+    check("RUN", "RUN needs at least one argument");
     check("RUN --mount=type=cache", "no command");
     check("RUN []", "no program");
-    check("RUN [\"a\", 1]", "1 is no string");
-    check("RUN --network=bridge x", "none of default, host, none");
+    check("RUN [\"a\", 1]", "1 is not a string");
+    check("RUN --network=bridge x", "one of default, host, none");
     check("RUN --security=insecure x", "--security is not supported");
     check("RUN --mnt=a x", "RUN has no flag --mnt");
     check("FROM a b", "FROM IMAGE AS NAME");
     check("FROM a AS 1", "cannot be the name");
     check("FROM --link a", "no flag --link");
     check("ENV a", "no value");
-    check("ENV a=b c d=e", "\"c\" is no NAME=VALUE");
+    check("ENV a=b c d=e", "\"c\" is not NAME=VALUE");
     check("ARG =b", "without a name");
     check("SHELL /bin/bash -c", "JSON form only");
     check("COPY a", "a source and a target");
@@ -114,8 +114,8 @@ fn what_is_wrong_is_named() {
     check("ADD --from=x a b", "ADD has no flag --from");
     check("ADD --keep-git-dir a b", "no repositories");
     check("COPY --link=maybe a b", "neither true nor false");
-    check("HEALTHCHECK curl", "NONE, or by CMD");
-    check("HEALTHCHECK --interval=1 CMD x", "no time");
+    check("HEALTHCHECK curl", "NONE, or CMD");
+    check("HEALTHCHECK --interval=1 CMD x", "not a duration");
     check("ONBUILD ONBUILD RUN x", "ONBUILD ONBUILD is not allowed");
     check("ONBUILD FROM x", "ONBUILD FROM is not allowed");
     check("ONBUILD RUNN x", "no instruction RUNN");

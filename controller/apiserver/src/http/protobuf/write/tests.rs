@@ -1,4 +1,4 @@
-//! What is written, byte for byte.
+//! Byte-exact tests of the protobuf encoder.
 
 use super::*;
 
@@ -11,16 +11,16 @@ fn written(section: &str, name: &str, json: &str) -> Result<Vec<u8>, String> {
 }
 
 #[test]
-fn go_would_write_the_same() {
+fn output_matches_go() {
     let check = |(section, name): (&str, &str), json: &str, expect: &[u8]| {
         assert_eq!(written(section, name, json).as_deref(), Ok(expect), "{name} {json}");
     };
-    // In order of the numbers, and what is no pointer is there though it is empty.
+    // Fields are ordered by number, and non-pointer fields are written even when empty.
     check(("v1", "EnvVar"), r#"{"value":"b","name":"a"}"#, b"\x0a\x01a\x12\x01b");
     check(("v1", "EnvVar"), "{}", b"\x0a\0\x12\0");
     check(("v1", "SecretKeySelector"), r#"{"key":"k","name":"n"}"#, b"\x0a\x03\x0a\x01n\x12\x01k");
     check(("v1", "SecretKeySelector"), r#"{"optional":false}"#, b"\x0a\x02\x0a\0\x12\0\x18\0");
-    // Numbers below zero take ten bytes, of whichever size they are.
+    // Negative numbers always take ten bytes.
     let below = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     check(
         ("meta", "DeleteOptions"),
@@ -33,7 +33,7 @@ fn go_would_write_the_same() {
 
 #[test]
 fn scalars_have_their_messages() {
-    // `fieldType json` on its own, as the field 1 of a message would have it.
+    // Encodes one JSON value as field 1 of a message.
     let check = |of: Type, shape: Shape, json: &str, expect: &[u8]| {
         let field = Field { number: 1, name: "f", shape, of, zero: Zero::Value };
         let mut writer = Writer::default();
@@ -60,9 +60,9 @@ fn scalars_have_their_messages() {
     check(Type::Quantity, Shape::Map, r#"{"cpu":1}"#, b"\x0a\x0a\x0a\x03cpu\x12\x03\x0a\x011");
 }
 
-/// Whatever is stored, whoever lists it gets all the rest.
+/// A stored value of the wrong type must not break a list.
 #[test]
-fn another_type_is_as_nothing() {
+fn wrong_type_is_treated_as_unset() {
     let check = |name: &str, json: &str, expect: &[u8]| {
         assert_eq!(written("v1", name, json).as_deref(), Ok(expect), "{name} {json}");
     };

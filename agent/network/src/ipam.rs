@@ -1,0 +1,86 @@
+//! Pod IP allocation (IPAM) for one node. State is in memory only and rebuilt from pod devices at startup, so addresses
+//! cannot leak.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use skiff_netlink::Cidr;
+
+/// Addresses reserved at the start of the range: one for the overlay device and one for the node.
+const RESERVED: u64 = 2;
+
+/// The addresses of one node's pods.
+#[derive(Debug, Clone)]
+pub struct AddressPool {
+    range: Cidr,
+    taken: BTreeSet<IpAddr>,
+    next: u64,
+}
+
+impl AddressPool {
+    pub fn new(range: Cidr) -> AddressPool {
+        AddressPool { range, taken: BTreeSet::new(), next: RESERVED }
+    }
+
+    /// The number of allocatable addresses.
+    pub fn capacity(&self) -> u64 {
+        self.range.size().saturating_sub(RESERVED + 1)
+    }
+
+    /// Allocates round-robin, so that traffic for a stopped pod is unlikely to reach a new one.
+    pub fn allocate(&mut self) -> Option<IpAddr> {
+        let last = self.range.size().saturating_sub(1);
+        let span = last.checked_sub(RESERVED).filter(|span| *span > 0)?;
+        if self.taken.len() as u64 >= span {
+            return None;
+        }
+        for step in 0..span {
+            let n = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
+            let address = self.range.nth(n)?;
+            if self.taken.insert(address) {
+                self.next = RESERVED + (n - RESERVED + 1) % span;
+                return Some(address);
+            }
+        }
+        None
+    }
+
+    /// Marks an address found in use; false when it is outside the range or taken.
+    pub fn adopt(&mut self, address: IpAddr) -> bool {
+        self.range.contains(address) && self.taken.insert(address)
+    }
+
+    pub fn free(&mut self, address: IpAddr) {
+        self.taken.remove(&address);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allocates_round_robin() {
+        let mut pool = AddressPool::new("10.42.1.0/29".parse().unwrap());
+        let at = |n| IpAddr::from([10, 42, 1, n]);
+        assert_eq!(pool.capacity(), 5);
+        assert!(pool.adopt(at(3)) && !pool.adopt(at(3)) && !pool.adopt(IpAddr::from([10, 42, 2, 3])));
+        assert_eq!([pool.allocate(), pool.allocate()], [Some(at(2)), Some(at(4))]);
+        pool.free(at(2));
+        assert_eq!(
+            [pool.allocate(), pool.allocate(), pool.allocate(), pool.allocate()],
+            [Some(at(5)), Some(at(6)), Some(at(2)), None]
+        );
+        pool.free(at(6));
+        assert_eq!(pool.allocate(), Some(at(6)));
+    }
+
+    #[test]
+    fn tiny_ranges_hold_nothing_and_do_not_panic() {
+        for range in ["10.42.1.0/30", "10.42.1.0/31", "10.42.1.1/32"] {
+            let mut pool = AddressPool::new(range.parse().unwrap());
+            let got: Vec<_> = std::iter::from_fn(|| pool.allocate()).take(9).collect();
+            assert!(got.len() <= 1, "{range}: {got:?}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Forwards TCP and UDP traffic from one listener of the user-space Service proxy to the Service's endpoints.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_netlink::Cidr;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::relay::frontends::{Frontend, Frontends};
+use crate::rules::Endpoint;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Matches the kernel's `nf_conntrack_udp_timeout`.
+const UDP_IDLE: Duration = Duration::from_secs(30);
+/// Delay after a failed accept, for example when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+const DATAGRAM_BYTES_MAX: usize = 65_535;
+const DATAGRAMS_WAITING_MAX: usize = 32;
+
+/// The state of one listener's task.
+pub struct Forwarder {
+    pub frontend: Frontend,
+    pub frontends: watch::Receiver<Frontends>,
+    /// Flow limits for this listener and for the relay, because flows use the agent's file descriptors.
+    pub limits: [Arc<Semaphore>; 2],
+}
+
+impl Forwarder {
+    fn permit(&self) -> Option<[OwnedSemaphorePermit; 2]> {
+        let [own, shared] = self.limits.clone().map(|limits| limits.try_acquire_owned().ok());
+        Some([own?, shared?])
+    }
+
+    /// Accepts TCP connections, which outlive this task.
+    pub async fn tcp(self, listener: TcpListener) {
+        for turn in 0.. {
+            let Ok((client, from)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            };
+            let to = self.frontends.borrow().choose(self.frontend, from.ip(), turn);
+            if let Some((to, permit)) = to.zip(self.permit()) {
+                tokio::spawn(async move { drop((connection(client, to).await, permit)) });
+            }
+        }
+    }
+
+    pub async fn udp(self, socket: UdpSocket) {
+        let mut flows: HashMap<SocketAddr, (Endpoint, mpsc::Sender<Vec<u8>>)> = HashMap::new();
+        let (socket, mut tasks, mut buffer, mut turn) =
+            (Arc::new(socket), JoinSet::new(), vec![0; DATAGRAM_BYTES_MAX], 0);
+        loop {
+            let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
+            if std::iter::from_fn(|| tasks.try_join_next()).count() > 0 {
+                flows.retain(|_, (_, waiting)| !waiting.is_closed());
+            }
+            let frontends = self.frontends.borrow();
+            if !flows.get(&from).is_some_and(|(to, _)| frontends.allows(self.frontend, from.ip(), *to)) {
+                turn += 1;
+                let to = frontends.choose(self.frontend, from.ip(), turn);
+                let Some((to, permit)) = to.zip(self.permit()) else { continue };
+                let ((waiting, datagrams), socket) = (mpsc::channel(DATAGRAMS_WAITING_MAX), socket.clone());
+                tasks.spawn(async move { drop((flow(&socket, from, datagrams, to).await, permit)) });
+                flows.insert(from, (to, waiting));
+            }
+            let _ = flows[&from].1.try_send(buffer[..length].to_vec());
+        }
+    }
+}
+
+async fn connection(mut client: TcpStream, to: Endpoint) -> io::Result<()> {
+    let copy = async {
+        let mut server = timeout(CONNECT_TIMEOUT, TcpStream::connect((to.ip, to.port))).await??;
+        for side in [&client, &server] {
+            side.set_nodelay(true)?;
+            // A pod can disappear without closing its connections.
+            setsockopt(side, sockopt::KeepAlive, &true)?;
+        }
+        tokio::io::copy_bidirectional(&mut client, &mut server).await
+    };
+    if copy.await.is_err() {
+        // Reset the connection, because a clean close would imply a complete response.
+        setsockopt(&client, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 })?;
+    }
+    Ok(())
+}
+
+async fn flow(
+    frontend: &UdpSocket,
+    client: SocketAddr,
+    mut datagrams: mpsc::Receiver<Vec<u8>>,
+    to: Endpoint,
+) -> io::Result<()> {
+    let server = UdpSocket::bind((Cidr::around(to.ip, 0).base(), 0)).await?;
+    server.connect((to.ip, to.port)).await?;
+    let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+    loop {
+        reply.clear();
+        tokio::select! {
+            sent = timeout(UDP_IDLE, datagrams.recv()) => match sent {
+                Ok(Some(bytes)) => server.send(&bytes).await?,
+                _ => return Ok(()),
+            },
+            length = server.recv_buf(&mut reply) => frontend.send_to(&reply[..length?], client).await?,
+        };
+    }
+}

@@ -1,0 +1,106 @@
+//! Tests with 10,000 Services in the kernel, and of compatibility with `nft`.
+
+use std::net::IpAddr;
+use std::process::Command;
+
+use skiff_netlink::netns;
+use skiff_network::rules::{Endpoint, EndpointSet, PortKey, ServicePort};
+use skiff_network::{Overlay, Protocol, ServiceState};
+
+use crate::nodes::{Node, pod, serve, two_nodes};
+use crate::tally;
+
+fn address(number: u16) -> IpAddr {
+    let [high, low] = (number + 256).to_be_bytes();
+    IpAddr::from([10, 43, high, low])
+}
+
+fn add_service(state: &mut ServiceState, number: u16, ip: IpAddr, ports: std::ops::Range<u16>) {
+    let key = PortKey { namespace: "d".into(), service: format!("s{number}"), protocol: Protocol::Tcp, port: 80 };
+    let inside =
+        EndpointSet { endpoints: ports.map(|port| Endpoint { ip, port }).collect(), has_remote_endpoints: false };
+    state.insert(key, ServicePort { cluster_ips: vec![address(number)], inside, ..ServicePort::default() });
+}
+
+fn nft(node: &Node, command: &str) -> String {
+    let output = netns::inside_file(&node.namespace, || Command::new("nft").arg(command).output().unwrap()).unwrap();
+    assert!(output.status.success() && output.stderr.is_empty(), "nft {command}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn ten_thousand_services() {
+    let [one, _two] = two_nodes("thousands", Overlay::Auto).await;
+    let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
+    (1..=40).for_each(|port| serve(&b.namespace, port, &port.to_string()));
+    let answering = |number, times| tally(&a.namespace, (address(number), 80), times).len();
+    let mut state = ServiceState::default();
+    (0..10_000).for_each(|number| add_service(&mut state, number, b.ip, 1..4));
+    one.network.set_services(state.clone()).await.unwrap();
+    assert_eq!([0, 5000, 9999].map(|number| answering(number, 60)), [3; 3]);
+    add_service(&mut state, 0, b.ip, 1..2);
+    add_service(&mut state, 5000, b.ip, 1..41);
+    one.network.set_services(state).await.unwrap();
+    assert_eq!([answering(0, 20), answering(5000, 900), answering(9999, 60)], [1, 40, 3]);
+}
+
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn nft_lists_our_table_and_others_are_untouched() {
+    let [one, _two] = two_nodes("judged", Overlay::Auto).await;
+    nft(&one, "add table ip theirs; add chain ip theirs services; add rule ip theirs services tcp dport 9 drop");
+    let (theirs, mut state) = (nft(&one, "list table ip theirs"), ServiceState::default());
+    let empty = nft(&one, "list table ip skiff");
+    add_service(&mut state, 1, [10, 42, 2, 7].into(), 1..2);
+    add_service(&mut state, 2, [10, 42, 2, 8].into(), 1..41);
+    one.network.set_services(state.clone()).await.unwrap();
+    let all = nft(&one, "list ruleset");
+    for rule in ["10.43.1.1 . tcp . 80", "10.42.2.7 . 1", "numgen random mod 40", "10.42.2.8 . 20", "masquerade"] {
+        assert!(all.contains(rule), "{rule} is not in {all}");
+    }
+    // One Service gains a dedicated chain and the other loses one, then the reverse. A rejected change would rebuild
+    // the table and drop this witness chain.
+    nft(&one, "add chain ip skiff witness");
+    for ends in [[41, 3], [2, 41]] {
+        add_service(&mut state, 1, [10, 42, 2, 7].into(), 1..ends[0]);
+        add_service(&mut state, 2, [10, 42, 2, 8].into(), 1..ends[1]);
+        one.network.set_services(state.clone()).await.unwrap();
+    }
+    nft(&one, "delete chain ip skiff witness");
+    nft(&one, "delete table ip skiff");
+    add_service(&mut state, 1, [10, 42, 2, 9].into(), 1..2);
+    one.network.set_services(state).await.unwrap();
+    assert!(
+        nft(&one, "list ruleset").contains("10.42.2.8 . 20"),
+        "the next change restores an externally deleted entry"
+    );
+    one.network.set_services(ServiceState::default()).await.unwrap();
+    assert_eq!(nft(&one, "list table ip skiff"), empty);
+    one.network.teardown().await.unwrap();
+    assert_eq!(nft(&one, "list ruleset"), theirs);
+}
+
+/// The kernel's time to load a table grows with the square of its maps and sets.
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn ports_with_few_endpoints_need_no_map_and_balance_evenly() {
+    let [one, two] = two_nodes("maps", Overlay::Auto).await;
+    let server = pod(&one, "pod-a", vec![]).await;
+    (1..=4).for_each(|port| serve(&server.namespace, port, &port.to_string()));
+    let mut state = ServiceState::default();
+    for (port, sticky) in [(30_000, None), (30_001, Some(0))] {
+        let key = PortKey { namespace: "d".into(), service: "s".into(), protocol: Protocol::Tcp, port };
+        let outside = EndpointSet {
+            endpoints: (1..=4).map(|port| Endpoint { ip: server.ip, port }).collect(),
+            has_remote_endpoints: false,
+        };
+        let (cluster_ips, node_port) = (vec![address(1)], Some(port));
+        state.insert(key, ServicePort { cluster_ips, node_port, outside, sticky, ..ServicePort::default() });
+    }
+    one.network.set_services(state).await.unwrap();
+    assert!(!nft(&one, "list table ip skiff").contains(" map { "));
+    let shares = tally(&two.namespace, (one.ip, 30_000), 800);
+    assert!(shares.len() == 4 && shares.values().all(|count| (130..270).contains(count)), "{shares:?}");
+    assert_eq!(tally(&two.namespace, (one.ip, 30_001), 20).len(), 1);
+}

@@ -1,0 +1,58 @@
+//! Data plane state (DNS zone, proxy table and health check ports), derived incrementally from the agent's updates
+//! without I/O.
+
+use super::protocol::Update;
+use super::{health, ingress};
+use crate::tables::Tables;
+use skiff_daemon::supervise;
+use skiff_dns::Zone;
+use skiff_ingress::Table;
+use skiff_network::rules;
+use skiff_pods::Key;
+use std::net::IpAddr;
+
+pub struct DataPlaneState {
+    here: rules::LocalNode,
+    tables: Tables,
+    pub zone: Zone,
+    pub ingress: Table,
+    pub health: health::DesiredHealthChecks,
+}
+
+impl DataPlaneState {
+    pub fn new(node: String, cluster_domain: &str, dns_ip: IpAddr) -> DataPlaneState {
+        let mut zone = Zone::new(cluster_domain, Some(dns_ip));
+        zone.is_loading = true;
+        let here = rules::LocalNode { node, zone: None };
+        DataPlaneState {
+            here,
+            tables: Tables::default(),
+            zone,
+            ingress: Table::default(),
+            health: health::DesiredHealthChecks::new(),
+        }
+    }
+
+    pub fn apply(&mut self, update: &Update) {
+        let before = self.tables.clone();
+        self.tables.apply(&update.objects, 0, update.is_snapshot);
+        self.zone.is_loading = false;
+        let services = before.services_changed(&self.tables);
+        for key in &services {
+            // A Service that triggers a bug must not affect the others.
+            let _ = supervise::catch_panic("service", &format!("{}/{}", key.0, key.1), || self.update_service(key));
+        }
+        let _ = supervise::catch_panic("ingresses", &self.here.node, || {
+            ingress::update_table(&mut self.ingress, &before, &self.tables, &services, &self.here.node);
+        });
+    }
+
+    fn update_service(&mut self, key: &Key) {
+        let (service, slices) = (self.tables.desired.services.get(key), self.tables.slices_of(key));
+        match service.and_then(|service| rules::health(service, &slices, &self.here)) {
+            Some(check) => self.health.insert(key.clone(), check),
+            None => self.health.remove(key),
+        };
+        self.zone.set(&key.0, &key.1, service.map(|service| &**service), &slices);
+    }
+}

@@ -1,0 +1,140 @@
+//! Node diagnostics for `skiff doctor` (`nodes/NAME/proxy/checkup`): host checks and probes of the paths to other
+//! nodes.
+
+pub mod probe_pods;
+
+use super::dns::NodeDns;
+use axum::{Json, Router, routing::get};
+use serde::{Deserialize, Serialize};
+use skiff_network::Network;
+use skiff_network::probe::ProbeResult;
+use std::path::Path;
+use std::sync::Arc;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeDiagnostics {
+    pub passages: Vec<ProbeResult>,
+    /// Problems of the node itself, each with a suggested fix.
+    pub faults: Vec<String>,
+    /// The node's clock at response time, in Unix milliseconds.
+    pub now_ms: i64,
+}
+
+/// Host readings from the kernel. Pairs are (used, total).
+#[derive(Default)]
+struct HostReadings {
+    connections: (u64, u64),
+    blocks: (u64, u64),
+    files: (u64, u64),
+    /// The cgroup v2 controllers and v1 hierarchies.
+    controllers: String,
+    /// Forwarding sysctls that are off for an IP family that pods use.
+    unforwarded: Vec<&'static str>,
+}
+
+/// `dir` is the agent's data directory.
+pub(super) fn route(network: &Network, names: &NodeDns, dir: &Path) -> Router {
+    let probe_pods = probe_pods::routes(network.clone());
+    let node = Arc::new(tokio::sync::Mutex::new((network.clone(), names.clone(), dir.to_owned())));
+    let handler = async move || {
+        // Run one check at a time: each uses threads, and peers rate-limit their ICMP errors.
+        let (network, names, dir) = &*node.lock().await;
+        let mut faults = faults(&read(dir, &network.pods()));
+        faults.extend(network.degraded_warning().map(str::to_owned));
+        faults.extend(
+            names
+                .server
+                .dns_problems()
+                .iter()
+                .map(|message| format!("{message}; check /etc/resolv.conf, or set --dns-upstream")),
+        );
+        let passages =
+            network.probe().await.inspect_err(|error| faults.push(format!("could not probe any path: {error:#}")));
+        Json(NodeDiagnostics {
+            passages: passages.unwrap_or_default(),
+            faults,
+            now_ms: jiff::Timestamp::now().as_millisecond(),
+        })
+    };
+    Router::new().route("/checkup", get(handler)).merge(probe_pods)
+}
+
+/// Returns host problems that need no agent to detect: a full disk or conntrack table, and missing cgroup controllers.
+/// `dir` must exist.
+pub fn host_faults(dir: &Path) -> Vec<String> {
+    faults(&read(dir, &[]))
+}
+
+fn read(dir: &Path, pods: &[skiff_network::AttachedPod]) -> HostReadings {
+    let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let number = |name: &str| text(&format!("/proc/sys/net/{name}")).trim().parse().unwrap_or(0);
+    let ips: Vec<_> = pods.iter().flat_map(|pod| &pod.ips).collect();
+    let switches = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
+    let off = switches.filter(|(name, four)| ips.iter().any(|ip| ip.is_ipv4() == *four) && number(name) == 0);
+    let disk = nix::sys::statvfs::statvfs(dir).ok();
+    let hierarchies =
+        text("/proc/self/cgroup").lines().filter_map(|line| line.split(':').nth(1)).collect::<Vec<_>>().join(",");
+    HostReadings {
+        connections: (number("netfilter/nf_conntrack_count"), number("netfilter/nf_conntrack_max")),
+        blocks: disk.map_or((0, 0), |disk| {
+            (
+                disk.blocks().saturating_sub(disk.blocks_free()),
+                disk.blocks().saturating_sub(disk.blocks_free()) + disk.blocks_available(),
+            )
+        }),
+        files: disk.map_or((0, 0), |disk| (disk.files().saturating_sub(disk.files_free()), disk.files())),
+        controllers: text("/sys/fs/cgroup/cgroup.controllers") + &hierarchies,
+        unforwarded: off.map(|(name, _)| name).collect(),
+    }
+}
+
+fn faults(readings: &HostReadings) -> Vec<String> {
+    let stocks = [
+        (
+            readings.connections,
+            "the conntrack table",
+            "new connections are dropped when it is full; raise net.netfilter.nf_conntrack_max",
+        ),
+        (readings.blocks, "the disk of the data directory", "free some space, or pods will be evicted"),
+        (readings.files, "the data directory's inode table", "remove small files, or pods will be evicted"),
+    ];
+    let full = stocks.into_iter().filter_map(|((used, all), what, advice)| {
+        let percent = used.saturating_mul(100).checked_div(all).filter(|percent| *percent >= 90)?;
+        Some(format!("{what} is {percent} % full: {advice}"))
+    });
+    let absent = ["cpu", "memory", "pids"]
+        .into_iter()
+        .filter(|name| !readings.controllers.split([' ', ',', '\n']).any(|has| has == *name));
+    let absent = absent.map(|name| {
+        format!(
+            "the {name} cgroup controller is missing, so its limits are not enforced: boot with cgroup_enable={name}"
+        )
+    });
+    let off = readings.unforwarded.iter().map(|name| {
+        format!("net/{name} is 0 although the agent keeps setting it, so pods have no connectivity: find the program that resets it")
+    });
+    full.chain(absent).chain(off).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_host_faults() {
+        let well = || HostReadings {
+            controllers: "cpu,cpuacct,memory pids\n".into(),
+            blocks: (89, 100),
+            ..HostReadings::default()
+        };
+        let check = |readings: HostReadings, expect: &str| {
+            assert!(matches!(&faults(&readings)[..], [one] if one.contains(expect)), "{expect}")
+        };
+        assert!(faults(&well()).is_empty());
+        check(HostReadings { connections: (950, 1000), ..well() }, "connections is 95 % full");
+        check(HostReadings { files: (10, 10), ..well() }, "inodes is 100 % full");
+        check(HostReadings { controllers: "cpuset memory pids".into(), ..well() }, "no controller cpu,");
+        check(HostReadings { unforwarded: vec!["ipv4/ip_forward"], ..well() }, "net/ipv4/ip_forward");
+    }
+}

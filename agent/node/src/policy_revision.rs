@@ -1,0 +1,46 @@
+//! Persists the store revision at which this node's NetworkPolicy rules last changed, across agent restarts.
+//!
+//! A partitioned server serves stale state. Without this revision, a restarted agent would accept that state and reopen
+//! traffic that has since been denied.
+
+use anyhow::Context as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+fn file(dir: &Path) -> PathBuf {
+    dir.join("reached")
+}
+
+/// Returns the stored revision, or 0. If all servers are behind it (after a restore), they are eventually accepted.
+pub fn read(dir: &Path) -> u64 {
+    std::fs::read_to_string(file(dir)).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+}
+
+/// Overwrites the stored revision.
+pub fn save(dir: &Path, revision: u64) -> anyhow::Result<()> {
+    let file = file(dir);
+    // A fixed-length write in place is atomic too. Every new pod waits for this, and a rename would wait for the disk.
+    let write = || {
+        let kept = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&file)?;
+        kept.write_all_at(format!("{revision:20}\n").as_bytes(), 0)
+    };
+    write().with_context(|| format!("writing the policy revision to {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stores_last_revision_and_ignores_garbage() {
+        let dir = std::env::temp_dir().join(format!("skiff-reached-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        assert_eq!(read(&dir), 0);
+        save(&dir, 7).unwrap();
+        save(&dir, u64::MAX).unwrap();
+        assert_eq!(read(&dir), u64::MAX);
+        std::fs::write(file(&dir), "x").unwrap();
+        assert_eq!(read(&dir), 0);
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
+}

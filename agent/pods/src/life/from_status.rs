@@ -1,0 +1,43 @@
+//! Recovers container history from the pod's API status. Records are not synced, so a power failure can lose them, and
+//! a run-once container must not run again.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Stage, container_id};
+use crate::life::restart::start_over;
+
+/// Marks as exited every instance that the status reports but that would otherwise be started here.
+pub fn recover_from_status(pod: &Pod, observed: &mut ObservedPod, now_ms: u64) {
+    let (Some(spec), Some(status), None) = (&pod.spec, &pod.status, &observed.end) else { return };
+    if observed.containers.values().any(ContainerObserved::active) {
+        return;
+    }
+    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let ms = |time: Option<&Time>| time.map_or(now_ms, |time| (time.0.as_millisecond().max(0) as u64).min(now_ms));
+    let mut has_recovered = false;
+    for reported in lists.into_iter().flatten().flatten() {
+        let Some(state) = reported.state.as_ref().filter(|state| state.running.is_some() || state.terminated.is_some())
+        else {
+            continue;
+        };
+        let (seen, attempt) =
+            (observed.containers.entry(reported.name.clone()).or_default(), reported.restart_count.max(0) as u32);
+        if seen.attempt > attempt || !matches!(seen.stage, Stage::Waiting { .. }) {
+            continue;
+        }
+        let ended = state.terminated.as_ref();
+        seen.stage = Stage::Exited(Exit {
+            id: container_id(&reported.name, attempt),
+            code: ended.map_or(137, |ended| ended.exit_code),
+            reason: ended.and_then(|ended| ended.reason.clone()).unwrap_or_else(|| "ContainerStatusUnknown".into()),
+            started_ms: ms(ended.and_then(|ended| ended.started_at.as_ref())),
+            finished_ms: ms(ended.and_then(|ended| ended.finished_at.as_ref())),
+            ..Exit::default()
+        });
+        (seen.attempt, seen.restarts, has_recovered) = (attempt, attempt, true);
+    }
+    if has_recovered {
+        start_over(spec, observed, now_ms);
+    }
+}

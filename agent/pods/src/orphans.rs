@@ -1,0 +1,49 @@
+//! Cleanup of orphaned pod directories, left when an agent was killed during removal or a power failure lost the pod's
+//! record.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::context::PodsConfig;
+
+/// Finds pod and log directories whose UID is not known.
+pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let below = |dir: &Path, parts: usize| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let is_left = |entry: &fs::DirEntry| {
+            let name = entry.file_name();
+            let is_unknown = name.to_string_lossy().splitn(parts, '_').nth(parts - 1).is_some_and(|uid| !is_known(uid));
+            is_unknown && entry.file_type().is_ok_and(|kind| kind.is_dir())
+        };
+        entries.filter(is_left).map(|entry| entry.path()).collect::<Vec<_>>()
+    };
+    // `UID`, and `NAMESPACE_NAME_UID`.
+    let logs = below(&config.log_dir, 3).into_iter().filter(|dir| holds_only_logs(dir));
+    below(&config.root_dir, 1).into_iter().chain(logs).collect()
+}
+
+/// Whether a directory holds only `CONTAINER/ATTEMPT.log*`. The data directory may have had an unrelated `logs`
+/// directory before.
+fn holds_only_logs(pod: &Path) -> bool {
+    let all = |dir: &Path, is_ours: &dyn Fn(fs::DirEntry) -> bool| {
+        fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_ours))
+    };
+    let is_log = |file: fs::DirEntry| {
+        let name = file.file_name();
+        name.to_string_lossy().split_once(".log").is_some_and(|(attempt, _)| attempt.parse::<u32>().is_ok())
+    };
+    all(pod, &|container| all(&container.path(), &is_log))
+}
+
+/// Removes the directories, except those that contain a mount, whose files do not belong to the pod.
+pub fn remove(dirs: &[PathBuf]) {
+    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return };
+    let mounts = String::from_utf8_lossy(&mounts);
+    for dir in dirs {
+        if mounts.contains(&*dir.file_name().unwrap_or_default().to_string_lossy()) {
+            tracing::warn!(dir = %dir.display(), "not removing orphaned pod directory while it contains mounts");
+        } else if let Err(error) = fs::remove_dir_all(dir) {
+            tracing::warn!(dir = %dir.display(), "failed to remove orphaned pod directory: {error}");
+        }
+    }
+}

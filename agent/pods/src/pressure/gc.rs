@@ -1,0 +1,109 @@
+//! Garbage collection of unused images and of the logs of terminated pods.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::image::Digest;
+use skiff_runtime::{ImageRecord, ImageStore};
+
+use crate::context::PodsConfig;
+use crate::desired::DesiredState;
+use crate::spec::translate::{PodPaths, identity};
+use crate::streams::directory::PodDirectory;
+
+/// The result of image garbage collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GcOutcome {
+    /// Enough space is free.
+    Enough,
+    /// No removable image remains.
+    NothingLeft,
+    /// A pull in progress may share local layers, so nothing can be removed yet.
+    Busy,
+}
+
+/// Removes images, least recently used first, until enough space is free. Images that a container uses or a local pod
+/// references are skipped, which is rechecked before each removal.
+pub fn remove_images(
+    images: &ImageStore,
+    desired: &dyn Fn() -> Arc<DesiredState>,
+    is_enough: &dyn Fn() -> bool,
+) -> GcOutcome {
+    // First remove the remains of failed pulls.
+    if !is_enough()
+        && let Err(error) = images.collect()
+    {
+        tracing::warn!("low disk space: failed to remove unreferenced image data: {error}");
+    }
+    let mut tried = BTreeSet::new();
+    loop {
+        if is_enough() {
+            return GcOutcome::Enough;
+        }
+        let next = unneeded(images, &desired()).into_iter().find(|image| tried.insert(image.id.clone()));
+        let Some(image) = next else { return GcOutcome::NothingLeft };
+        let name = image.names.first().or(image.repo_digests.first()).cloned().unwrap_or_else(|| image.id.to_string());
+        match images.discard(&image.id) {
+            Ok(freed) if freed.busy => return GcOutcome::Busy,
+            Ok(_) => tracing::info!(image = name, "low disk space: removed an unused image"),
+            Err(error) => {
+                tracing::warn!(image = name, "low disk space: failed to remove an unused image: {error}")
+            }
+        }
+    }
+}
+
+fn unneeded(images: &ImageStore, desired: &DesiredState) -> Vec<ImageRecord> {
+    // The needed images are unknown until the desired state is synced.
+    if !desired.synced {
+        return Vec::new();
+    }
+    let named: BTreeSet<String> = desired.pods.values().flat_map(|pod| named_images(pod)).collect();
+    let needed: BTreeSet<Digest> = named.iter().filter_map(|name| Some(images.resolve(name)?.id)).collect();
+    images.unused().into_iter().filter(|image| !needed.contains(&image.id)).collect()
+}
+
+/// The images that a pod may still run or mount.
+fn named_images(pod: &Pod) -> Vec<String> {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    let Some(spec) = pod.spec.as_ref().filter(|_| !matches!(phase, Some("Succeeded" | "Failed"))) else {
+        return Vec::new();
+    };
+    let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|one| one.image.clone());
+    let debugging = spec.ephemeral_containers.iter().flatten().map(|one| one.image.clone());
+    let mounted = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.clone());
+    lasting.chain(debugging).chain(mounted).flatten().collect()
+}
+
+/// Removes the logs of terminated pods, which otherwise remain until the pod object is deleted.
+pub fn remove_logs(config: &PodsConfig, directory: &PodDirectory) {
+    for (_, pod) in directory.all().into_iter().filter(|(_, pod)| pod.is_terminating && pod.is_torn_down) {
+        let logs = PodPaths::new(&config.root_dir, &config.log_dir, &identity(&pod.object)).logs;
+        if fs::remove_dir_all(&logs).is_ok() {
+            tracing::info!(logs = %logs.display(), "low disk space: removed the logs of a terminated pod");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn lists_images_that_a_pod_needs() {
+        let check = |phase: &str, spec: Value, expect: &[&str]| {
+            let pod = serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap();
+            assert_eq!(named_images(&pod), expect, "{phase} {spec}");
+        };
+        let one = |image: &str| json!([{"name": "c", "image": image}]);
+        let every = json!({"containers": one("a"), "initContainers": one("b"), "ephemeralContainers": one("c"),
+            "volumes": [{"name": "v", "image": {"reference": "d"}}, {"name": "w", "emptyDir": {}}]});
+        check("Running", every.clone(), &["a", "b", "c", "d"]);
+        check("Pending", every.clone(), &["a", "b", "c", "d"]);
+        check("Succeeded", every.clone(), &[]);
+        check("Failed", every, &[]);
+    }
+}

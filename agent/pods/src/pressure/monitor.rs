@@ -1,0 +1,223 @@
+//! The eviction loop: polls signals, reports pressure conditions and reclaims resources one step at a time.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::catch_panic::catch_panic;
+use crate::context::{Context, now_ms};
+use crate::desired::Report;
+use crate::life::plan::EVICTED_GRACE_SECONDS;
+use crate::objects::Key;
+use crate::pressure::conditions::{Eviction, Pressure, Transitions};
+use crate::pressure::config::used_percent;
+use crate::pressure::gc::{self, GcOutcome};
+use crate::pressure::signals::{Signal, SignalReadings};
+use crate::pressure::soft::ShortageTimers;
+use crate::pressure::thresholds::{Shortage, Thresholds};
+use crate::pressure::{ranking, usage};
+use crate::streams::directory::PodDirectory;
+
+/// Polling interval. Each poll reads a few small files.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for an evicted pod before evicting another, as in the kubelet.
+const EVICTION_WAIT_MS: u64 = 30_000;
+/// How long to wait for a pull that blocks image GC before evicting pods instead.
+const PULL_WAIT_MS: u64 = 30_000;
+/// Retry delay when nothing could be reclaimed.
+const RETRY_DELAY_MS: u64 = 10_000;
+/// Retry delay after image GC freed too little, as in the kubelet.
+const GC_RETRY_MS: u64 = 300_000;
+
+struct PressureMonitor {
+    ctx: Arc<Context>,
+    directory: PodDirectory,
+    transitions: Transitions,
+    timers: ShortageTimers,
+    /// The hard thresholds, and the soft ones past their grace period.
+    in_force: Thresholds,
+    /// The grace period for the next eviction.
+    grace_seconds: u64,
+    /// The pod being evicted, and the deadline for waiting on it.
+    evicting: Option<(Key, String, u64)>,
+    /// Since when a pull has blocked image GC.
+    busy_since_ms: Option<u64>,
+    retry_at_ms: u64,
+    collect_from_ms: u64,
+}
+
+/// Runs until the agent stops.
+pub async fn run(ctx: Arc<Context>, directory: PodDirectory) {
+    let mut watcher = PressureMonitor {
+        ctx,
+        directory,
+        transitions: Transitions::default(),
+        timers: ShortageTimers::default(),
+        in_force: Thresholds::none(),
+        grace_seconds: EVICTED_GRACE_SECONDS,
+        evicting: None,
+        busy_since_ms: None,
+        retry_at_ms: 0,
+        collect_from_ms: 0,
+    };
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // A panic is already logged, and the next poll starts fresh.
+        let _ = catch_panic("pressure", "", watcher.poll()).await;
+    }
+}
+
+impl PressureMonitor {
+    async fn poll(&mut self) {
+        let (observe, now) = (self.observer(), now_ms());
+        let observed = observe();
+        let pressure = self.update_thresholds(&observed, now);
+        let mut short = self.in_force.shortages(&observed);
+        self.report_conditions(pressure).await;
+        // Until the desired state is synced, unused images cannot be identified as an alternative to eviction.
+        let is_known = self.ctx.now().synced;
+        short.retain(|shortage| is_known || !shortage.signal.resource().is_disk());
+        // Image GC can take minutes, which is too long under memory pressure.
+        if is_known && short.iter().all(|shortage| shortage.signal != Signal::Memory) {
+            self.collect_images(&observed, now).await;
+        }
+        if self.retry_at_ms > now || self.is_evicting(now) {
+            return;
+        }
+        for shortage in &short {
+            if self.reclaim(shortage, observed.has_separate_image_fs, now).await {
+                return;
+            }
+        }
+        if !short.is_empty() {
+            self.retry_at_ms = now + RETRY_DELAY_MS;
+        }
+    }
+
+    /// Updates the active thresholds, and returns the node's conditions.
+    fn update_thresholds(&mut self, observed: &SignalReadings, now: u64) -> Pressure {
+        let config = &self.ctx.config.pressure;
+        let (hard, soft) = (&config.eviction_hard, &config.eviction_soft);
+        let (urgent, mild) = (hard.shortages(observed), soft.thresholds.shortages(observed));
+        let due = self.timers.update(&mild, &soft.periods, now);
+        self.in_force = hard.and(&soft.thresholds, |signal| due.contains(&signal));
+        self.grace_seconds = EVICTED_GRACE_SECONDS.max(if urgent.is_empty() { soft.pod_grace_seconds } else { 0 });
+        // Shorten an eviction's grace period if the pressure has become urgent.
+        self.ctx.strain.send_if_modified(|strain| {
+            let Some(slow) = strain.evicted.as_mut().filter(|one| one.grace_seconds > self.grace_seconds) else {
+                return false;
+            };
+            slow.grace_seconds = self.grace_seconds;
+            true
+        });
+        self.transitions.update(&[urgent, mild].concat(), now, config.transition_period.as_millis() as u64)
+    }
+
+    fn observer(&self) -> impl Fn() -> SignalReadings + Send + 'static {
+        let node: PathBuf = self.ctx.config.root_dir.clone();
+        let images = self.ctx.deps.runtime.images().layers_dir();
+        move || SignalReadings::read(&node, &images)
+    }
+
+    /// Reports changes to the node's conditions.
+    async fn report_conditions(&self, pressure: Pressure) {
+        let before = self.ctx.strain.borrow().pressure;
+        if before == pressure {
+            return;
+        }
+        self.ctx.strain.send_modify(|strain| strain.pressure = pressure);
+        let _ = self.ctx.reports.send(Report::Pressure(pressure)).await;
+        for (was, is) in before.conditions().into_iter().zip(pressure.conditions()) {
+            if was.holds != is.holds {
+                let reason = is.reason.replacen("Kubelet", "Node", 1);
+                let message = format!("Node {} status is now: {reason}", self.ctx.config.node_name);
+                tracing::warn!("{message}");
+                self.ctx.node_event(false, &reason, message).await;
+            }
+        }
+    }
+
+    /// Removes unused images before disk usage triggers eviction.
+    async fn collect_images(&mut self, observed: &SignalReadings, now: u64) {
+        let gc = self.ctx.config.pressure.image_gc;
+        let Some(disk) = observed.amounts.get(&Signal::ImageFs).filter(|disk| gc.is_due(**disk)) else { return };
+        if self.collect_from_ms > now {
+            return;
+        }
+        let is_enough =
+            move |now: &SignalReadings| now.amounts.get(&Signal::ImageFs).is_none_or(|disk| gc.is_done(*disk));
+        if self.remove_images(is_enough).await == GcOutcome::NothingLeft {
+            self.collect_from_ms = now + GC_RETRY_MS;
+            let message = format!(
+                "the image file system is {}% full and no unused image remains: check what else uses that disk",
+                used_percent(*disk)
+            );
+            tracing::warn!("{message}");
+            self.ctx.node_event(true, "FreeDiskSpaceFailed", message).await;
+        }
+    }
+
+    async fn remove_images(&self, is_enough: impl Fn(&SignalReadings) -> bool + Send + 'static) -> GcOutcome {
+        let (images, ctx, observe) = (self.ctx.deps.runtime.images().clone(), self.ctx.clone(), self.observer());
+        let work = move || gc::remove_images(&images, &|| ctx.now(), &|| is_enough(&observe()));
+        tokio::task::spawn_blocking(work).await.unwrap_or(GcOutcome::NothingLeft)
+    }
+
+    /// Whether the last evicted pod is still terminating and may yet free resources.
+    fn is_evicting(&mut self, now: u64) -> bool {
+        let still = self.evicting.take().filter(|((namespace, name), uid, until_ms)| {
+            let pod = self.directory.get(namespace, name).filter(|pod| pod.uid == *uid && !pod.is_torn_down);
+            pod.is_some() && now < until_ms.saturating_add(self.grace_seconds.saturating_mul(1000))
+        });
+        self.evicting = still;
+        self.evicting.is_some()
+    }
+
+    /// Reclaims a resource. Returns false if nothing can be done.
+    async fn reclaim(&mut self, shortage: &Shortage, has_separate_image_fs: bool, now: u64) -> bool {
+        let signal = shortage.signal;
+        let is_of_images = matches!(signal, Signal::ImageFs | Signal::ImageFsInodes);
+        if signal.resource().is_disk()
+            && self.collect_garbage(shortage, is_of_images || !has_separate_image_fs, now).await
+        {
+            return true;
+        }
+        let short = self.in_force.shortages(&self.observer()());
+        let Some(shortage) = short.into_iter().find(|shortage| shortage.signal == signal) else { return true };
+        // Eviction frees nothing on a file system that pods do not write to.
+        !(has_separate_image_fs && is_of_images) && self.evict(&shortage, now).await
+    }
+
+    /// Removes unused logs and images. Returns true if the caller should wait for a pull to finish.
+    async fn collect_garbage(&mut self, shortage: &Shortage, with_images: bool, now: u64) -> bool {
+        let signal = shortage.signal;
+        let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
+        let _ = tokio::task::spawn_blocking(move || gc::remove_logs(&ctx.config, &directory)).await;
+        let in_force = self.in_force.clone();
+        let is_enough =
+            move |now: &SignalReadings| in_force.shortages(now).iter().all(|shortage| shortage.signal != signal);
+        if !with_images || self.remove_images(is_enough).await != GcOutcome::Busy {
+            self.busy_since_ms = None;
+            return false;
+        }
+        let since = *self.busy_since_ms.get_or_insert(now);
+        // Wait for the pull as long as at least half the threshold is free.
+        shortage.available > shortage.threshold / 2 || now < since + PULL_WAIT_MS
+    }
+
+    /// Evicts the top-ranked pod. Returns false if there is no candidate.
+    async fn evict(&mut self, shortage: &Shortage, now: u64) -> bool {
+        let resource = shortage.signal.resource();
+        let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
+        let measure = move || usage::candidates(&ctx.config, &directory, resource);
+        let candidates = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+        let Some(pod) = ranking::select_victim(candidates, shortage) else { return false };
+        let message = ranking::message(&pod, shortage);
+        tracing::warn!(namespace = pod.key.0, pod = pod.key.1, "evicted: {message}");
+        self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
+        self.evicting = Some((pod.key, pod.uid.clone(), now + EVICTION_WAIT_MS));
+        let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
+        self.ctx.strain.send_modify(|strain| strain.evicted = Some(eviction));
+        true
+    }
+}

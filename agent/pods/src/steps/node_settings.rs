@@ -1,0 +1,138 @@
+//! Adds node-specific settings to a container spec: limits, huge pages, the AppArmor profile and devices.
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_devices::DeviceOwner;
+use skiff_devices::cdi::{self, Edits};
+use skiff_runtime::{ContainerSpec, Device, Mount, Pod as RuntimePod};
+
+use crate::context::Context;
+use crate::life::restart::is_sidecar;
+use crate::spec::apparmor::{self, ProfileRequest};
+use crate::spec::huge_pages;
+use crate::spec::resources::amount;
+use crate::spec::translate::identity;
+use crate::storage::mount_options;
+
+/// Adds log limits, memory throttling, huge page limits and the AppArmor profile.
+pub fn confine(
+    ctx: &Context,
+    pod: &Pod,
+    sandbox: &RuntimePod,
+    container: &Container,
+    spec: &mut ContainerSpec,
+) -> Result<(), String> {
+    let bounds = ctx.config.bounds;
+    if let Some(log) = &mut spec.log {
+        (log.max_bytes, log.max_files) = (bounds.log_bytes, bounds.log_files);
+    }
+    let given = container.resources.clone().unwrap_or_default();
+    spec.resources.memory_high_bytes = bounds.memory_high_bytes(&given, ctx.config.capacity);
+    spec.resources.huge_pages = huge_pages::limits(pod, Some(container), ctx.deps.runtime.huge_pages());
+    let request = apparmor::requested_profile(pod, container);
+    // A pod created before AppArmor support gets no default profile.
+    if request != ProfileRequest::Unspecified || sandbox.supports_apparmor() {
+        spec.security.apparmor_profile =
+            apparmor::profile(request, spec.security.privileged, apparmor::loaded().as_deref())?;
+    }
+    Ok(())
+}
+
+/// Adds the edits from device plugins and DRA drivers. The container's own variables and mounts take precedence.
+pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut ContainerSpec) -> Result<(), String> {
+    let mut names = allocate_plugin_devices(ctx, pod, container, spec).await?;
+    for claim in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        names.extend(ctx.deps.claims.cdi_names(
+            &identity(pod).uid,
+            &claim.name,
+            claim.request.as_deref().unwrap_or_default(),
+        ));
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let dirs = ctx.config.cdi_dirs.clone();
+    let all =
+        tokio::task::spawn_blocking(move || cdi::resolve(&dirs, &names)).await.map_err(|error| error.to_string())??;
+    all.into_iter().try_for_each(|edits| edit(container, edits, spec))?;
+    // Parent mounts must precede nested ones.
+    spec.mounts.sort_by_key(|mount| std::path::Path::new(&mount.target).components().count());
+    Ok(())
+}
+
+fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result<(), String> {
+    for variable in &edits.env {
+        let (name, value) =
+            variable.split_once('=').ok_or_else(|| format!("the CDI variable {variable:?} is not NAME=VALUE"))?;
+        if container.env.iter().flatten().all(|own| own.name != name) {
+            spec.env.push((name.into(), value.into()));
+        }
+    }
+    for given in edits.mounts {
+        let mut mount = Mount {
+            source: given.host_path.into(),
+            target: given.container_path,
+            default_devices: true,
+            ..Mount::default()
+        };
+        if let [option, ..] = mount_options::apply(&given.options, &mut mount)[..] {
+            return Err(format!(
+                "the CDI mount at {} has the option {option}, which this node does not support",
+                mount.target
+            ));
+        }
+        if spec.mounts.iter().all(|own| own.target != mount.target) {
+            spec.mounts.push(mount);
+        }
+    }
+    for node in edits.device_nodes {
+        let [read, write] = ['r', 'w'].map(|letter| node.permissions.is_empty() || node.permissions.contains(letter));
+        spec.devices.retain(|other| other.target != node.path);
+        spec.devices.push(Device { source: node.source()?, target: node.path, read, write });
+    }
+    // The CDI specification excludes GID 0.
+    spec.security.groups.extend(edits.additional_gids.into_iter().filter(|gid| *gid != 0));
+    Ok(())
+}
+
+/// Allocates device plugin resources, and returns their CDI device names.
+async fn allocate_plugin_devices(
+    ctx: &Context,
+    pod: &Pod,
+    container: &Container,
+    spec: &mut ContainerSpec,
+) -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
+        return Ok(names);
+    };
+    let init = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
+    let is_init = init.iter().any(|one| one.name == container.name) && !is_sidecar(container);
+    let holder = DeviceOwner { pod: identity(pod).uid, container: container.name.clone(), is_init };
+    for resource in limits.keys() {
+        let Some(count @ 1..) = amount(Some(limits), resource) else { continue };
+        let given = ctx.deps.devices.allocate(&holder, resource, count as usize).await;
+        let Some(given) = given.map_err(|why| format!("cannot allocate {resource}: {why}"))? else { continue };
+        names.extend(cdi::device_names(&given));
+        let is_own = |name: &String| container.env.iter().flatten().any(|own| own.name == *name);
+        spec.env.extend(given.envs.into_iter().filter(|(name, _)| !is_own(name)));
+        for mount in given.mounts {
+            let (source, target) = (mount.host_path.into(), mount.container_path);
+            if spec.mounts.iter().all(|own| own.target != target) {
+                spec.mounts.push(Mount {
+                    source,
+                    target,
+                    read_only: mount.read_only,
+                    default_devices: true,
+                    ..Mount::default()
+                });
+            }
+        }
+        spec.devices.extend(given.devices.into_iter().map(|file| Device {
+            source: file.host_path.into(),
+            target: file.container_path,
+            read: file.permissions.contains('r'),
+            write: file.permissions.contains('w'),
+        }));
+    }
+    Ok(names)
+}

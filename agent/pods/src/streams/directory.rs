@@ -1,0 +1,95 @@
+//! In-memory index of the node's pods and containers, used by logs, exec and eviction. Each pod's actor updates its
+//! entry.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_runtime::Pod as RuntimePod;
+
+use crate::objects::Key;
+use crate::spec::translate::PodPaths;
+use crate::storage::local_storage::StorageUsage;
+
+/// A read-only snapshot of a pod.
+#[derive(Clone, Default)]
+pub struct PodSnapshot {
+    /// The latest pod object.
+    pub object: Arc<Pod>,
+    /// When this node first saw it, milliseconds since the epoch.
+    pub start_ms: u64,
+    pub uid: String,
+    pub(crate) paths: PodPaths,
+    /// Its sandbox, while it has one.
+    pub sandbox: Option<RuntimePod>,
+    /// The pod is terminal or being deleted.
+    pub is_terminating: bool,
+    /// Its sandbox and ephemeral volumes are removed.
+    pub is_torn_down: bool,
+    /// The pod does not use host networking.
+    pub own_network: bool,
+    /// Named containers in spec order, main containers first.
+    pub containers: Vec<(String, ContainerSnapshot)>,
+}
+
+impl PodSnapshot {
+    /// Measures the pod's ephemeral storage by walking its files.
+    pub fn disk_usage(&self) -> Option<StorageUsage> {
+        let volumes = self.object.spec.as_ref()?.volumes.iter().flatten();
+        let own = volumes.filter(|one| {
+            one.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())
+        });
+        Some(StorageUsage::measure(own.map(|one| one.name.as_str()), self.sandbox.as_ref()?, &self.paths))
+    }
+}
+
+/// A read-only snapshot of a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerSnapshot {
+    /// The runtime's id, while it runs.
+    pub running: Option<String>,
+    /// The start time, in milliseconds since the epoch.
+    pub started_ms: Option<u64>,
+    /// The latest instance's log, if one has started.
+    pub log: Option<PathBuf>,
+    /// The previous instance's log.
+    pub previous: Option<PathBuf>,
+    /// It has a terminal.
+    pub tty: bool,
+    /// Its stdin closes when the first attached client's does.
+    pub stdin_once: bool,
+    /// The container is running or will restart, so its log may grow.
+    pub is_live: bool,
+}
+
+/// All pods by namespace and name.
+#[derive(Clone, Default)]
+pub struct PodDirectory(Arc<Mutex<BTreeMap<Key, PodSnapshot>>>);
+
+impl PodDirectory {
+    /// Inserts or updates a pod.
+    pub fn set(&self, key: &Key, pod: PodSnapshot) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), pod);
+    }
+
+    /// Removes a pod, unless another with the same name has replaced it.
+    pub fn remove(&self, key: &Key, uid: &str) {
+        let mut pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pods.get(key).is_some_and(|pod| pod.uid == uid) {
+            pods.remove(key);
+        }
+    }
+
+    /// Every pod of the node, in the order of their names.
+    pub fn all(&self) -> Vec<(Key, PodSnapshot)> {
+        let pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pods.iter().map(|(key, pod)| (key.clone(), pod.clone())).collect()
+    }
+
+    /// A pod by namespace and name.
+    pub fn get(&self, namespace: &str, name: &str) -> Option<PodSnapshot> {
+        let pods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pods.get(&(namespace.to_owned(), name.to_owned())).cloned()
+    }
+}

@@ -1,0 +1,46 @@
+//! Stopping, removal and automatic cleanup of standalone containers.
+
+use super::host::{CONTAINER, ContainerHost, LocalContainer, REMOVE, image_name};
+use super::network;
+use anyhow::ensure;
+use std::time::Duration;
+
+/// Sends the image's stop signal, then SIGKILL after the timeout.
+pub async fn stop(one: &LocalContainer, seconds: u64) -> anyhow::Result<()> {
+    if !one.is_running() {
+        return Ok(());
+    }
+    let signal = one.spec.as_ref().map(|spec| spec.stop_signal).filter(|signal| *signal != 0);
+    one.pod.signal(CONTAINER, signal.unwrap_or(libc::SIGTERM), false).await?;
+    if tokio::time::timeout(Duration::from_secs(seconds), one.pod.wait_exit(CONTAINER)).await.is_err() {
+        one.pod.signal(CONTAINER, libc::SIGKILL, true).await?;
+        one.pod.wait_exit(CONTAINER).await?;
+    }
+    Ok(())
+}
+
+/// Removes a container with its files, its network interface and the tag that pinned its image.
+pub async fn remove(host: &ContainerHost, one: &LocalContainer, force: bool) -> anyhow::Result<()> {
+    let name = one.name();
+    ensure!(force || !one.is_running(), "{name} is running: use `skiff container stop {name}` first, or `rm -f`");
+    network::detach(host, one).await?;
+    one.pod.delete().await?;
+    let images = host.runtime.images();
+    let pin = image_name(name);
+    if images.resolve(&pin).is_some() {
+        images.remove(&pin)?;
+    }
+    Ok(())
+}
+
+/// Removes exited `--rm` containers, which no daemon waits for, and returns the rest.
+pub async fn prune_and_list(host: &ContainerHost) -> anyhow::Result<Vec<LocalContainer>> {
+    let mut left = Vec::new();
+    for one in host.all().await? {
+        match one.label(REMOVE).is_empty() || one.is_running() || one.is_starting() {
+            true => left.push(one),
+            false => remove(host, &one, false).await?,
+        }
+    }
+    Ok(left)
+}

@@ -1,0 +1,273 @@
+//! The steps of `skiff demo`, such as deploying, scaling, rolling out and killing the leader. Each acts on the cluster,
+//! measures the effect and checks it.
+
+use super::client::{DemoClient, now_ms};
+use super::report::{DemoReport, step};
+use super::traffic::{CLIENTS, between};
+use super::writer::Writer;
+use crate::commands::cluster::{is_ready, items};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use skiff_api::fencing::LEASED;
+use skiff_local::Direction;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The node to fail; no client runs on it.
+const LOST_NODE: &str = "a3";
+/// A pod of a StatefulSet.
+const QUEUE: &str = "queue-0";
+/// The maximum time for an in-flight request to fail.
+const REQUEST_TIMEOUT_MS: u64 = 1000;
+fn distinct<'a>(nodes: impl Iterator<Item = &'a Value>) -> u64 {
+    nodes.map(|n| n.as_str().unwrap_or_default()).collect::<std::collections::BTreeSet<_>>().len() as u64
+}
+
+pub async fn deploy(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("an image built from this binary; a Deployment of 3 and a Service, applied through the API");
+    let begun = Instant::now();
+    crate::workload::image::upload(world.api).await?;
+    report.time("image built and uploaded to the cluster", begun.elapsed(), None);
+    world.apply(include_str!("../../../../manifests/demo/web.yaml")).await?;
+    world.apply(include_str!("../../../../manifests/demo/keeper.yaml")).await?;
+    world.apply(include_str!("../../../../manifests/demo/queue.yaml")).await?;
+    let took =
+        world.until("3 pods of web are Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() == 3) }).await?;
+    report.time("Deployment of 3 Ready (image fetched by every node)", took, None);
+    let pods = world.ready_web().await?;
+    report.exactly("nodes that the 3 pods are spread over", distinct(pods.iter().map(|p| &p["spec"]["nodeName"])), 3);
+    Ok(())
+}
+
+pub async fn start_traffic(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("two client pods send 200 requests a second to web.default.svc.cluster.local");
+    world.apply(include_str!("../../../../manifests/demo/clients.yaml")).await?;
+    for client in CLIENTS {
+        world.until("the client is running", TIMEOUT, || async { Ok(is_ready(&world.pod(client).await?)) }).await?;
+    }
+    let from = now_ms();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let traffic = between(world, from, now_ms()).await?;
+    report.check(
+        "requests by DNS name through the Service IP succeed",
+        traffic.ok > 200,
+        format!("{} responses", traffic.ok),
+    );
+    report.exactly("nodes that respond", traffic.nodes().len() as u64, 3);
+    failed(report, "requests failed in steady state", &traffic);
+    Ok(())
+}
+
+fn failed(report: &mut DemoReport, what: &str, traffic: &super::traffic::Traffic) {
+    report.exactly(what, traffic.failed, 0);
+    if traffic.failed > 0 {
+        tell!("         {}", traffic.describe_errors());
+    }
+}
+
+pub async fn scale(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("scaling from 3 to 6 under traffic");
+    let from = now_ms();
+    world.patch_deployment(json!({"spec": {"replicas": 6}})).await?;
+    let took = world.until("6 pods are Ready", TIMEOUT, || async { Ok(world.ready_web().await?.len() == 6) }).await?;
+    report.time("scaled to 6, all Ready", took, None);
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    failed(report, "requests failed while scaling", &between(world, from, now_ms()).await?);
+    Ok(())
+}
+
+pub async fn roll_out(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("a rolling update to version 2 under traffic");
+    let from = now_ms();
+    let patch = json!({"spec": {"template": {"spec": {"containers": [{"name": "web", "env": [{"name": "VERSION", "value": "2"}]}]}}}});
+    world.patch_deployment(patch).await?;
+    let done = || async {
+        let d = world.deployment().await?;
+        let status = &d["status"];
+        let all = |field: &str| status[field] == 6;
+        let observed = status["observedGeneration"] == d["metadata"]["generation"];
+        Ok(observed && all("updatedReplicas") && all("availableReplicas") && all("replicas"))
+    };
+    let took = world.until("all 6 pods run version 2", TIMEOUT, done).await?;
+    report.time("rolled out to 6 new pods", took, None);
+    world.until("the old pods are gone", TIMEOUT, || async { Ok(world.pods("app%3Dweb").await?.len() == 6) }).await?;
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    let traffic = between(world, from, now_ms()).await?;
+    failed(report, "requests failed during the rollout", &traffic);
+    report.check("version 2 responds", traffic.by.keys().any(|k| k.ends_with("/2")), "yes");
+    Ok(())
+}
+
+pub async fn kill_leader(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("kill -9 of the Raft leader during continuous writes");
+    let leader = world.cluster.leader().await?;
+    let from = now_ms();
+    let writer = Writer::start(world.cluster, "write");
+    tokio::time::sleep(Duration::from_millis(1000)).await;
+    let killed = Instant::now();
+    world.cluster.host.kill(&leader, Signal::SIGKILL)?;
+    let next = writer.next_after(killed, TIMEOUT).await?;
+    report.time(
+        &format!("leader {leader} killed, next acknowledged write"),
+        next - killed,
+        Some(Duration::from_secs(3)),
+    );
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let acknowledged = writer.finish().await?;
+    let list = world.api.get("/api/v1/namespaces/default/configmaps").await?;
+    let there: std::collections::BTreeSet<_> = items(&list).filter_map(|o| o["metadata"]["name"].as_str()).collect();
+    let lost = acknowledged.iter().filter(|w| !there.contains(w.name.as_str())).count();
+    report.count("writes acknowledged around the kill", acknowledged.len() as u64);
+    report.exactly("acknowledged writes lost", lost as u64, 0);
+    failed(report, "requests failed around the kill", &between(world, from, now_ms()).await?);
+    world.cluster.host.restart(&leader)?;
+    world.until("another server leads", TIMEOUT, || async { Ok(world.cluster.leader().await? != leader) }).await?;
+    Ok(())
+}
+
+fn on_lost_node(pod: &Value) -> bool {
+    pod["spec"]["nodeName"] == LOST_NODE
+}
+
+/// Runs a Job to completion.
+pub async fn run_job(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("a Job of three pods, two at a time");
+    world.apply(include_str!("../../../../manifests/demo/job.yaml")).await?;
+    let job = || world.api.get("/apis/batch/v1/namespaces/default/jobs/once");
+    let ended = || async { Ok(job().await?["status"]["completionTime"].is_string()) };
+    let took = world.until("the Job is complete", TIMEOUT, ended).await?;
+    report.time("the Job is complete", took, None);
+    let status = job().await?["status"].clone();
+    report.exactly("Job pods that succeeded", status["succeeded"].as_u64().unwrap_or(0), 3);
+    Ok(())
+}
+
+/// When a node was lost, and the processes that it had.
+pub struct LostNode {
+    at: Instant,
+    /// The PIDs of its `web` pods and of the bare pod, by pod name.
+    processes: Vec<(String, Vec<i32>)>,
+}
+
+pub async fn lose_node(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<LostNode> {
+    step("kill -9 of a node's agent and a cut of its link");
+    let host = &world.cluster.host;
+    for pod in ["keeper", QUEUE] {
+        let runs_there = || async {
+            let pod = world.pod(pod).await?;
+            Ok(is_ready(&pod) && on_lost_node(&pod))
+        };
+        world.until("the node's pods are running", TIMEOUT, runs_there).await?;
+    }
+    let is_leased = || async {
+        let pod = world.pod(QUEUE).await?;
+        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        Ok(conditions.any(|condition| condition["type"] == LEASED && condition["status"] == "True"))
+    };
+    world.until("the StatefulSet's pod has a lease", TIMEOUT, is_leased).await?;
+    let web = world.ready_web().await?;
+    let web: Vec<_> = web.iter().filter(|p| on_lost_node(p)).filter_map(|p| p["metadata"]["name"].as_str()).collect();
+    report.check("pods of web ran on the node", !web.is_empty(), web.len().to_string());
+    let processes = web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(name))).collect();
+    let (from, lost) = (now_ms(), Instant::now());
+    host.kill(LOST_NODE, Signal::SIGKILL)?;
+    host.cut(LOST_NODE, Direction::Both)?;
+    let withdrawn = AtomicU64::new(0);
+    let gone = || async {
+        let (nodes, revision) = world.endpoint_nodes().await?;
+        withdrawn.store(revision, Ordering::Relaxed);
+        Ok(!nodes.iter().any(|n| n == LOST_NODE))
+    };
+    world.until("its endpoints are withdrawn", TIMEOUT, gone).await?;
+    report.time("node lost, its endpoints withdrawn", lost.elapsed(), Some(Duration::from_secs(2)));
+    let withdrawn = withdrawn.into_inner();
+    let applied = || async { world.all_have_applied(withdrawn, LOST_NODE).await };
+    world.until("the other nodes have applied the change", TIMEOUT, applied).await?;
+    let applied_ms = now_ms();
+    report.time("node lost, the other nodes' rules updated", lost.elapsed(), Some(Duration::from_secs(2)));
+    let replaced_elsewhere = || async { Ok(world.ready_web().await?.iter().filter(|p| !on_lost_node(p)).count() == 6) };
+    world.until("replacement pods are Ready", TIMEOUT, replaced_elsewhere).await?;
+    report.time("node lost, replacement pods Ready", lost.elapsed(), Some(Duration::from_secs(3)));
+    tokio::time::sleep(Duration::from_millis(REQUEST_TIMEOUT_MS + 1500)).await;
+    let before = between(world, from, applied_ms).await?;
+    report.count("requests failed until the endpoints were withdrawn", before.failed);
+    let after = between(world, applied_ms + 1, now_ms()).await?;
+    failed(report, "requests failed once they were withdrawn", &after);
+    Ok(LostNode { at: lost, processes })
+}
+
+/// Waits until the StatefulSet's pod serves from another node, checking continuously that it never runs twice. All
+/// nodes' processes are visible on this host.
+pub async fn fence(world: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
+    step("a fenced StatefulSet: the lost node freezes its pod, then another node starts it");
+    let twice = AtomicBool::new(false);
+    let moved = || async {
+        twice.fetch_or(processes_of(QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count() > 1, Ordering::Relaxed);
+        let pod = world.pod(QUEUE).await?;
+        Ok(is_ready(&pod) && !on_lost_node(&pod))
+    };
+    world.until("the StatefulSet's pod serves elsewhere", TIMEOUT, moved).await?;
+    report.time("node lost, the StatefulSet's pod serves elsewhere", lost.at.elapsed(), Some(Duration::from_secs(8)));
+    let never = !twice.into_inner();
+    report.check("it never ran twice", never, if never { "yes" } else { "no" });
+    Ok(())
+}
+
+pub async fn restore_node(world: &DemoClient<'_>, report: &mut DemoReport, lost: &LostNode) -> anyhow::Result<()> {
+    let host = &world.cluster.host;
+    step("the node recovers");
+    let back = Instant::now();
+    host.heal(LOST_NODE)?;
+    host.restart(LOST_NODE)?;
+    let settled = || async {
+        let pods = world.pods("app%3Dweb").await?;
+        let is_moved_pod_gone = processes_of(QUEUE).len() == 1;
+        Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&world.pod("keeper").await?) && is_moved_pod_gone)
+    };
+    world.until("the replacement pods and the frozen pod are gone", TIMEOUT, settled).await?;
+    report.time("node back, replacement pods removed, frozen pod killed", back.elapsed(), None);
+    let kept = lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(name) == *before);
+    report.exactly("its other pods that were not restarted", kept.count() as u64, lost.processes.len() as u64);
+    Ok(())
+}
+
+/// Whether a process sleeps in the cgroup freezer: uninterruptibly with cgroup v1, in the delivery of signals with v2.
+fn is_frozen(pid: i32) -> bool {
+    let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    read("status").contains("State:\tD") || ["do_freezer_trap", "get_signal"].contains(&read("wchan").as_str())
+}
+
+/// Returns the host PIDs of the containers of pods with this name.
+fn processes_of(pod: &str) -> Vec<i32> {
+    let needle = format!("POD_NAME={pod}\0");
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|entry| entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()));
+    let is_its = |pid: &i32| {
+        let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&environ).contains(&needle) && String::from_utf8_lossy(&command).contains("\0web\0")
+    };
+    pids.filter(is_its).collect()
+}
+
+pub async fn kill_container(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow::Result<()> {
+    step("kill -9 of a container's process");
+    let pods = world.ready_web().await?;
+    let name = pods.first().and_then(|p| p["metadata"]["name"].as_str()).unwrap_or_default().to_owned();
+    let pid = processes_of(&name)
+        .first()
+        .copied()
+        .ok_or_else(|| anyhow::anyhow!("no process of the pod {name} is visible"))?;
+    let killed = Instant::now();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL)?;
+    let again = || async {
+        let pod = world.pod(&name).await?;
+        Ok(is_ready(&pod) && pod["status"]["containerStatuses"][0]["restartCount"] == 1)
+    };
+    world.until("the container runs again", TIMEOUT, again).await?;
+    report.time("container killed, restarted in place and Ready", killed.elapsed(), None);
+    let pod = world.pod(&name).await?;
+    report.exactly("its restart count", pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0), 1);
+    Ok(())
+}

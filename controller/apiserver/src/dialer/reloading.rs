@@ -1,0 +1,126 @@
+//! A webhook endpoint from a kubeconfig, reloaded on use so that tokens, certificates and CAs can be rotated without a
+//! restart. The files are not updated atomically, so an inconsistent set is ignored.
+
+use super::kubeconfig;
+use skiff_api::webhook::WebhookEndpoint;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the files are cached. They are small and local.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct ReloadingEndpoint {
+    path: PathBuf,
+    cached: Mutex<CachedEndpoint>,
+}
+
+#[derive(Debug)]
+struct CachedEndpoint {
+    endpoint: Arc<WebhookEndpoint>,
+    checked_at: Instant,
+    /// The last load error, so that it is logged only once.
+    trouble: String,
+}
+
+impl ReloadingEndpoint {
+    /// # Errors
+    /// The kubeconfig is unreadable or invalid.
+    pub fn load(path: &Path) -> anyhow::Result<ReloadingEndpoint> {
+        let endpoint = Arc::new(kubeconfig::read(path)?);
+        let cached = CachedEndpoint { endpoint, checked_at: Instant::now(), trouble: String::new() };
+        Ok(ReloadingEndpoint { path: path.into(), cached: Mutex::new(cached) })
+    }
+
+    /// The current endpoint, or the last valid one while the files are invalid.
+    pub fn now(&self) -> Arc<WebhookEndpoint> {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.checked_at.elapsed() >= RELOAD_INTERVAL {
+            cached.checked_at = Instant::now();
+            match kubeconfig::read(&self.path) {
+                Ok(endpoint) if endpoint == *cached.endpoint => cached.trouble.clear(),
+                Ok(endpoint) => {
+                    tracing::info!(file = %self.path.display(), "reloaded kubeconfig");
+                    (cached.endpoint, cached.trouble) = (Arc::new(endpoint), String::new());
+                }
+                Err(error) => {
+                    let trouble = format!("{error:#}");
+                    if trouble != cached.trouble {
+                        tracing::error!("{trouble}; keeping the previous configuration");
+                    }
+                    cached.trouble = trouble;
+                }
+            }
+        }
+        cached.endpoint.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use skiff_api::webhook::Credentials;
+    use skiff_identity::{CertPair, Subject};
+
+    #[tokio::test(start_paused = true)]
+    async fn reloads_files_named_by_kubeconfig() {
+        let folder = std::env::temp_dir().join(format!("skiff-kubeconfig-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let (config, token) = (folder.join("config"), folder.join("token"));
+        std::fs::write(&token, "one\n").unwrap();
+        let text = json!({
+            "clusters": [{"name": "c", "cluster": {"server": "https://hook.example"}}],
+            "users": [{"name": "u", "user": {"tokenFile": "token"}}],
+        });
+        std::fs::write(&config, text.to_string()).unwrap();
+        let followed = ReloadingEndpoint::load(&config).unwrap();
+        let found = || followed.now().credentials.token.clone();
+        std::fs::write(&token, "two\n").unwrap();
+        assert_eq!(found(), "one", "it was looked at a moment ago");
+        tokio::time::advance(RELOAD_INTERVAL).await;
+        assert_eq!(found(), "two");
+        std::fs::remove_file(&token).unwrap();
+        tokio::time::advance(RELOAD_INTERVAL).await;
+        assert_eq!(found(), "two", "the previous value stays in use");
+        std::fs::write(&token, "\n").unwrap();
+        tokio::time::advance(RELOAD_INTERVAL).await;
+        assert_eq!(found(), "two", "and so it does while the file is being written");
+        std::fs::write(&token, "three\n").unwrap();
+        tokio::time::advance(RELOAD_INTERVAL).await;
+        let last = found();
+        std::fs::remove_dir_all(&folder).unwrap();
+        assert_eq!(last, "three");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_certificate_waits_for_matching_key() {
+        let folder = std::env::temp_dir().join(format!("skiff-kubeconfig-pair-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let ca = skiff_identity::Ca::generate().unwrap();
+        let pair = || ca.issue(&Subject::User { name: "us".into(), group: None }).unwrap();
+        let (old, new) = (pair(), pair());
+        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
+        let user = json!({"client-certificate": "certificate", "client-key": "key"});
+        let clusters = json!([{"name": "c", "cluster": {"server": "https://hook.example"}}]);
+        write("config", &json!({"clusters": clusters, "users": [{"name": "u", "user": user}]}).to_string());
+        write("certificate", &old.certificate);
+        write("key", &old.key);
+        let followed = ReloadingEndpoint::load(&folder.join("config")).unwrap();
+        let mut found = Vec::new();
+        for (name, text) in [("certificate", ""), ("certificate", &new.certificate), ("key", &new.key)] {
+            write(name, text);
+            tokio::time::advance(RELOAD_INTERVAL).await;
+            found.push(followed.now().credentials.clone());
+        }
+        std::fs::remove_dir_all(&folder).unwrap();
+        let is = |pair: &CertPair| Credentials {
+            certificate: pair.certificate.clone().into(),
+            key: pair.key.clone().into(),
+            token: String::new(),
+        };
+        assert!(found == [is(&old), is(&old), is(&new)], "the old pair stays in use until the new one is complete");
+    }
+}

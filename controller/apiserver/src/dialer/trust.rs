@@ -1,0 +1,146 @@
+//! TLS verification of webhook servers, against the configured CA bundle or the system roots.
+//!
+//! A bundle may contain the server's own self-signed certificate, as the usual openssl command creates it. Upstream's
+//! client accepts that, so this one does too.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use skiff_api::webhook::Credentials;
+use skiff_identity::openssl_style::{self, Side};
+use std::io;
+use std::sync::{Arc, LazyLock};
+
+/// The system root certificates, loaded once.
+static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
+    let found = rustls_native_certs::load_native_certs();
+    found.errors.iter().for_each(|error| tracing::warn!("failed to load system root certificates: {error}"));
+    found.certs
+});
+
+/// The client certificate and key, if there are any.
+///
+/// # Errors
+/// One of them is invalid, or they do not match.
+pub fn own(credentials: &Credentials) -> Result<Option<CertifiedKey>, String> {
+    if credentials.certificate.is_empty() {
+        return Ok(None);
+    }
+    let chain = CertificateDer::pem_slice_iter(&credentials.certificate).filter_map(Result::ok).collect();
+    let key = PrivateKeyDer::from_pem_slice(&credentials.key)
+        .map_err(|error| format!("reading the client's key: {error}"))?;
+    let pair = CertifiedKey::from_der(chain, key, &default_provider());
+    pair.map(Some).map_err(|error| format!("the client's certificate: {error}"))
+}
+
+/// A client configuration that trusts the CAs in `pem`, or the system roots if it is empty. It presents the client
+/// certificate, if any.
+///
+/// # Errors
+/// The bundle has no certificate, or the client certificate does not match its key.
+pub fn client(pem: &[u8], credentials: &Credentials) -> Result<ClientConfig, String> {
+    let named: Vec<CertificateDer<'static>> = match pem {
+        [] => SYSTEM_ROOTS.clone(),
+        pem => CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect(),
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(named.iter().cloned());
+    if roots.is_empty() {
+        let whose = if pem.is_empty() { "no system root certificates found" } else { "caBundle holds no certificate" };
+        return Err(format!("unable to load root certificates: {whose}"));
+    }
+    let provider = Arc::new(default_provider());
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let chains = chains.map_err(|error| format!("unable to load root certificates: {error}"))?;
+    // System roots are only trusted as CAs, never as leaf certificates.
+    let trusted = if pem.is_empty() { Vec::new() } else { named };
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| error.to_string())?;
+    let verifier = Arc::new(Verifier { chains, own: trusted });
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+    let mut config = match own(credentials)? {
+        None => builder.with_no_client_auth(),
+        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
+    };
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+#[derive(Debug)]
+struct Verifier {
+    chains: Arc<WebPkiServerVerifier>,
+    /// Certificates that are trusted directly as leaves.
+    own: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.own.iter().any(|own| own == leaf) && !openssl_style::is_trusted(leaf, Side::Server, &self.own, now) {
+            return self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now);
+        }
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let at = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        match (parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp()).contains(&at) {
+            true => Ok(ServerCertVerified::assertion()),
+            false => Err(CertificateError::Expired.into()),
+        }
+    }
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls12_signature(message, certificate, signature)
+    }
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls13_signature(message, certificate, signature)
+    }
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chains.supported_verify_schemes()
+    }
+}
+
+/// Formats a handshake error in Go's wording, which users search for.
+pub fn handshake_error(error: &io::Error, name: &str) -> String {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    let Some(Error::InvalidCertificate(why)) = inner else { return error.to_string() };
+    let why = match why {
+        // A bad signature means a CA with the same name but another key.
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "certificate signed by unknown authority".to_owned()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "certificate has expired or is not yet valid".into()
+        }
+        CertificateError::NotValidForName => format!("certificate is not valid for {name}"),
+        CertificateError::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
+            // Each is formatted as `DnsName("a.example")`.
+            let names: Vec<&str> = presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name)).collect();
+            format!("certificate is valid for {}, not {name}", names.join(", "))
+        }
+        CertificateError::NotValidForNameContext { .. } => {
+            format!("certificate is not valid for any names, but wanted to match {name}")
+        }
+        other => other.to_string(),
+    };
+    format!("tls: failed to verify certificate: x509: {why}")
+}

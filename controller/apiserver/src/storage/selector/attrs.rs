@@ -1,0 +1,114 @@
+//! Extracts the labels and fields of a stored object that label and field selectors can match.
+
+use crate::storage::peek::{Paths, project};
+use serde_json::Value;
+use skiff_api::Kind;
+use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+
+/// Pairs sorted by name. Empty fields are omitted, and a missing field reads as the empty string.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SelectorAttrs {
+    pub labels: Vec<(String, String)>,
+    pub fields: Vec<(String, String)>,
+}
+
+impl SelectorAttrs {
+    /// Extracts the attributes from stored bytes in one pass. Invalid bytes have none.
+    pub fn of(kind: &Kind, paths: &Paths, json: &[u8]) -> SelectorAttrs {
+        let object = project(json, paths).unwrap_or_default();
+        let labels = object.pointer("/metadata/labels").and_then(Value::as_object).into_iter().flatten();
+        let mut labels: Vec<_> =
+            labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect();
+        labels.sort();
+        let mut of_kind: Vec<_> = fields::of_kind(kind)
+            .into_iter()
+            .map(|field| (field.to_owned(), fields::field_of(kind, &object, field)))
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
+        of_kind.sort();
+        SelectorAttrs { labels, fields: of_kind }
+    }
+
+    /// The paths that [`SelectorAttrs::of`] needs for a kind.
+    pub fn paths(kind: &Kind) -> Paths {
+        let labels = [vec!["metadata", "labels"]];
+        Paths::of(labels.into_iter().chain(fields::read_from(kind)))
+    }
+
+    pub fn matches_labels(&self, selector: &LabelSelector) -> bool {
+        selector.matches_with(|name| find(&self.labels, name))
+    }
+
+    /// Whether the field selector matches. Name and namespace are ignored here and checked against the key.
+    pub fn matches_fields(&self, selector: &FieldSelector) -> bool {
+        let own = selector.terms().iter().filter(|term| !fields::is_in_key(&term.field));
+        own.into_iter().all(|term| (find(&self.fields, &term.field).unwrap_or_default() == term.value) != term.negated)
+    }
+}
+
+/// The value of a name in sorted pairs.
+pub fn find<'a, T: AsRef<str>>(pairs: &'a [(T, T)], name: &str) -> Option<&'a str> {
+    let at = pairs.binary_search_by(|(have, _)| have.as_ref().cmp(name)).ok()?;
+    Some(pairs[at].1.as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use skiff_api::kinds;
+
+    fn attrs(group: &str, kind: &str, object: &Value) -> SelectorAttrs {
+        let kind = kinds::by_kind(group, "v1", kind).expect("a kind");
+        SelectorAttrs::of(&kind, &SelectorAttrs::paths(&kind), object.to_string().as_bytes())
+    }
+
+    /// Attributes match selectors exactly as the objects do, for every selectable field of every kind.
+    #[test]
+    fn attrs_match_like_full_objects() {
+        let objects = [
+            (
+                "",
+                "Pod",
+                json!({"metadata": {"labels": {"b": "2", "a": "1"}}, "spec": {"nodeName": "n1", "hostNetwork": true, "containers": [{"name": "c"}]},
+                "status": {"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "::1"}]}}),
+            ),
+            ("", "Pod", json!({"metadata": {"labels": null}, "spec": {}})),
+            (
+                "",
+                "Event",
+                json!({"metadata": {}, "source": {"component": "a"}, "reportingComponent": "r", "involvedObject": {"name": "x", "uid": "u"}}),
+            ),
+            (
+                "",
+                "Event",
+                json!({"metadata": {}, "deprecatedSource": {"component": "a"}, "reportingController": "r", "regarding": {"name": "x", "uid": "u"}}),
+            ),
+            ("batch", "Job", json!({"metadata": {"labels": {"a": "1"}}, "status": {"succeeded": 3}})),
+            ("", "Node", json!({"metadata": {}, "spec": {"unschedulable": true}})),
+            ("", "Secret", json!({"metadata": {}, "type": "Opaque", "data": {"metadata": "x", "type": "y"}})),
+            ("", "ConfigMap", json!({"metadata": {"labels": {"a": ""}}, "data": {"labels": "x"}})),
+        ];
+        for (group, name, object) in objects {
+            let (kind, marks) = (kinds::by_kind(group, "v1", name).expect("a kind"), attrs(group, name, &object));
+            for field in fields::of_kind(&kind) {
+                let value = fields::field_of(&kind, &object, field);
+                for (text, expect) in
+                    [(format!("{field}={}", value.replace(',', "\\,")), true), (format!("{field}=other"), false)]
+                {
+                    // Field names of the other version belong to another kind.
+                    let Ok(selector) = FieldSelector::parse(&kind, &text) else { continue };
+                    assert_eq!(marks.matches_fields(&selector), expect, "{name} {text} {marks:?}");
+                    assert_eq!(selector.matches(&kind, &object), expect, "{name} {text}");
+                }
+            }
+            for text in ["a=1", "a!=1", "a", "!a", "a in (1,2),b=2", "b notin (2)", "a="] {
+                let selector = LabelSelector::parse(text).expect("a selector");
+                let expect = selector.matches(object["metadata"]["labels"].as_object());
+                assert_eq!(marks.matches_labels(&selector), expect, "{name} {text} {marks:?}");
+            }
+        }
+        let (kind, none) = (kinds::by_kind("", "v1", "ConfigMap").expect("a kind"), json!("no object").to_string());
+        assert_eq!(SelectorAttrs::of(&kind, &SelectorAttrs::paths(&kind), none.as_bytes()), SelectorAttrs::default());
+    }
+}

@@ -1,0 +1,350 @@
+//! Inverted index of all objects by label and selectable field, at one revision.
+
+use super::attrs::{SelectorAttrs, find};
+use super::interner::{Interner, Symbol};
+use super::key_set::KeySet;
+use crate::storage::peek::Paths;
+use crate::storage::watch_cache::Index;
+use skiff_api::kinds::{self, Kind, Registry};
+use skiff_api::selector::{FieldSelector, LabelSelector, fields};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The scope and selectors of a list.
+pub struct SelectorQuery<'a> {
+    /// The prefix of the keys, below the root of all objects: `core/pods/` or `core/pods/default/`.
+    pub scope: &'a str,
+    pub labels: &'a LabelSelector,
+    pub fields: &'a FieldSelector,
+}
+
+/// Sorted by name, as in [`SelectorAttrs`].
+type Pairs = Box<[(Symbol, Symbol)]>;
+
+#[derive(PartialEq, Eq)]
+struct Entry {
+    labels: Pairs,
+    fields: Pairs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum By {
+    Label,
+    Field,
+}
+
+/// The objects of one kind.
+struct KindIndex {
+    kind: Arc<Kind>,
+    paths: Paths,
+    /// By the key below the root.
+    entries: BTreeMap<Symbol, Entry>,
+    /// Keys that cannot be decrypted. While there are any, lists fall back to a scan, which reports the error.
+    unreadable: BTreeSet<Symbol>,
+    /// The keys of the objects that have a pair.
+    with: HashMap<(By, Symbol, Symbol), KeySet>,
+}
+
+/// The index. See [`super`].
+pub struct SelectorIndex {
+    registry: Arc<Registry>,
+    /// By `group/resource/`.
+    kinds: HashMap<String, KindIndex>,
+    interner: Interner,
+}
+
+/// The key prefix of a kind, such as `core/pods/`.
+fn key_prefix(kind: &Kind) -> String {
+    let (group, plural) = kind.store_resource();
+    format!("{}/{plural}/", if group.is_empty() { "core" } else { group })
+}
+
+/// The stored kind of a key prefix.
+fn kind_at(registry: &Registry, key_prefix: &str) -> Option<Arc<Kind>> {
+    let (group, plural) = key_prefix.strip_suffix('/')?.split_once('/')?;
+    registry.stored(if group == "core" { "" } else { group }, plural)
+}
+
+/// Whether two registries agree on the kind of a key prefix.
+fn is_same(one: &Registry, other: &Registry, key_prefix: &str) -> bool {
+    match (kind_at(one, key_prefix), kind_at(other, key_prefix)) {
+        (Some(one), Some(other)) => Arc::ptr_eq(&one, &other),
+        (one, other) => one.is_none() && other.is_none(),
+    }
+}
+
+/// `core/pods/` of `core/pods/default/a`.
+fn kind_of(key: &str) -> Option<&str> {
+    let (group, _) = key.split_once('/')?;
+    let (resource, _) = key[group.len() + 1..].split_once('/')?;
+    Some(&key[..group.len() + resource.len() + 2])
+}
+
+impl Default for SelectorIndex {
+    fn default() -> SelectorIndex {
+        SelectorIndex { registry: kinds::builtin().clone(), kinds: HashMap::new(), interner: Interner::default() }
+    }
+}
+
+impl Index for SelectorIndex {
+    const BY_KIND: bool = true;
+
+    fn outdated(&self, registry: &Registry) -> Vec<String> {
+        let prefixes: BTreeSet<String> =
+            self.registry.served().iter().chain(registry.served()).map(|k| key_prefix(k)).collect();
+        prefixes.into_iter().filter(|place| !is_same(&self.registry, registry, place)).collect()
+    }
+
+    fn set_kinds(&mut self, registry: &Arc<Registry>) {
+        for key_prefix in self.outdated(registry) {
+            let keys = self.kinds.get(&key_prefix).map(|of| of.entries.keys().cloned().collect::<Vec<_>>());
+            keys.into_iter().flatten().for_each(|key| self.apply(&key, None));
+            self.kinds.remove(&key_prefix);
+        }
+        self.registry = registry.clone();
+    }
+
+    fn apply(&mut self, key: &str, object: Option<&[u8]>) {
+        let Some((key_prefix, kind_index, interner)) = self.of(key) else { return };
+        kind_index.unreadable.remove(key);
+        let entry = object.map(|json| {
+            let marks = SelectorAttrs::of(&kind_index.kind, &kind_index.paths, json);
+            let mut intern_pairs = |pairs: &[(String, String)]| {
+                pairs.iter().map(|(k, v)| (interner.intern(k), interner.intern(v))).collect()
+            };
+            Entry { labels: intern_pairs(&marks.labels), fields: intern_pairs(&marks.fields) }
+        });
+        kind_index.set(key, entry, interner);
+        if kind_index.entries.is_empty() && kind_index.unreadable.is_empty() {
+            self.kinds.remove(key_prefix);
+        }
+    }
+
+    fn unreadable(&mut self, key: &str) -> bool {
+        self.apply(key, None);
+        if let Some((_, kind_index, _)) = self.of(key) {
+            kind_index.unreadable.insert(key.into());
+        }
+        true
+    }
+}
+
+impl KindIndex {
+    fn of(registry: &Registry, key_prefix: &str) -> Option<KindIndex> {
+        let kind = kind_at(registry, key_prefix)?;
+        let paths = SelectorAttrs::paths(&kind);
+        Some(KindIndex { kind, paths, entries: BTreeMap::new(), unreadable: BTreeSet::new(), with: HashMap::new() })
+    }
+
+    fn set(&mut self, key: &str, new: Option<Entry>, interner: &mut Interner) {
+        let old = self.entries.get_key_value(key).map(|(key, entry)| (key.clone(), pairs(entry)));
+        if let (Some((key, _)), Some(new)) = (&old, &new)
+            && self.entries.get(key) == Some(new)
+        {
+            return;
+        }
+        let (key, old) = old.unwrap_or_else(|| (Symbol::from(key), Vec::new()));
+        let new_pairs = new.as_ref().map(pairs).unwrap_or_default();
+        for pair in new_pairs.iter().filter(|pair| !old.contains(pair)) {
+            self.with.entry(pair.clone()).or_default().insert(key.clone());
+        }
+        for pair in old.into_iter().filter(|pair| !new_pairs.contains(pair)) {
+            if let Some(of) = self.with.get_mut(&pair) {
+                of.remove(&key);
+                if of.is_empty() {
+                    self.with.remove(&pair);
+                }
+            }
+        }
+        let before = match new {
+            Some(new) => self.entries.insert(key, new),
+            None => self.entries.remove(&key),
+        };
+        drop(new_pairs);
+        let before = before.into_iter().flat_map(|entry| [entry.labels, entry.fields]);
+        for (name, value) in before.flat_map(Vec::from) {
+            interner.release(name);
+            interner.release(value);
+        }
+    }
+
+    fn matches(&self, entry: &Entry, query: &SelectorQuery<'_>) -> bool {
+        let own = query.fields.terms().iter().filter(|term| !fields::is_in_key(&term.field));
+        query.labels.matches_with(|name| find(&entry.labels, name))
+            && own.into_iter().all(|t| (find(&entry.fields, &t.field).unwrap_or_default() == t.value) != t.negated)
+    }
+
+    /// The smallest candidate set for the equality requirements, or `None` if there are none.
+    fn narrowest(&self, query: &SelectorQuery<'_>) -> Option<&KeySet> {
+        static NONE: KeySet = KeySet::none();
+        let labels = query.labels.exact_pairs().map(|(name, value)| (By::Label, name, value));
+        let required = query.fields.terms().iter().filter(|t| !t.negated && !t.value.is_empty());
+        let own =
+            required.filter(|t| !fields::is_in_key(&t.field)).map(|t| (By::Field, t.field.as_str(), t.value.as_str()));
+        let of = |(by, name, value): (By, &str, &str)| self.with.get(&(by, name.into(), value.into())).unwrap_or(&NONE);
+        labels.chain(own).map(of).min_by_key(|keys| keys.len())
+    }
+}
+
+fn pairs(entry: &Entry) -> Vec<(By, Symbol, Symbol)> {
+    let of = |by: By, pairs: &Pairs| pairs.iter().map(|(k, v)| (by, k.clone(), v.clone())).collect::<Vec<_>>();
+    [of(By::Label, &entry.labels), of(By::Field, &entry.fields)].concat()
+}
+
+impl SelectorIndex {
+    /// The index of a key's kind, or `None` if the key is not an object of a known kind.
+    fn of<'k>(&mut self, key: &'k str) -> Option<(&'k str, &mut KindIndex, &mut Interner)> {
+        let key_prefix = kind_of(key)?;
+        if !self.kinds.contains_key(key_prefix) {
+            self.kinds.insert(key_prefix.to_owned(), KindIndex::of(&self.registry, key_prefix)?);
+        }
+        Some((key_prefix, self.kinds.get_mut(key_prefix)?, &mut self.interner))
+    }
+
+    /// Whether a scope was indexed with this registry's kind. Another kind may have other selectable fields.
+    pub fn is_current_for(&self, registry: &Registry, scope: &str) -> bool {
+        kind_of(scope).is_some_and(|key_prefix| is_same(&self.registry, registry, key_prefix))
+    }
+
+    /// The keys of the objects that match, in order; None where some object of the kind is unreadable.
+    pub fn pick(&self, query: &SelectorQuery<'_>) -> Option<Vec<String>> {
+        let Some(kind_index) = kind_of(query.scope).and_then(|key_prefix| self.kinds.get(key_prefix)) else {
+            return Some(Vec::new());
+        };
+        if !kind_index.unreadable.is_empty() {
+            return None;
+        }
+        let from = (Bound::Included(query.scope), Bound::Unbounded);
+        let within = |key: &str| key.starts_with(query.scope);
+        let matching = |key: &Symbol, entry: &Entry| kind_index.matches(entry, query).then(|| key.to_string());
+        Some(match kind_index.narrowest(query) {
+            Some(keys) => {
+                let keys = keys.since(query.scope).take_while(|key| within(key));
+                keys.filter_map(|key| matching(key, kind_index.entries.get(key)?)).collect()
+            }
+            None => {
+                let entries = kind_index.entries.range::<str, _>(from).take_while(|(key, _)| within(key));
+                entries.filter_map(|(key, entry)| matching(key, entry)).collect()
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// An index with a reference copy of the objects.
+    #[derive(Default)]
+    struct Checked {
+        index: SelectorIndex,
+        objects: BTreeMap<String, Value>,
+    }
+
+    impl Checked {
+        fn put(&mut self, key: &str, object: Value) {
+            self.index.apply(key, Some(object.to_string().as_bytes()));
+            self.objects.insert(key.into(), object);
+        }
+
+        fn remove(&mut self, key: &str) {
+            self.index.apply(key, None);
+            self.objects.remove(key);
+        }
+
+        fn check(&self, scope: &str, labels: &str, fields: &str) -> usize {
+            let kind = kinds::stored("", "pods").unwrap();
+            let (labels, fields) =
+                (LabelSelector::parse(labels).unwrap(), FieldSelector::parse(&kind, fields).unwrap());
+            let found = self.index.pick(&SelectorQuery { scope, labels: &labels, fields: &fields }).unwrap();
+            let matches = |object: &Value| {
+                labels.matches(object["metadata"]["labels"].as_object()) && fields.matches(&kind, object)
+            };
+            let all = self.objects.iter().filter(|(key, object)| key.starts_with(scope) && matches(object));
+            assert_eq!(found, all.map(|(key, _)| key.clone()).collect::<Vec<_>>(), "{scope} {labels} {fields:?}");
+            found.len()
+        }
+    }
+
+    fn pod(labels: Value, node: &str, phase: &str) -> Value {
+        json!({"metadata": {"labels": labels}, "spec": {"nodeName": node}, "status": {"phase": phase}})
+    }
+
+    #[test]
+    fn index_matches_full_scan() {
+        let mut all = Checked::default();
+        let mut lots = 7_u64;
+        let mut draw = |below: u64| {
+            lots = lots.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (lots >> 33) % below
+        };
+        for round in 0..2000 {
+            let key = format!("core/pods/{}/p{}", ["a", "ab", "b"][draw(3) as usize], draw(40));
+            match draw(4) {
+                0 => all.remove(&key),
+                _ => {
+                    let (app, tier) = (["web", "db", ""][draw(3) as usize], format!("t{}", draw(5)));
+                    let labels = json!({"app": app, "tier": tier});
+                    all.put(
+                        &key,
+                        pod(labels, ["", "n1", "n2"][draw(3) as usize], ["Pending", "Running"][draw(2) as usize]),
+                    );
+                }
+            }
+            if round % 50 > 0 {
+                continue;
+            }
+            for scope in ["core/pods/", "core/pods/a/", "core/pods/none/"] {
+                for (labels, fields) in [
+                    ("app=web", ""),
+                    ("app=web,tier=t1", ""),
+                    ("app in (web,db)", ""),
+                    ("!app", ""),
+                    ("app!=web,tier", ""),
+                    ("app=", ""),
+                    ("", "spec.nodeName=n1"),
+                    ("app=db", "spec.nodeName=n2,status.phase!=Running"),
+                    ("", "spec.nodeName="),
+                    ("app=nobody", ""),
+                    ("", "status.phase=Running"),
+                ] {
+                    all.check(scope, labels, fields);
+                }
+            }
+        }
+        assert!(all.check("core/pods/", "app=web", "") > 0);
+        for key in all.objects.keys().cloned().collect::<Vec<_>>() {
+            all.remove(&key);
+        }
+        assert!(all.index.kinds.is_empty(), "deleted objects leave nothing in the index");
+        assert_eq!(all.index.interner.len(), 0);
+    }
+
+    #[test]
+    fn separates_kinds_and_ignores_other_keys() {
+        let mut all = Checked::default();
+        all.put("core/pods/a/p", pod(json!({"app": "web"}), "n1", ""));
+        all.index.apply("core/services/a/p", Some(br#"{"metadata":{"labels":{"app":"web"}}}"#));
+        all.index.apply("core/nothing/a/p", Some(b"{}"));
+        all.index.apply("ranges", Some(b"7"));
+        assert_eq!(all.check("core/pods/", "app=web", ""), 1);
+    }
+
+    #[test]
+    fn unreadable_object_forces_full_scan() {
+        let (labels, fields) = (LabelSelector::parse("app=web").unwrap(), FieldSelector::default());
+        let query = |scope| SelectorQuery { scope, labels: &labels, fields: &fields };
+        let mut index = SelectorIndex::default();
+        let pod = pod(json!({"app": "web"}), "n1", "").to_string();
+        for key in ["core/secrets/a/s", "core/pods/a/p"] {
+            index.apply(key, Some(pod.as_bytes()));
+        }
+        assert!(index.unreadable("core/secrets/a/s"));
+        assert_eq!(index.pick(&query("core/secrets/")), None);
+        assert_eq!(index.pick(&query("core/pods/")).map(|keys| keys.len()), Some(1));
+        index.apply("core/secrets/a/s", Some(pod.as_bytes()));
+        assert_eq!(index.pick(&query("core/secrets/")).map(|keys| keys.len()), Some(1));
+    }
+}

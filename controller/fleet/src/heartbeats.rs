@@ -1,0 +1,322 @@
+//! Node heartbeats: the failure detector, and the revision that each node has applied.
+//!
+//! The detector is adaptive. A node is lost after a gap that is long relative to its own past intervals, and never
+//! before [`FailureDetector::silence_min`]. After a leader change or a pause of this server, gaps are measured from
+//! that moment.
+
+use skiff_daemon::metrics::{self, labels};
+
+use skiff_api::bug;
+use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// The heartbeat interval. It doubles at [`LARGE_CLUSTER_NODES`] nodes.
+pub const INTERVAL: Duration = Duration::from_millis(250);
+/// The cluster size at which heartbeats would use too much server CPU. Failures are then detected slightly later.
+const LARGE_CLUSTER_NODES: usize = 2000;
+/// The number of past intervals remembered per node, which covers several seconds.
+const SAMPLES: usize = 40;
+
+/// How long a node that announced a clean stop counts as live: the length of a restart or an upgrade.
+pub const RESTART_GRACE: Duration = Duration::from_secs(30);
+/// How long a server waits for its first heartbeat from a node, which may be joining, or restarting together with the
+/// server.
+const FIRST_BEAT_GRACE: Duration = Duration::from_secs(10);
+
+/// The timeout bounds of the failure detector.
+#[derive(Clone, Copy, Debug)]
+pub struct FailureDetector {
+    /// No node is suspected before this.
+    pub silence_min: Duration,
+    /// Every node is suspected after this.
+    pub silence_max: Duration,
+}
+
+impl Default for FailureDetector {
+    fn default() -> Self {
+        FailureDetector { silence_min: Duration::from_millis(1000), silence_max: Duration::from_millis(3000) }
+    }
+}
+
+impl FailureDetector {
+    /// The timeout for a node with these past intervals: twice their mean plus six standard deviations, clamped to the
+    /// bounds.
+    pub fn limit(&self, intervals: impl Iterator<Item = Duration> + Clone) -> Duration {
+        let count = intervals.clone().count();
+        if count < 8 {
+            return self.silence_min * 2;
+        }
+        let mean = intervals.clone().map(|d| d.as_secs_f64()).sum::<f64>() / count as f64;
+        let variance = intervals.map(|d| (d.as_secs_f64() - mean).powi(2)).sum::<f64>() / count as f64;
+        let limit = Duration::from_secs_f64(mean * 2.0 + 6.0 * variance.sqrt());
+        limit.clamp(self.silence_min, self.silence_max)
+    }
+}
+
+/// A node's heartbeat status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeartbeatStatus {
+    Live,
+    /// Past the minimum timeout, but not past this node's own.
+    Late,
+    /// Past its timeout.
+    Lost,
+    /// Unreachable for so long that its fencing lease expired and it stopped its fenced pods.
+    Lapsed,
+}
+
+struct Node {
+    last: Instant,
+    intervals: VecDeque<Duration>,
+    applied: u64,
+    stopping: bool,
+    /// The CAs that it trusts, and the issuer of its certificate.
+    trust_state: String,
+}
+
+/// The heartbeats of all nodes, as this server receives them.
+pub struct Heartbeats {
+    detector: FailureDetector,
+    nodes: Mutex<BTreeMap<String, Node>>,
+    /// Nodes that were evaluated before their first heartbeat, with the time of the first evaluation.
+    awaited: Mutex<BTreeMap<String, Instant>>,
+    /// Gaps are measured from here: when this server became leader or resumed after a pause.
+    listening_since: Mutex<Instant>,
+    applied: watch::Sender<u64>,
+    /// When this server started to receive heartbeats.
+    started: Instant,
+}
+
+impl Heartbeats {
+    pub fn new(detector: FailureDetector) -> Self {
+        Heartbeats {
+            detector,
+            nodes: Mutex::default(),
+            awaited: Mutex::default(),
+            listening_since: Mutex::new(Instant::now()),
+            applied: watch::Sender::new(0),
+            started: Instant::now(),
+        }
+    }
+
+    fn nodes(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Node>> {
+        self.nodes.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// Records a heartbeat. Returns true if the node was not known before.
+    pub fn record(&self, name: &str, applied: u64, stopping: bool, now: Instant) -> bool {
+        let mut nodes = self.nodes();
+        let mut new = false;
+        let node = nodes.entry(name.to_owned()).or_insert_with(|| {
+            new = true;
+            Node { last: now, intervals: VecDeque::new(), applied: 0, stopping: false, trust_state: String::new() }
+        });
+        let interval = now.duration_since(node.last);
+        // An outage is not a sample of the normal interval.
+        if !new && interval < self.detector.silence_max {
+            if node.intervals.len() == SAMPLES {
+                node.intervals.pop_front();
+            }
+            node.intervals.push_back(interval);
+        }
+        (node.last, node.stopping) = (now, stopping);
+        if applied != node.applied {
+            node.applied = applied;
+            self.applied.send_modify(|n| *n += 1);
+        }
+        new
+    }
+
+    /// The current heartbeat interval.
+    pub fn interval(&self) -> Duration {
+        if self.nodes().len() < LARGE_CLUSTER_NODES { INTERVAL } else { INTERVAL * 2 }
+    }
+
+    /// Records a node's self-reported trusted CAs and certificate issuer.
+    pub fn set_trust_state(&self, name: &str, trust_state: String) {
+        if let Some(node) = self.nodes().get_mut(name)
+            && node.trust_state != trust_state
+        {
+            node.trust_state = trust_state;
+        }
+    }
+
+    /// The trust state of each node that has reported one.
+    pub fn trust_states(&self) -> BTreeMap<String, String> {
+        let nodes = self.nodes();
+        let reported = nodes.iter().filter(|(_, node)| !node.trust_state.is_empty());
+        reported.map(|(name, node)| (name.clone(), node.trust_state.clone())).collect()
+    }
+
+    /// Subscribes to changes in any node's applied revision.
+    pub fn acknowledgements(&self) -> watch::Receiver<u64> {
+        self.applied.subscribe()
+    }
+
+    /// Measures gaps from `now` on.
+    pub fn reset_baseline(&self, now: Instant) {
+        *self.listening_since.lock().unwrap_or_else(|e| e.into_inner()) = now;
+    }
+
+    /// A node's timeout.
+    fn limit(&self, node: &Node) -> Duration {
+        self.detector.limit(node.intervals.iter().copied())
+    }
+
+    /// The status of each `known` node. For one without any heartbeat, the gap starts when this server began to listen.
+    pub fn evaluate<'a>(
+        &self,
+        known: impl Iterator<Item = &'a str>,
+        now: Instant,
+    ) -> BTreeMap<String, HeartbeatStatus> {
+        let since = *self.listening_since.lock().unwrap_or_else(|e| e.into_inner());
+        let nodes = self.nodes();
+        let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
+        let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
+        let mut evaluate = |name: &str| {
+            let node = nodes.get(name);
+            let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
+            let limit = node.map_or(self.detector.silence_max, |node| self.limit(node));
+            let is_restarting = match node {
+                Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
+                None => now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE,
+            };
+            match silence {
+                _ if is_restarting => HeartbeatStatus::Live,
+                silence if silence > limit && silence.as_millis() > u128::from(lapsed_ms) => HeartbeatStatus::Lapsed,
+                silence if silence > limit => HeartbeatStatus::Lost,
+                silence if silence > self.detector.silence_min => HeartbeatStatus::Late,
+                _ => HeartbeatStatus::Live,
+            }
+        };
+        known.map(|name| (name.to_owned(), evaluate(name))).collect()
+    }
+
+    /// The lowest revision applied by a live node, or `u64::MAX` if there is none. Lost nodes are ignored, because they
+    /// serve no traffic. A node without a first heartbeat counts as 0 until the maximum timeout.
+    pub fn least_applied<'a>(&self, known: impl Iterator<Item = &'a str>, now: Instant) -> u64 {
+        let uptime = now.duration_since(self.started);
+        let nodes = self.nodes();
+        let applied = known.filter_map(|name| match nodes.get(name) {
+            Some(node) => (now.duration_since(node.last) <= self.limit(node)).then_some(node.applied),
+            None => (uptime <= self.detector.silence_max).then_some(0),
+        });
+        applied.min().unwrap_or(u64::MAX)
+    }
+
+    /// Per-node metrics in the Prometheus text format.
+    pub fn metrics(&self, now: Instant) -> String {
+        let nodes = self.nodes();
+        let family = |name: &str, help: &str, value: &dyn Fn(&Node) -> f64| {
+            metrics::family(name, help, nodes.iter().map(|(node, known)| (labels(&[("node", node)]), value(known))))
+        };
+        let help = "Latest revision that a node's Service rules and DNS reflect.";
+        family("skiff_node_applied_revision", help, &|node| node.applied as f64)
+            + &family("skiff_node_silence_seconds", "Time since a node's last heartbeat.", &|node| {
+                now.duration_since(node.last).as_millis() as f64 / 1e3
+            })
+    }
+
+    /// Forgets a node that left the cluster.
+    pub fn forget(&self, name: &str) {
+        self.nodes().remove(name);
+        self.awaited.lock().unwrap_or_else(|e| e.into_inner()).remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_adapts_to_interval_variance() {
+        let check = |intervals: &[u64], expect: u64| {
+            let limit = FailureDetector::default().limit(intervals.iter().map(|ms| Duration::from_millis(*ms)));
+            assert_eq!(limit.as_millis() as u64, expect, "{intervals:?}");
+        };
+        check(&[250; 20], 1000);
+        check(&[250; 3], 2000);
+        check(&[100, 900, 100, 900, 100, 900, 100, 900], 3000);
+    }
+
+    /// Two nodes stop at the same time, and the irregular one is late before it is lost.
+    #[test]
+    fn an_irregular_node_is_late_before_it_is_lost() {
+        let heartbeats = Heartbeats::new(FailureDetector::default());
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for ms in 0..=10_000u64 {
+            if ms % 250 == 0 {
+                heartbeats.record("regular", 0, false, at(ms));
+            }
+            if [0, 100].contains(&(ms % 1000)) {
+                heartbeats.record("irregular", 0, false, at(ms));
+            }
+        }
+        let check = |ms: u64, expect| {
+            let heard = heartbeats.evaluate(["regular", "irregular"].into_iter(), at(10_000 + ms));
+            assert_eq!((heard["regular"], heard["irregular"]), expect, "{ms} ms");
+        };
+        check(900, (HeartbeatStatus::Live, HeartbeatStatus::Live));
+        check(1100, (HeartbeatStatus::Lost, HeartbeatStatus::Late));
+        check(3100, (HeartbeatStatus::Lost, HeartbeatStatus::Lost));
+        check(5400, (HeartbeatStatus::Lost, HeartbeatStatus::Lost));
+        check(5700, (HeartbeatStatus::Lapsed, HeartbeatStatus::Lapsed));
+    }
+
+    #[test]
+    fn gap_is_measured_from_baseline() {
+        let heartbeats = Heartbeats::new(FailureDetector::default());
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for i in 0..20 {
+            heartbeats.record("n1", i, false, at(i * 250));
+        }
+        let lost = |ms| heartbeats.evaluate(["n1"].into_iter(), at(ms))["n1"] == HeartbeatStatus::Lost;
+        assert!(!lost(5000) && lost(6000));
+        heartbeats.reset_baseline(at(6000));
+        assert!(!lost(6500) && lost(7100));
+        let applied = |name, ms| heartbeats.least_applied([name].into_iter(), at(ms));
+        assert_eq!(applied("n1", 5000), 19);
+        assert_eq!(applied("n1", 9000), u64::MAX, "an unreachable node blocks nothing");
+        assert_eq!(applied("n2", 1000), 0, "a node with no heartbeat yet may be alive");
+        assert_eq!(applied("n2", 9000), u64::MAX);
+    }
+
+    #[test]
+    fn a_restarting_node_is_not_lost() {
+        let heartbeats = Heartbeats::new(FailureDetector::default());
+        let start = Instant::now();
+        let check = |name: &str, seconds: u64, expect| {
+            let heard = heartbeats.evaluate([name].into_iter(), start + Duration::from_secs(seconds));
+            assert_eq!(heard[name], expect, "{name} after {seconds} s");
+        };
+        heartbeats.record("stopped", 0, true, start);
+        heartbeats.record("crashed", 0, false, start);
+        check("crashed", 4, HeartbeatStatus::Lost);
+        check("stopped", 29, HeartbeatStatus::Live);
+        check("stopped", 31, HeartbeatStatus::Lapsed);
+        check("joining", 100, HeartbeatStatus::Live);
+        check("joining", 109, HeartbeatStatus::Live);
+        check("joining", 111, HeartbeatStatus::Lapsed);
+        heartbeats.record("stopped", 0, false, start + Duration::from_secs(1));
+        check("stopped", 5, HeartbeatStatus::Lost);
+    }
+
+    #[test]
+    fn many_nodes_beat_half_as_often() {
+        let heartbeats = Heartbeats::new(FailureDetector::default());
+        let check = |nodes: usize, expect_ms: u128| {
+            for n in 0..nodes {
+                heartbeats.record(&n.to_string(), 0, false, Instant::now());
+            }
+            assert_eq!(heartbeats.interval().as_millis(), expect_ms, "{nodes}");
+        };
+        check(1, 250);
+        check(LARGE_CLUSTER_NODES - 1, 250);
+        check(LARGE_CLUSTER_NODES, 500);
+    }
+}

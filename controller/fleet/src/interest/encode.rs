@@ -1,0 +1,98 @@
+//! Encodes objects for agents, once for all of them. Other nodes are reduced to their networking fields.
+
+use crate::peers::WIREGUARD_KEY_BYTES;
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::{Value, json};
+use skiff_api::reads::{self, PodReferences};
+use skiff_proto::fleet::Object;
+use skiff_proto::object_updates::Encoded;
+use skiff_routing::restrictions::Restriction;
+use skiff_types::keys::WIREGUARD_KEY;
+use skiff_view::{Identity, Key, without_metadata_fields};
+use std::sync::Arc;
+
+/// The annotation with the hash of a node's key, by which nodes authenticate each other.
+const KEY_HASH: &str = "skiff.dev/node-key-hash";
+
+/// A full object, without managedFields and the metadata fields in `but`.
+pub fn full_object(resource: &'static str, identity: &Identity, json: &[u8], but: &[&str]) -> Arc<Encoded> {
+    // Stored values are always objects.
+    encoded(resource, identity, without_metadata_fields(json, &[&["managedFields"], but].concat()).unwrap_or_default())
+}
+
+/// A volume, keyed by its bound PVC's name, which is how pods refer to it.
+pub fn volume(resource: &'static str, claim: &Key, volume: &Identity, json: &[u8]) -> Arc<Encoded> {
+    let object = Object {
+        resource: resource.into(),
+        namespace: claim.namespace.clone(),
+        name: claim.name.clone(),
+        uid: volume.uid.clone(),
+        revision: volume.resource_version.parse().unwrap_or(0),
+        json: without_metadata_fields(json, &["managedFields"]).unwrap_or_default(),
+    };
+    Arc::new(object.into())
+}
+
+/// The ConfigMaps, Secrets and PVCs that a pod references.
+pub fn reads(pod: &[u8]) -> PodReferences {
+    let mut reads = reads::of_pod(&serde_json::from_slice::<Value>(pod).unwrap_or_default());
+    reads.retain(|(resource, _)| matches!(*resource, "configmaps" | "secrets" | "persistentvolumeclaims"));
+    reads
+}
+
+/// A node's summary for its peers: addresses, pod CIDRs and keys. Conditions are omitted because they change often.
+/// Returns `None` until the node has addresses, since each broadcast is costly in a large cluster.
+pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
+    let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
+    let mut part = json!({
+        "metadata": {"name": identity.key.name},
+        "spec": {"podCIDR": node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref())},
+        "status": {"addresses": addresses},
+    });
+    if let Some(both) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| all.len() > 1) {
+        part["spec"]["podCIDRs"] = json!(both);
+    }
+    if let Some(hash) = node.metadata.annotations.as_ref().and_then(|all| all.get(KEY_HASH)) {
+        part["metadata"]["annotations"] = json!({KEY_HASH: hash});
+    }
+    let key = node.metadata.annotations.as_ref().and_then(|all| all.get(WIREGUARD_KEY));
+    if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
+        part["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
+    }
+    Some(encoded("nodes", identity, part.to_string().into()))
+}
+
+/// The parts of an Ingress that are needed to serve it. Its status is omitted, because it changes with the nodes.
+pub fn ingress(identity: &Identity, ingress: &Ingress) -> Arc<Encoded> {
+    let (meta, mut spec) = (&ingress.metadata, ingress.spec.clone());
+    let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    if let Some(spec) = spec.as_mut().filter(|_| Restriction::find(annotations).is_some()) {
+        // Older agents do not deny these routes. Without a Service they respond with 503.
+        let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
+        let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
+        backends.flat_map(|backend| &mut backend.service).for_each(|service| service.name.clear());
+    }
+    let part = json!({
+        "metadata": {
+            "name": identity.key.name, "namespace": identity.key.namespace,
+            "creationTimestamp": meta.creation_timestamp, "annotations": meta.annotations,
+        },
+        "spec": spec,
+    });
+    encoded("ingresses", identity, part.to_string().into())
+}
+
+/// Wraps JSON with an object's identity.
+pub fn encoded(resource: &'static str, identity: &Identity, json: Bytes) -> Arc<Encoded> {
+    let object = Object {
+        resource: resource.into(),
+        namespace: identity.key.namespace.clone(),
+        name: identity.key.name.clone(),
+        uid: identity.uid.clone(),
+        revision: identity.resource_version.parse().unwrap_or(0),
+        json,
+    };
+    Arc::new(object.into())
+}

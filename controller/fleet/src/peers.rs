@@ -1,0 +1,34 @@
+//! Shared definitions for node-to-node connectivity probes. Nodes cannot read each other's conditions, so a node whose
+//! probes fail queries the server about its peers.
+
+use k8s_openapi::api::core::v1::Node;
+use skiff_types::keys::{NETWORK_CONDITION, PEERS_REACHABLE};
+
+/// Maximum key length. Keys are sent to every node, so longer values are ignored.
+pub(crate) const WIREGUARD_KEY_BYTES: usize = 128;
+/// Whether a node is healthy, so that failing to reach it points to a problem on the prober.
+pub(crate) fn is_witness(node: &Node) -> bool {
+    let all = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    all().any(|one| one.type_ == "Ready" && one.status == "True")
+        && all().any(|one| one.type_ == NETWORK_CONDITION && one.reason.as_deref() == Some(PEERS_REACHABLE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn unhealthy_node_is_not_a_witness() {
+        let check = |ready: &str, reason: &str, expect: bool| {
+            let conditions = json!([{"type": "Ready", "status": ready}, {"type": NETWORK_CONDITION, "status": "False", "reason": reason}]);
+            assert_eq!(
+                is_witness(&serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()),
+                expect
+            );
+        };
+        check("True", PEERS_REACHABLE, true);
+        check("Unknown", PEERS_REACHABLE, false);
+        check("True", "Undecided", false);
+    }
+}

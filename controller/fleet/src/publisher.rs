@@ -1,0 +1,280 @@
+//! Updates the set of objects that each node needs ([`Interest`]) from the cluster cache, and wakes the sessions of
+//! affected agents.
+
+use crate::heartbeats::Heartbeats;
+use crate::interest::{Interest, Mark, ObjectLoader, Update, UpdateContext, WakeSet};
+use skiff_view::{Change, Changes, SharedView, View};
+use std::cell::OnceCell;
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{broadcast, watch};
+
+/// Polling interval while a deletion waits for acknowledgements, because a node may become unreachable without any
+/// event.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Minimum interval between scans of all nodes' acknowledgements.
+const ACK_SCAN_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The cost per session of a broadcast. Broadcasts are spaced by this times the session count, which leaves most of a
+/// CPU free.
+const BROADCAST_COST_PER_SESSION: Duration = Duration::from_micros(40);
+
+/// The per-node state to send, and its subscribers. Clones share the same state.
+#[derive(Clone, Default)]
+pub struct Publisher {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    interest: RwLock<Interest>,
+    everyone: watch::Sender<Mark>,
+    /// Sessions that are open, by node.
+    nodes: Mutex<HashMap<String, watch::Sender<Mark>>>,
+    revision: watch::Sender<u64>,
+}
+
+impl Default for Inner {
+    fn default() -> Self {
+        Inner {
+            interest: RwLock::default(),
+            everyone: watch::Sender::new(0),
+            nodes: Mutex::default(),
+            revision: watch::Sender::new(0),
+        }
+    }
+}
+
+/// Changes that are not applied yet.
+#[derive(Default)]
+struct PendingChanges {
+    batches: Vec<Arc<[Change]>>,
+    /// Changes were missed or the view was reset, so a full resync is needed.
+    everything: bool,
+}
+
+/// A view together with exactly the changes that led to it. Returns `None` when the change stream closes.
+async fn moment(
+    view: &SharedView,
+    revision: &mut watch::Receiver<u64>,
+    changed: &mut broadcast::Receiver<Changes>,
+    pending: &mut PendingChanges,
+) -> Option<Arc<View>> {
+    loop {
+        let now = view.read();
+        // The view is published first, then its changes, then its revision.
+        revision.wait_for(|reached| *reached >= now.revision).await.ok()?;
+        loop {
+            match changed.try_recv() {
+                Ok(Changes::These(changes)) => pending.batches.push(changes),
+                Ok(Changes::Everything) | Err(TryRecvError::Lagged(_)) => pending.everything = true,
+                Err(TryRecvError::Empty) => break,
+                Err(TryRecvError::Closed) => return None,
+            }
+        }
+        if Arc::ptr_eq(&view.read(), &now) {
+            return Some(now);
+        }
+    }
+}
+
+/// Rate limiter for broadcasts. The first after an idle period is immediate; later ones are spaced by session count.
+#[derive(Default)]
+struct BroadcastLimiter {
+    last_broadcast: Option<Instant>,
+    /// A broadcast is pending.
+    waits: bool,
+    sessions: u32,
+}
+
+impl BroadcastLimiter {
+    /// When the next broadcast is allowed.
+    fn due(&self, now: Instant) -> Instant {
+        self.last_broadcast.map_or(now, |at| at + BROADCAST_COST_PER_SESSION * self.sessions)
+    }
+
+    /// Whether to broadcast now.
+    fn should_broadcast(&mut self, changed: bool, sessions: usize, now: Instant) -> bool {
+        self.sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
+        self.waits |= changed;
+        let should_broadcast = self.waits && self.due(now) <= now;
+        if should_broadcast {
+            (self.last_broadcast, self.waits) = (Some(now), false);
+        }
+        should_broadcast
+    }
+}
+
+/// Wakes a session when its node's objects change.
+pub struct Subscription {
+    everyone: watch::Receiver<Mark>,
+    own: watch::Receiver<Mark>,
+}
+
+impl Subscription {
+    /// Marks the current state as seen, so that only later changes wake [`Subscription::changed`].
+    pub fn mark_seen(&mut self) {
+        self.everyone.borrow_and_update();
+        self.own.borrow_and_update();
+    }
+
+    /// Waits for a change since [`Subscription::mark_seen`]. Returns false when the publisher has stopped. Cancel safe.
+    pub async fn changed(&mut self) -> bool {
+        tokio::select! {
+            changed = self.everyone.changed() => changed.is_ok(),
+            changed = self.own.changed() => changed.is_ok(),
+        }
+    }
+}
+
+impl Publisher {
+    fn nodes(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<Mark>>> {
+        self.inner.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The update for a node since a mark. Returns `None` if the node does not exist.
+    pub fn since(&self, node: &str, mark: Option<Mark>) -> Option<Update> {
+        self.inner.interest.read().unwrap_or_else(PoisonError::into_inner).since(node, mark)
+    }
+
+    /// Subscribes to a node's changes.
+    pub fn subscribe(&self, node: &str) -> Subscription {
+        let mut nodes = self.nodes();
+        nodes.retain(|_, open| open.receiver_count() > 0);
+        let own = nodes.entry(node.to_owned()).or_insert_with(|| watch::Sender::new(0)).subscribe();
+        Subscription { everyone: self.inner.everyone.subscribe(), own }
+    }
+
+    /// The revision up to which all changes are published.
+    pub fn revision(&self) -> watch::Receiver<u64> {
+        self.inner.revision.subscribe()
+    }
+
+    /// Returns a predicate for whether every live node has applied a pod (by UID) as an endpoint. A node that joins
+    /// later does not make it false again.
+    pub fn reached(
+        &self,
+        view: SharedView,
+        heartbeats: Arc<Heartbeats>,
+    ) -> impl Fn(&str) -> bool + Send + Sync + use<> {
+        let (inner, counted) = (self.inner.clone(), Mutex::new((0, Instant::now())));
+        move |uid| {
+            let offered_at = inner.interest.read().unwrap_or_else(PoisonError::into_inner).offered_at(uid);
+            let Some(offered_at) = offered_at else { return false };
+            let (acknowledged, at) = &mut *counted.lock().unwrap_or_else(PoisonError::into_inner);
+            if *acknowledged < offered_at && at.elapsed() >= ACK_SCAN_INTERVAL {
+                *at = Instant::now();
+                let view = view.read();
+                let least = heartbeats.least_applied(view.nodes.iter().map(|(key, _)| key.name.as_str()), *at);
+                *acknowledged = least.min(view.revision).max(*acknowledged);
+            }
+            *acknowledged >= offered_at
+        }
+    }
+
+    /// Keeps the interest in sync with the view until the view ends. `load_object` returns full objects.
+    pub async fn run(
+        self,
+        view: SharedView,
+        load_object: Arc<ObjectLoader>,
+        mut news: broadcast::Receiver<Changes>,
+        heartbeats: Arc<Heartbeats>,
+    ) {
+        let mut revision = view.revision.clone();
+        let mut acknowledgements = heartbeats.acknowledgements();
+        if revision.wait_for(|reached| *reached > 0).await.is_err() {
+            return;
+        }
+        let mut pending = PendingChanges { everything: true, batches: Vec::new() };
+        let mut limiter = BroadcastLimiter::default();
+        loop {
+            acknowledgements.borrow_and_update();
+            let Some(now) = moment(&view, &mut revision, &mut news, &mut pending).await else { return };
+            let (woken, waits) = self.apply_changes(&now, &*load_object, &heartbeats, std::mem::take(&mut pending));
+            self.wake(&woken, &mut limiter);
+            self.inner.revision.send_replace(now.revision);
+            tokio::select! {
+                changed = revision.changed() => if changed.is_err() { return },
+                _ = acknowledgements.changed(), if waits => {}
+                () = tokio::time::sleep(DRAIN_POLL_INTERVAL), if waits => {}
+                () = tokio::time::sleep_until(limiter.due(Instant::now()).into()), if limiter.waits => {}
+            }
+        }
+    }
+
+    /// Applies changes. Returns the nodes to wake, and whether anything waits for acknowledgements.
+    fn apply_changes(
+        &self,
+        view: &View,
+        load_object: &ObjectLoader,
+        heartbeats: &Heartbeats,
+        pending: PendingChanges,
+    ) -> (Vec<WakeSet>, bool) {
+        let now = Instant::now();
+        // This scans all nodes, so it is only computed when a deletion needs it.
+        let least = OnceCell::new();
+        let known = || view.nodes.iter().map(|(key, _)| key.name.as_str());
+        let acknowledged = |revision| *least.get_or_init(|| heartbeats.least_applied(known(), now)) >= revision;
+        let reached = view.revision;
+        let moment = UpdateContext { view, full: load_object, now, acknowledged: &acknowledged };
+        let mut interest = self.inner.interest.write().unwrap_or_else(PoisonError::into_inner);
+        let mut woken = Vec::new();
+        if pending.everything {
+            woken.push(interest.reset(&moment, reached));
+        } else {
+            for change in pending.batches.iter().flat_map(|batch| batch.iter()) {
+                // A panic on one object must not block the others.
+                let one = AssertUnwindSafe(|| interest.apply(&moment, [change], reached));
+                match std::panic::catch_unwind(one) {
+                    Ok(one) => woken.push(one),
+                    Err(_) => {
+                        tracing::error!(key = %change.key, "panic while publishing an object to nodes; this is a bug in Skiff, please report it")
+                    }
+                }
+            }
+            interest.reached(reached);
+            woken.push(interest.recheck_drains(&moment));
+        }
+        (woken, interest.is_waiting())
+    }
+
+    fn wake(&self, woken: &[WakeSet], limiter: &mut BroadcastLimiter) {
+        let nodes = self.nodes();
+        if limiter.should_broadcast(woken.iter().any(|one| one.everyone), nodes.len(), Instant::now()) {
+            self.inner.everyone.send_modify(|n| *n += 1);
+        }
+        for node in woken.iter().flat_map(|one| &one.nodes) {
+            if let Some(open) = nodes.get(node) {
+                open.send_modify(|n| *n += 1);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broadcasts_are_rate_limited_after_the_first() {
+        let (begun, mut limiter) = (Instant::now(), BroadcastLimiter::default());
+        let mut check = |at_ms: u64, changed: bool, expect: bool| {
+            assert_eq!(
+                limiter.should_broadcast(changed, 1000, begun + Duration::from_millis(at_ms)),
+                expect,
+                "{at_ms}"
+            );
+        };
+        check(0, false, false);
+        check(0, true, true);
+        check(10, true, false);
+        check(20, false, false);
+        // No new change, but a broadcast is pending.
+        check(40, false, true);
+        check(100, false, false);
+        check(101, true, true);
+    }
+}

@@ -1,0 +1,27 @@
+//! Leader task that polls the metrics and scale data needed by HPAs and PDBs.
+
+use crate::term::LeaderContext;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// Matches the HPA sync period.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+/// Interval between checks for new queries.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(leading: LeaderContext) {
+    let mut revision = leading.view.revision.clone();
+    let (mut active, mut at) = (BTreeSet::new(), Instant::now());
+    loop {
+        let needed = skiff_reconcile::queries(&leading.view.read(), &leading.api.usage());
+        if needed != active || !needed.is_empty() && at.elapsed() >= REFRESH_INTERVAL {
+            leading.api.fetch_custom_metrics(needed.clone()).await;
+            (active, at) = (needed, Instant::now());
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        // With no active queries, only a cluster change can add one.
+        if active.is_empty() && revision.changed().await.is_err() {
+            return;
+        }
+    }
+}

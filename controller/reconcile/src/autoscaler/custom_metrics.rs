@@ -1,0 +1,119 @@
+//! HPA replica calculation for Pods, Object and External metrics.
+
+use super::measure::{Measure, MetricError, MetricResult};
+use super::queries;
+use k8s_openapi::api::autoscaling::v2::{
+    ExternalMetricStatus, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
+    ObjectMetricStatus, PodsMetricStatus,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Typed;
+use skiff_api::hpa_queries::{HpaQuery, MetricValue, QueryResponse};
+use skiff_api::quantity::Quantity;
+
+/// The quantity in milli-units, at least 1.
+fn milli(wanted: &Typed) -> f64 {
+    Quantity::parse(&wanted.0).map_or(1.0, |wanted| wanted.milli_value() as f64).max(1.0)
+}
+
+fn amount(milli: f64) -> Typed {
+    Typed(Quantity::from_millis(milli.ceil() as i64, Default::default()).to_string())
+}
+
+/// The reason and description of a failed metric, for conditions and events.
+fn failure_reason(metric: &MetricSpec) -> (&'static str, String) {
+    match (&metric.object, &metric.external) {
+        (Some(_), _) => ("FailedGetObjectMetric", "object metric value".into()),
+        (_, Some(of)) => ("FailedGetExternalMetric", format!("{} external metric value", of.metric.name)),
+        _ => ("FailedGetPodsMetric", "pods metric value".into()),
+    }
+}
+
+impl Measure<'_> {
+    /// Evaluates a metric from the custom or external metrics API.
+    ///
+    /// # Errors
+    /// The metric is unavailable or its type is unknown.
+    pub fn custom_metric(&self, metric: &MetricSpec) -> Result<MetricResult, MetricError> {
+        let (reason, what) = failure_reason(metric);
+        let unknown = |why: String| MetricError { reason, what: what.clone(), why };
+        let Some(about) = queries::about(metric, &self.target.selector) else {
+            return Err(unknown(format!("unknown metric type {:?}", metric.type_)));
+        };
+        let query = HpaQuery { namespace: self.target.namespace().to_owned(), target: about };
+        let samples = match self.c.usage.query_result(&query) {
+            Some(Ok(QueryResponse::Metrics(samples))) if !samples.is_empty() => samples,
+            Some(Ok(_)) => return Err(unknown("no metrics returned from the metrics API".into())),
+            Some(Err(why)) => return Err(unknown(why.to_owned())),
+            None => return Err(unknown("the metric has not been fetched yet".into())),
+        };
+        let sum = samples.iter().map(|sample| sample.milli as f64).sum();
+        if let Some(of) = &metric.pods {
+            return self.from_pod_values(&of.metric, &of.target, samples).map_err(unknown);
+        }
+        let (replicas, current, name) = match (&metric.object, &metric.external) {
+            (Some(of), _) => {
+                let (replicas, current) = self.from_single_value(&of.target, sum).map_err(unknown)?;
+                (replicas, current, format!("{} metric {}", of.described_object.kind, of.metric.name))
+            }
+            (_, Some(of)) => {
+                let (replicas, current) = self.from_single_value(&of.target, sum).map_err(unknown)?;
+                (replicas, current, format!("external metric {}", of.metric.name))
+            }
+            _ => return Err(unknown("the metric has no source".into())),
+        };
+        let object = metric.object.clone().map(|of| ObjectMetricStatus {
+            current: current.clone(),
+            described_object: of.described_object,
+            metric: of.metric,
+        });
+        let external = metric.external.clone().map(|of| ExternalMetricStatus { current, metric: of.metric });
+        let status = MetricStatus { type_: metric.type_.clone(), object, external, ..Default::default() };
+        Ok(MetricResult { replicas, name, status })
+    }
+
+    fn from_pod_values(
+        &self,
+        metric: &MetricIdentifier,
+        goal: &MetricTarget,
+        samples: &[MetricValue],
+    ) -> Result<MetricResult, String> {
+        let each = milli(goal.average_value.as_ref().ok_or("the target has no averageValue")?);
+        let groups = self.groups(|pod| {
+            let sample = samples.iter().find(|sample| sample.name == pod.identity.key.name)?;
+            Some((sample.milli as f64, true))
+        });
+        if groups.ready.is_empty() {
+            return Err("did not receive metrics for targeted pods (pods might be unready)".into());
+        }
+        let (replicas, average) = self.by_average(&groups, each);
+        let current = MetricValueStatus { average_value: Some(amount(average)), ..Default::default() };
+        let pods = Some(PodsMetricStatus { current, metric: metric.clone() });
+        let status = MetricStatus { type_: "Pods".into(), pods, ..Default::default() };
+        Ok(MetricResult { replicas, name: format!("pods metric {}", metric.name), status })
+    }
+
+    /// Evaluates a single value against a total or per-pod average target.
+    fn from_single_value(&self, goal: &MetricTarget, value: f64) -> Result<(i32, MetricValueStatus), String> {
+        let pods = self.target.replicas;
+        let ceil = |wanted: f64| wanted.ceil().min(f64::from(i32::MAX)) as i32;
+        match (&goal.value, &goal.average_value) {
+            (Some(wanted), _) => {
+                let load = value / milli(wanted);
+                let ready = self.target.pods.iter().filter(|pod| pod.is_ready() && !pod.is_deleting()).count();
+                let replicas = match pods {
+                    0 => ceil(load),
+                    _ if self.is_within_tolerance(load) => pods,
+                    _ => ceil(load * ready as f64),
+                };
+                Ok((replicas, MetricValueStatus { value: Some(amount(value)), ..Default::default() }))
+            }
+            (None, Some(each)) => {
+                let (each, shared) = (milli(each), value / f64::from(pods.max(1)));
+                let replicas =
+                    if pods > 0 && self.is_within_tolerance(shared / each) { pods } else { ceil(value / each) };
+                Ok((replicas, MetricValueStatus { average_value: Some(amount(shared)), ..Default::default() }))
+            }
+            (None, None) => Err("the target has neither value nor averageValue".into()),
+        }
+    }
+}

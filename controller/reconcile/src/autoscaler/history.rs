@@ -1,0 +1,68 @@
+//! An HPA's recent recommendations and scale events. They are stored in an annotation, so they survive a leader change.
+//!
+//! Recommendations are not stored while they equal the current replica count within the HPA's bounds, so an idle HPA
+//! causes no writes.
+
+use super::behavior::{self, Direction};
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+
+pub const ANNOTATION: &str = "skiff.dev/autoscaler";
+
+/// Times are Unix seconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScaleHistory {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recommended: Vec<(i64, i32)>,
+    /// Replica deltas, negative for scaling down.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scaled: Vec<(i64, i32)>,
+}
+
+impl ScaleHistory {
+    /// An invalid annotation is ignored.
+    pub fn of(metadata: &ObjectMeta) -> ScaleHistory {
+        let text = metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The annotation value, or None if the history is empty.
+    pub fn text(&self) -> Option<String> {
+        (*self != ScaleHistory::default()).then(|| serde_json::to_string(self).unwrap_or_default())
+    }
+
+    pub fn scaled(&mut self, now: Timestamp, by: i32) {
+        self.scaled.push((now.as_second(), by));
+    }
+
+    /// The net replica change in the last `seconds`.
+    pub fn change_within(&self, seconds: i32, now: Timestamp) -> i32 {
+        let since = now.as_second() - i64::from(seconds);
+        self.scaled.iter().filter(|(at, _)| *at > since).fold(0, |sum: i32, (_, by)| sum.saturating_add(*by))
+    }
+
+    /// Drops entries that can no longer affect a decision. `replicas` is the desired count.
+    pub fn prune(&mut self, spec: &HorizontalPodAutoscalerSpec, now: Timestamp, replicas: i32) {
+        let directions = [Direction::Up, Direction::Down];
+        let window =
+            directions.iter().map(|direction| i64::from(behavior::window(spec, *direction))).max().unwrap_or(0);
+        let policies = directions.iter().flat_map(|direction| behavior::policies(spec, *direction));
+        let period = policies.map(|policy| i64::from(policy.period_seconds)).max().unwrap_or(0);
+        self.scaled.retain(|(at, _)| *at > now.as_second() - period);
+        self.recommended.retain(|(at, _)| *at > now.as_second() - window);
+        let all = std::mem::take(&mut self.recommended);
+        // An entry is redundant if later entries bound it from above and below.
+        let is_redundant = |n: usize| {
+            let later = || all[n + 1..].iter().map(|(_, r)| *r);
+            later().any(|r| r >= all[n].1) && later().any(|r| r <= all[n].1)
+        };
+        self.recommended = (0..all.len()).filter(|n| !is_redundant(*n)).map(|n| all[n]).collect();
+        let allowed = |r: i32| r.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
+        if self.recommended.iter().all(|(_, r)| allowed(*r) == replicas) {
+            self.recommended.clear();
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The scale and metrics queries that HPAs depend on. They are polled for as long as an HPA needs them.
+
+use super::target::{self, Target};
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec};
+use serde_json::json;
+use skiff_api::hpa_queries::{HpaQuery, MetricSeries, QueryTarget, Reference};
+use skiff_api::selector::LabelSelector;
+use skiff_api::usage::ClusterUsage;
+use skiff_view::View;
+
+fn series(metric: &MetricIdentifier) -> MetricSeries {
+    let selector = metric.selector.as_ref().and_then(|selector| LabelSelector::from_json(&json!(selector)).ok());
+    MetricSeries {
+        name: metric.name.clone(),
+        selector: selector.map(|selector| selector.to_string()).unwrap_or_default(),
+    }
+}
+
+/// The query for a metric, or None for resource metrics, which nodes report.
+pub fn about(metric: &MetricSpec, pods: &LabelSelector) -> Option<QueryTarget> {
+    if let Some(of) = &metric.pods {
+        return Some(QueryTarget::Pods { selector: pods.to_string(), series: series(&of.metric) });
+    }
+    if let Some(of) = &metric.object {
+        let object = &of.described_object;
+        let api_version = object.api_version.clone().unwrap_or_default();
+        let reference = Reference { api_version, kind: object.kind.clone(), name: object.name.clone() };
+        return Some(QueryTarget::Object { of: reference, series: series(&of.metric) });
+    }
+    metric.external.as_ref().map(|of| QueryTarget::External { series: series(&of.metric) })
+}
+
+/// The queries of one HPA. The target's scale comes first, because it provides the pod selector.
+pub fn of(view: &View, usage: &ClusterUsage, namespace: &str, autoscaler: &HorizontalPodAutoscaler) -> Vec<HpaQuery> {
+    let reference = &autoscaler.spec.scale_target_ref;
+    let mut all: Vec<_> = target::scale_query(namespace, reference).into_iter().collect();
+    let metrics = autoscaler.spec.metrics.iter().flatten();
+    if metrics.clone().all(|metric| metric.resource.is_some() || metric.container_resource.is_some()) {
+        return all;
+    }
+    if let Ok(target) = Target::find(view, usage, namespace, reference) {
+        let about = metrics.filter_map(|metric| about(metric, &target.selector));
+        all.extend(about.map(|about| HpaQuery { namespace: namespace.to_owned(), target: about }));
+    }
+    all
+}
+
+/// The queries of all HPAs.
+pub fn queries(view: &View, usage: &ClusterUsage) -> impl Iterator<Item = HpaQuery> {
+    view.autoscalers.iter().flat_map(|(key, autoscaler)| of(view, usage, &key.namespace, autoscaler))
+}

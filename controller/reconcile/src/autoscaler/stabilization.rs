@@ -1,0 +1,98 @@
+//! HPA stabilization windows and scaling rate limits.
+
+use super::behavior::{self, Direction};
+use super::history::ScaleHistory;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerSpec;
+
+pub struct Stabilizer<'a> {
+    pub spec: &'a HorizontalPodAutoscalerSpec,
+    pub now: Timestamp,
+    pub current: i32,
+    pub least: i32,
+    pub most: i32,
+}
+
+/// A recommendation after stabilization and limits.
+pub struct Recommendation {
+    /// The count after stabilization.
+    pub steady: i32,
+    /// The final desired count.
+    pub wanted: i32,
+    pub limit: Option<Limit>,
+}
+
+/// The limit that capped the desired count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Up,
+    Down,
+    MaxReplicas,
+    MinReplicas,
+}
+
+impl Stabilizer<'_> {
+    /// Stabilizes and limits the replica count that the metrics propose.
+    pub fn settle(&self, proposed: i32, history: &mut ScaleHistory) -> Recommendation {
+        let steady = self.steady(proposed, history);
+        let (wanted, limit) = self.limit(steady, history);
+        Recommendation { steady, wanted, limit }
+    }
+
+    /// The smallest change recommended within the stabilization window of its direction.
+    fn steady(&self, proposed: i32, history: &mut ScaleHistory) -> i32 {
+        let now = self.now.as_second();
+        if history.recommended.is_empty() && proposed.min(self.most).max(self.least) != self.current {
+            // The current count was the recommendation until now.
+            history.recommended.push((now, self.current));
+        }
+        let recent = |direction| {
+            let since = now - i64::from(behavior::window(self.spec, direction));
+            history.recommended.iter().filter(move |(at, _)| *at > since).map(|(_, replicas)| *replicas)
+        };
+        let (up, down) =
+            (recent(Direction::Up).fold(proposed, i32::min), recent(Direction::Down).fold(proposed, i32::max));
+        history.recommended.push((now, proposed));
+        self.current.max(up).min(down)
+    }
+
+    /// Applies the HPA's bounds and rate policies. Also returns the limit that applied.
+    fn limit(&self, wanted: i32, history: &ScaleHistory) -> (i32, Option<Limit>) {
+        let current = self.current;
+        if wanted > current {
+            let fast = self.furthest(Direction::Up, history).max(current);
+            let (most, limit) = if self.most > fast { (fast, Limit::Up) } else { (self.most, Limit::MaxReplicas) };
+            if wanted > most { (most, Some(limit)) } else { (wanted, None) }
+        } else if wanted < current {
+            let fast = self.furthest(Direction::Down, history).min(current);
+            let (least, limit) = if self.least < fast { (fast, Limit::Down) } else { (self.least, Limit::MinReplicas) };
+            if wanted < least { (least, Some(limit)) } else { (wanted, None) }
+        } else {
+            (wanted, None)
+        }
+    }
+
+    /// The furthest replica count that the policies allow now.
+    fn furthest(&self, direction: Direction, history: &ScaleHistory) -> i32 {
+        let policies = behavior::policies(self.spec, direction);
+        let to = policies.iter().map(|policy| {
+            let period_start =
+                f64::from(self.current.saturating_sub(history.change_within(policy.period_seconds, self.now)));
+            let by = match policy.type_.as_str() {
+                "Pods" => f64::from(policy.value),
+                _ => period_start * f64::from(policy.value) / 100.0,
+            };
+            match direction {
+                Direction::Up => (period_start + by).ceil() as i32,
+                Direction::Down => (period_start - by).trunc().max(0.0) as i32,
+            }
+        });
+        // When scaling down, the largest change is the lowest count.
+        let furthest = match (behavior::select(self.spec, direction), direction) {
+            ("Disabled", _) => None,
+            ("Min", Direction::Up) | ("Max", Direction::Down) => to.min(),
+            _ => to.max(),
+        };
+        furthest.unwrap_or(self.current)
+    }
+}

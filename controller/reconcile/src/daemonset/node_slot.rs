@@ -1,0 +1,101 @@
+//! A DaemonSet's pods on one node, and which of them to retain.
+
+use super::DaemonState;
+use super::eligibility::Eligibility;
+use crate::action::{Context, Plan};
+use crate::parent::delete;
+use crate::{backoff, pods};
+use skiff_api::bug;
+use skiff_view::Pod;
+use std::sync::Arc;
+
+/// One node with the DaemonSet's pods on it.
+pub struct NodeSlot<'a> {
+    pub node: &'a str,
+    pub eligibility: Eligibility,
+    /// All pods, oldest first.
+    pub pods: Vec<Arc<Pod>>,
+    /// The oldest active pod of the current template, and of any other template.
+    pub new: Option<Arc<Pod>>,
+    pub old: Option<Arc<Pod>>,
+}
+
+impl<'a> NodeSlot<'a> {
+    pub fn new(node: &'a str, eligibility: Eligibility, mut pods: Vec<Arc<Pod>>, hash: &str) -> NodeSlot<'a> {
+        pods.sort_by_key(|pod| (pod.created, pod.identity.key.name.clone()));
+        let mut running = pods.iter().filter(|pod| pods::is_active(pod));
+        let is_new = |pod: &&Arc<Pod>| pod.labels.get(super::HASH).is_some_and(|of| of == hash);
+        let (new, old) = (running.clone().find(is_new).cloned(), running.find(|pod| !is_new(pod)).cloned());
+        NodeSlot { node, eligibility, pods, new, old }
+    }
+}
+
+impl DaemonState<'_> {
+    /// Reconciles a node's pods, ignoring template changes. Returns true if it created one.
+    pub fn sync_node(&self, c: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) -> bool {
+        if slot.eligibility == Eligibility::Ineligible {
+            slot.pods.iter().filter(|pod| !pod.is_deleting()).for_each(|pod| self.parent.delete(pod, plan));
+            return false;
+        }
+        self.delete_surplus(c, slot, plan);
+        let ended: Vec<_> = slot.pods.iter().filter(|pod| pod.is_finished() && !pod.is_deleting()).collect();
+        let Some(last) = ended.last() else {
+            // A terminating predecessor may still hold the node's ports and files.
+            let is_empty = slot.pods.is_empty() || bug!("daemons_overlap") && slot.new.is_none() && slot.old.is_none();
+            let creates = is_empty && slot.eligibility == Eligibility::Eligible;
+            if creates {
+                self.create(slot.node, 0, plan);
+            }
+            return creates;
+        };
+        if let Some(next) = backoff::waits_until(last, c.now) {
+            plan.requeue_at(next);
+            return false;
+        }
+        for pod in &ended {
+            plan.push(delete(pod));
+            let (word, reason) = match &*pod.phase {
+                "Succeeded" => ("succeeded", "SucceededDaemonPod"),
+                _ => ("failed", "FailedDaemonPod"),
+            };
+            let message =
+                format!("Found {word} daemon pod {} on node {}, will try to delete it", pod.identity.key, slot.node);
+            plan.push(self.parent.warning(reason, message));
+        }
+        let creates = slot.eligibility == Eligibility::Eligible && ended.len() == slot.pods.len();
+        if creates {
+            self.create(slot.node, backoff::failures(last, c.now), plan);
+        }
+        creates
+    }
+
+    /// Deletes surplus active pods. One stays, or during a surge one old and one new.
+    fn delete_surplus(&self, c: &Context<'_>, slot: &NodeSlot<'_>, plan: &mut Plan) {
+        let (surge, _) = self.bounds();
+        let stays = |pod: &Arc<Pod>| {
+            let is = |other: &Option<Arc<Pod>>| other.as_ref().is_some_and(|o| Arc::ptr_eq(o, pod));
+            match (&slot.new, &slot.old) {
+                (Some(new), Some(old)) if surge > 0 => {
+                    let is_superseded = !old.is_ready() || self.is_available(c, new);
+                    is(&slot.new) || is(&slot.old) && !is_superseded
+                }
+                (Some(new), Some(old)) => {
+                    let first = if (new.created, &new.identity.key.name) < (old.created, &old.identity.key.name) {
+                        new
+                    } else {
+                        old
+                    };
+                    Arc::ptr_eq(first, pod)
+                }
+                _ => is(&slot.new) || is(&slot.old),
+            }
+        };
+        let running = slot.pods.iter().filter(|pod| pods::is_active(pod));
+        running.filter(|pod| !stays(pod)).for_each(|pod| self.parent.delete(pod, plan));
+    }
+
+    /// Whether the pod has been ready for `minReadySeconds`.
+    pub fn is_available(&self, c: &Context<'_>, pod: &Pod) -> bool {
+        pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)).is_ok()
+    }
+}

@@ -1,0 +1,71 @@
+//! DaemonSet rolling updates, limited by `maxUnavailable` or `maxSurge`.
+
+use super::DaemonState;
+use super::eligibility::Eligibility;
+use super::node_slot::NodeSlot;
+use crate::action::{Context, Plan};
+use crate::amount::resolve;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use skiff_api::bug;
+
+impl DaemonState<'_> {
+    /// `maxSurge` and `maxUnavailable`, as node counts.
+    pub fn bounds(&self) -> (i32, i32) {
+        let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
+        let nodes = self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible).count();
+        let amount = |a: Option<&IntOrString>| resolve(a, i32::try_from(nodes).unwrap_or(i32::MAX), true);
+        let surge = amount(rolling.and_then(|r| r.max_surge.as_ref()));
+        let unavailable = rolling.and_then(|r| r.max_unavailable.as_ref());
+        let away = unavailable.map_or(1, |away| amount(Some(away)));
+        // If both were zero, the rollout could never progress.
+        if surge == 0 { (0, away.max(1)) } else { (surge, away) }
+    }
+
+    pub fn roll(&self, c: &Context<'_>, plan: &mut Plan) {
+        if self.spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
+            return;
+        }
+        match self.bounds() {
+            (0, away) => self.replace(c, away, plan),
+            (surge, _) => self.surge(c, surge, plan),
+        }
+    }
+
+    /// Deletes old pods so that new ones replace them.
+    fn replace(&self, c: &Context<'_>, away: i32, plan: &mut Plan) {
+        let serves = |slot: &NodeSlot<'_>| slot.new.iter().chain(&slot.old).any(|pod| self.is_available(c, pod));
+        // A node that would get no replacement retains its pod.
+        let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
+        let missing = wanted().filter(|slot| !serves(slot)).count();
+        let mut deletions_left = away.saturating_sub(i32::try_from(missing).unwrap_or(i32::MAX));
+        for slot in wanted().filter(|slot| slot.new.is_none()) {
+            let Some(old) = &slot.old else { continue };
+            // Deleting an unavailable pod costs no availability.
+            if !self.is_available(c, old) {
+                self.parent.delete(old, plan);
+            } else if deletions_left > 0 || bug!("all_daemons_go_at_once") {
+                deletions_left -= 1;
+                self.parent.delete(old, plan);
+            }
+        }
+    }
+
+    /// Creates new pods next to old ones, which are deleted once the new ones are available.
+    fn surge(&self, c: &Context<'_>, surge: i32, plan: &mut Plan) {
+        let wanted = || self.slots.iter().filter(|slot| slot.eligibility == Eligibility::Eligible);
+        let waits = |slot: &&NodeSlot<'_>| {
+            slot.old.is_some() && slot.new.as_ref().is_some_and(|new| !self.is_available(c, new))
+        };
+        let mut creations_left =
+            surge.saturating_sub(i32::try_from(wanted().filter(waits).count()).unwrap_or(i32::MAX));
+        for slot in wanted().filter(|slot| slot.new.is_none()) {
+            let Some(old) = &slot.old else { continue };
+            if !self.is_available(c, old) {
+                self.create(slot.node, 0, plan);
+            } else if creations_left > 0 || bug!("daemon_surge_ignored") {
+                creations_left -= 1;
+                self.create(slot.node, 0, plan);
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Computes which TLS certificates to request from an ACME CA for Ingresses and Gateways. Nodes respond to challenges
+//! for any host, so this is where a namespace is prevented from getting a certificate for another's host.
+
+use super::gateway::{self, Gateway};
+use super::{claims, ingresses};
+use crate::action::EventNote;
+use skiff_api::meta::{self, list_at, str_at};
+use skiff_routing::Protocol;
+use skiff_routing::ownership::Owners;
+use skiff_view::{Identity, Key, View};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// `"true"` on an Ingress, Gateway or ListenerSet requests certificates for its Secrets. On a Secret it permits the
+/// write.
+pub const ANNOTATION: &str = "ingress.skiff.dev/acme";
+
+/// The Secret with the key authorizations that nodes serve for challenges.
+pub fn challenges() -> Key {
+    Key::new("kube-system", "skiff-acme-challenges")
+}
+
+/// The certificate wanted for one Secret.
+#[derive(Debug, Default)]
+pub struct CertificateRequest {
+    pub hosts: BTreeSet<String>,
+    /// One warning per requesting object, with the message still empty.
+    pub notes: Vec<EventNote>,
+    pub rejection: Option<String>,
+    /// No node reports serving the hosts yet.
+    pub is_premature: bool,
+}
+
+impl CertificateRequest {
+    fn add(&mut self, (by, kind): (&Identity, &'static str), host: &str, owners: &Owners<'_>) {
+        if self.notes.iter().all(|note| note.uid != by.uid) {
+            self.notes.push(EventNote::warning(by, kind, "CertificateFailed", String::new()));
+        }
+        self.hosts.insert(host.into());
+        self.rejection = self.rejection.take().or_else(|| check_host(host, &by.key.namespace, owners));
+    }
+}
+
+fn check_host(host: &str, namespace: &str, owners: &Owners<'_>) -> Option<String> {
+    if host.is_empty() || host.starts_with('*') {
+        return Some("HTTP-01 can only validate individual hosts; list each host without a wildcard".into());
+    }
+    match owners.owner(host) {
+        None => Some(format!("no rule serves {host}; add a rule for it")),
+        Some(owner) if owner != namespace => {
+            Some(format!("{host} belongs to the namespace {owner}, which claimed it first"))
+        }
+        Some(_) => None,
+    }
+}
+
+/// The wanted certificates, by Secret.
+pub fn certificate_requests(view: &View) -> BTreeMap<Key, CertificateRequest> {
+    let mut all = BTreeMap::<Key, CertificateRequest>::new();
+    let requesting = view.served_ingresses().filter(|(_, one)| {
+        one.metadata.annotations.as_ref().and_then(|notes| notes.get(ANNOTATION)).is_some_and(|value| value == "true")
+    });
+    let (requesting, wants_acme) =
+        (requesting.collect::<Vec<_>>(), |object| meta::annotation(object, ANNOTATION) == Some("true"));
+    if requesting.is_empty()
+        && !view.gateways.values().chain(view.listener_sets.values()).any(|one| wants_acme(&one.json))
+    {
+        return all;
+    }
+    let (gateways, routes) = gateway::evaluate(view);
+    let mut claims = claims::of_ingresses(view);
+    claims.extend(claims::of_gateways(&gateways, &routes));
+    let (owners, _) = claims::resolve_owners(claims);
+    for (key, ingress) in requesting {
+        let Some(by) = view.identity_at(&claims::ingresses(), key) else { continue };
+        // Only the first entry without hosts is served.
+        let mut all_hosts = Some(claims::hosts(ingress));
+        for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+            let named: BTreeSet<_> = tls.hosts.iter().flatten().map(String::as_str).collect();
+            let Some(hosts) = Some(named).filter(|named| !named.is_empty()).or_else(|| all_hosts.take()) else {
+                continue;
+            };
+            let request = all.entry(Key::new(&key.namespace, tls.secret_name.clone().unwrap_or_default())).or_default();
+            hosts.into_iter().for_each(|host| request.add((by, "Ingress"), host, &owners));
+            request.is_premature |= ingresses::status_addresses(ingress).is_empty();
+        }
+        if skiff_api::ingress::secrets(ingress).next().is_none() {
+            all.entry(Key::new(&key.namespace, "")).or_default().add((by, "Ingress"), "", &owners);
+        }
+    }
+    let has_http = gateways.iter().flat_map(Gateway::served).any(|one| one.protocol == Protocol::Http);
+    let has_http = has_http || view.served_ingresses().next().is_some();
+    for gateway in gateways.iter().filter(|one| wants_acme(&one.object.json)) {
+        of_gateway(&mut all, gateway, &owners, has_http);
+    }
+    for (_, request) in all.iter_mut().filter(|(key, _)| key.name.is_empty()) {
+        request.rejection = Some("its tls must name a Secret in the same namespace, which is then created".into());
+    }
+    all
+}
+
+fn of_gateway(all: &mut BTreeMap<Key, CertificateRequest>, gateway: &Gateway<'_>, owners: &Owners<'_>, has_http: bool) {
+    let (by, own) = (&*gateway.object.identity, gateway.object.identity.key.namespace.as_str());
+    let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
+    for listener in &gateway.listeners {
+        let Some(served) = listener.served.as_ref().ok().filter(|one| one.protocol.terminates_tls()) else {
+            continue;
+        };
+        // A ReferenceGrant allows reading, not writing.
+        let secret = &listener.spec["tls"]["certificateRefs"][0];
+        let name = if secret["namespace"].as_str().unwrap_or(own) == own { str_at(secret, &["name"]) } else { "" };
+        let request = all.entry(Key::new(own, name)).or_default();
+        request.add((by, gateway.kind()), &served.host, owners);
+        request.is_premature |= is_unseen && gateway.served().any(|one| one.protocol == Protocol::Http);
+        if !has_http {
+            request.rejection = Some("the ACME CA validates on port 80; add an HTTP listener on that port".into());
+        }
+    }
+}

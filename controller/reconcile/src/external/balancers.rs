@@ -1,0 +1,153 @@
+//! `LoadBalancer` Service controller: exposes each Service port on every ready node's address.
+//!
+//! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load
+//! Balancer".
+
+use super::ports::{grants, has_its_ports, ingress_points, is_node_load_balancer, ports};
+use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, pools, serving_nodes};
+use crate::action::{Action, Context, EventNote, Plan, value};
+use crate::{Controller, Reads};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
+use skiff_api::ingress;
+use skiff_view::{Change, Key, Resource, View};
+use std::sync::Arc;
+
+pub(crate) struct LoadBalancers;
+
+const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+/// Limit on nodes times ports in a status, which must stay small enough to store. Further nodes are not listed.
+const STATUS_ENTRIES_MAX: usize = 16_384;
+
+/// Ports are a shared pool, so they are all planned under one key.
+fn all_ports() -> Key {
+    Key::new("", "ports")
+}
+
+impl Controller for LoadBalancers {
+    fn name(&self) -> &'static str {
+        "balancers"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[
+            ("", "services"),
+            ("", "nodes"),
+            ("", "pods"),
+            ("discovery.k8s.io", "endpointslices"),
+            ("networking.k8s.io", "ingresses"),
+            ("networking.k8s.io", "ingressclasses"),
+            (gateway::GROUP, "gateways"),
+            (gateway::GROUP, "gatewayclasses"),
+        ])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        let concerns = match change.resource.plural.as_str() {
+            // Endpoints matter only with `externalTrafficPolicy: Local`.
+            "endpointslices" => view.endpoint_slices.get(&change.key).is_some_and(|slice| {
+                let service = slice.labels.get(SERVICE_LABEL).map(|name| Key::new(&change.key.namespace, name));
+                let service = service.and_then(|key| view.services.get(&key));
+                service.is_some_and(|service| {
+                    (is_node_load_balancer(service) || ingress::is_pooled(service)) && is_local(service)
+                })
+            }),
+            // A terminated pod frees its host ports.
+            "pods" => {
+                let has_ended = view.pods.get(&change.key).is_none_or(|pod| pod.is_finished());
+                has_ended
+                    && view.services.values().any(|service| is_node_load_balancer(service) && !has_its_ports(service))
+            }
+            _ => true,
+        };
+        concerns.then(all_ports).into_iter().collect()
+    }
+
+    fn all(&self, _: &View) -> Vec<Key> {
+        vec![all_ports()]
+    }
+
+    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+        let mut plan = Plan::default();
+        // This server is more likely to be isolated than all those nodes to be down.
+        if c.liveness.is_partitioned() {
+            return plan;
+        }
+        pools::plan(c, &mut plan);
+        plan.actions.extend(c.view.services.values().filter_map(|service| release(service)));
+        plan.actions.extend(external_ips::events(c.view));
+        if !c.view.services.values().any(|service| is_node_load_balancer(service)) {
+            return plan;
+        }
+        let nodes = serving_nodes(c);
+        for (key, service, granted) in grants(c.view, gateway::ports(c.view)).services {
+            let wanted = match granted {
+                Ok(()) => match places(c.view, key, service, &nodes) {
+                    // The status records port ownership, so a brief lack of eligible nodes must not clear it.
+                    none if none.is_empty() => previous_ingress_points(c.view, service),
+                    places => places,
+                },
+                Err(taken) => {
+                    let identity = c.view.identity_at(&Resource::new("", "v1", "services"), key);
+                    let message = format!("{taken}; the Service stays pending until the port is free or you change it");
+                    let note = identity.map(|identity| EventNote::warning(identity, "Service", "PortTaken", message));
+                    plan.actions.extend(note.and_then(|note| note.once(c.view)));
+                    Vec::new()
+                }
+            };
+            // Entries without ports come from another load balancer controller that got there first.
+            let is_foreign = ingress_points(service).iter().any(|place| place.ports.is_none());
+            if ingress_points(service) != wanted && !is_foreign {
+                plan.push(set_status(service, wanted));
+            }
+        }
+        plan
+    }
+}
+
+fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
+    let (mut changed, ingress) = (service.clone(), Some(places).filter(|places| !places.is_empty()));
+    changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
+    Action::Update {
+        resource: Resource::new("", "v1", "services"),
+        object: value(&changed),
+        subresource: Some("status"),
+    }
+}
+
+/// Clears the status of a terminating Service, so that nodes stop serving it and its ports become free.
+fn release(service: &Service) -> Option<Action> {
+    let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+    let is_ours = !has_class
+        && !ingress_points(service).is_empty()
+        && ingress_points(service).iter().all(|place| place.ports.is_some());
+    (is_ours && service.metadata.deletion_timestamp.is_some()).then(|| set_status(service, Vec::new()))
+}
+
+/// The Service's ingress points: all nodes, or with `externalTrafficPolicy: Local` those with a ready pod.
+fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node>)]) -> Vec<LoadBalancerIngress> {
+    let with_pods = is_local(service).then(|| nodes_with_pods(view, key));
+    let has_pods = |node: &Node| {
+        with_pods.as_ref().is_none_or(|with| node.metadata.name.as_ref().is_some_and(|name| with.contains(name)))
+    };
+    let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
+    let has_family =
+        |ip: &str| families.is_none_or(|all| all.iter().any(|family| (family == "IPv6") == ip.contains(':')));
+    let fitting = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
+    let place = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
+        hostname: None,
+        ip: Some(address.clone()),
+        ip_mode: Some("VIP".into()),
+        ports: Some(ports(service)),
+    };
+    fitting.take((STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1)).map(place).collect()
+}
+
+/// The Service's previous ingress points, without nodes that were deleted or excluded since.
+fn previous_ingress_points(view: &View, service: &Service) -> Vec<LoadBalancerIngress> {
+    let is_open = |place: &&LoadBalancerIngress| {
+        view.nodes
+            .values()
+            .any(|node| ingress::is_open(node) && place.ip.as_ref().is_some_and(|ip| addresses(node).contains(ip)))
+    };
+    ingress_points(service).iter().filter(|_| has_its_ports(service)).filter(is_open).cloned().collect()
+}

@@ -1,0 +1,91 @@
+//! Collects the hostnames that Ingresses and Gateways claim, and resolves which namespace owns each. Both may name the
+//! same host, and only one namespace can get its certificate.
+
+use super::gateway::{Gateway, Route};
+use k8s_openapi::api::networking::v1::Ingress;
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
+use skiff_view::{Identity, Resource, View};
+use std::collections::BTreeSet;
+
+pub struct Claim<'a> {
+    /// Empty means any host.
+    pub host: &'a str,
+    pub since: i64,
+    pub kind: &'static str,
+    pub by: &'a Identity,
+    /// None for an Ingress, which uses the Ingress ports.
+    pub port: Option<u16>,
+    share_with: &'a str,
+}
+
+/// Applies the ownership rule. Returns the owners, and each rejected claim with the namespace that owns its host.
+pub fn resolve_owners(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
+    claims.sort_by_key(|Claim { since, by, .. }| (*since, by.key.clone()));
+    let mut owners = Owners::default();
+    let rejected = claims.into_iter().filter_map(|claim| {
+        let Claim { host, by, port, share_with, .. } = claim;
+        let outcome =
+            owners.claim(HostClaim { host, namespace: &by.key.namespace, is_gateway: port.is_some(), share_with });
+        Some((claim, outcome.err()?))
+    });
+    let rejected = rejected.collect();
+    (owners, rejected)
+}
+
+pub fn ingresses() -> Resource {
+    Resource::new("networking.k8s.io", "v1", "ingresses")
+}
+
+/// The hosts in an Ingress's rules. The API accepts only lowercase hosts, and an empty one means any host.
+pub fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    let hosts: BTreeSet<_> = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
+    if hosts.is_empty() { BTreeSet::from([""]) } else { hosts }
+}
+
+pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
+    let mut all = Vec::new();
+    for (key, ingress) in view.served_ingresses() {
+        let Some(by) = view.identity_at(&ingresses(), key) else { continue };
+        let annotation = |key: &str| ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+        let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
+        let (times, share_with) =
+            (ClaimTimes::new(created, annotation(CLAIMED_AT)), annotation(SHARE_WITH).unwrap_or_default());
+        let hosts = hosts(ingress).into_iter();
+        all.extend(hosts.map(|host| Claim {
+            host,
+            since: times.since(host),
+            kind: "Ingress",
+            by,
+            port: None,
+            share_with,
+        }));
+    }
+    all
+}
+
+/// A listener without a hostname claims the hosts of its routes.
+pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
+    let mut all = Vec::new();
+    for (gateway, listener) in gateways.iter().flat_map(|one| one.served().map(move |listener| (one, listener))) {
+        if listener.socket().is_udp {
+            continue;
+        }
+        let (by, port) = (&*gateway.object.identity, listener.port);
+        let claim =
+            |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port), share_with: "" };
+        if !listener.host.is_empty() {
+            all.push(claim(&listener.host, listener.since));
+            continue;
+        }
+        for route in routes.iter().filter_map(|route| route.served.as_ref()) {
+            let here =
+                route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());
+            for (at, host) in here.flat_map(|at| at.hosts.iter().map(move |host| (at, host))) {
+                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+                all.push(claim(host, if host.is_empty() { listener.since } else { since }));
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,29 @@
+//! Reports `externalIPs` that nodes ignore, because a load balancer of another namespace has the address.
+
+use super::ports::ingress_points;
+use crate::action::{Action, EventNote};
+use skiff_view::{Resource, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+pub(super) fn events(view: &View) -> Vec<Action> {
+    let naming =
+        view.services.iter().filter_map(|(key, service)| Some((key, service.spec.as_ref()?.external_ips.as_ref()?)));
+    let (naming, mut assigned) = (naming.collect::<Vec<_>>(), BTreeMap::<IpAddr, BTreeSet<&str>>::new());
+    for (key, service) in view.services.iter().filter(|_| !naming.is_empty()) {
+        for ip in ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()) {
+            assigned.entry(ip).or_default().insert(&key.namespace);
+        }
+    }
+    let events = naming.into_iter().filter_map(|(key, ips)| {
+        let (ip, owner) = ips.iter().find_map(|ip| {
+            let owners = assigned.get(&ip.parse().ok()?).filter(|owners| !owners.contains(key.namespace.as_str()))?;
+            Some((ip, owners.first()?))
+        })?;
+        let message =
+            format!("externalIP {ip} is not served: a load balancer in namespace {owner} has it; choose another");
+        let identity = view.identity_at(&Resource::new("", "v1", "services"), key)?;
+        EventNote::warning(identity, "Service", "AddressTaken", message).once(view)
+    });
+    events.collect()
+}

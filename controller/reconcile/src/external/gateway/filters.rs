@@ -1,0 +1,111 @@
+//! Parses the filters of a Gateway API route rule or backend. Everything that nodes will write into an HTTP message is
+//! validated here.
+
+use super::backends::Backends;
+use super::verdict::{Verdict, fault, has_only, is_path, read, unsupported};
+use serde::Deserialize;
+use serde_json::Value;
+use skiff_api::meta::str_at;
+use skiff_routing::{Cors, Filters, HeaderEdits, Mirror, NewPath};
+
+/// Tenants must not control message framing, because connections are shared with other tenants' requests.
+const FRAMING: [&str; 5] = ["connection", "content-length", "te", "transfer-encoding", "upgrade"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct MirrorSpec {
+    backend_ref: Value,
+    percent: Option<u32>,
+    fraction: Option<Fraction>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fraction {
+    numerator: u32,
+    denominator: Option<u32>,
+}
+
+/// Returns None if a filter is an `ExtensionRef`. It might enforce access control, so nothing is served without it.
+pub fn parse(all: &[Value], backends: &mut Backends<'_>) -> Verdict<Option<Filters>> {
+    let mut found = Filters::default();
+    for one in all {
+        let is_duplicate = match str_at(one, &["type"]) {
+            "RequestHeaderModifier" => found.request.replace(edits(&one["requestHeaderModifier"])?).is_some(),
+            "ResponseHeaderModifier" => found.response.replace(edits(&one["responseHeaderModifier"])?).is_some(),
+            "RequestRedirect" => found.redirect.replace(read(&one["requestRedirect"])?).is_some(),
+            "URLRewrite" => found.rewrite.replace(read(&one["urlRewrite"])?).is_some(),
+            "CORS" => found.cors.replace(cors(&one["cors"])?).is_some(),
+            "RequestMirror" => {
+                found.mirrors.extend(mirror(&one["requestMirror"], backends)?);
+                false
+            }
+            "ExtensionRef" => {
+                backends.resolved = fault(
+                    "InvalidKind",
+                    "ExtensionRef filters are not supported: requests that would pass through one fail",
+                );
+                return Ok(None);
+            }
+            other => return unsupported(format!("filters of the type {other} are not supported")),
+        };
+        if is_duplicate || found.redirect.is_some() && found.rewrite.is_some() {
+            return fault(
+                "IncompatibleFilters",
+                "a filter is repeated, or a redirect is combined with a rewrite; remove one",
+            );
+        }
+    }
+    for NewPath::ReplaceFullPath { with } | NewPath::ReplacePrefixMatch { with } in new_paths(&found) {
+        is_path(with)?;
+    }
+    Ok(Some(found))
+}
+
+pub fn new_paths(filters: &Filters) -> impl Iterator<Item = &NewPath> {
+    filters.redirect.iter().flat_map(|to| &to.path).chain(filters.rewrite.iter().flat_map(|to| &to.path))
+}
+
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && has_only(text, "!#$%&'*+-.^_`|~")
+}
+
+fn edits(spec: &Value) -> Verdict<HeaderEdits> {
+    let edits: HeaderEdits = read(spec)?;
+    let written = edits.set.iter().chain(&edits.add).map(|pair| (&pair.name, pair.value.as_str()));
+    for (name, value) in written.chain(edits.remove.iter().map(|name| (name, ""))) {
+        if !is_token(name) || value.chars().any(|c| c.is_ascii_control() && c != '\t') {
+            return unsupported(format!("the header {name:?} has characters that HTTP does not allow"));
+        }
+        if FRAMING.contains(&name.to_ascii_lowercase().as_str()) {
+            return unsupported(format!("the header {name} is managed by the proxy; remove it"));
+        }
+    }
+    Ok(edits)
+}
+
+fn cors(spec: &Value) -> Verdict<Cors> {
+    let cors: Cors = read(spec)?;
+    if let Some(odd) = cors.allow_origins.iter().find(|one| *one != "*" && Cors::origin(one).is_none()) {
+        return unsupported(format!("{odd:?} is not * or an origin such as https://*.example.com:8443"));
+    }
+    let mut names = cors.allow_methods.iter().chain(&cors.allow_headers).chain(&cors.expose_headers);
+    if let Some(odd) = names.find(|word| !is_token(word)) {
+        return unsupported(format!("{odd:?} is not a valid method or header name"));
+    }
+    Ok(cors)
+}
+
+/// Returns None if the mirror's Service is unresolvable. The requests themselves are still served.
+fn mirror(spec: &Value, backends: &mut Backends<'_>) -> Verdict<Option<Mirror>> {
+    let spec: MirrorSpec = read(spec)?;
+    let (numerator, denominator) = match (spec.percent, spec.fraction) {
+        (percent, None) => (percent.unwrap_or(100), 100),
+        (None, Some(fraction)) => (fraction.numerator, fraction.denominator.unwrap_or(100)),
+        (Some(_), Some(_)) => return unsupported("a mirror has both percent and fraction; remove one"),
+    };
+    if numerator > denominator || denominator == 0 {
+        return unsupported(format!("invalid mirror fraction: {numerator} of {denominator} requests"));
+    }
+    Ok(backends.find(&spec.backend_ref).map(|(target, tls)| Mirror { target, tls, numerator, denominator }))
+}

@@ -1,0 +1,64 @@
+//! Collects Gateways and the ListenerSets that they allow, in precedence order.
+//!
+//! A ListenerSet is evaluated as a Gateway with its parent's settings. Its age is its own, capped at its parent's, so
+//! attaching to an old Gateway gives no precedence.
+
+use super::super::ports::gateway_conflicts;
+use super::listeners::{self, Gateway};
+use super::references::{Referrer, parent};
+use super::settings::{GatewaySettings, without_parameters};
+use super::verdict::{CONTROLLER, Verdict, fault, since};
+use skiff_api::meta::{list_at, str_at};
+use skiff_view::{Document, Key, View};
+use std::collections::BTreeMap;
+
+/// Skiff's GatewayClasses, and whether each is accepted.
+pub fn classes(view: &View) -> impl Iterator<Item = (&Document, Verdict)> {
+    let own = view.gateway_classes.values().filter(|class| class.json["spec"]["controllerName"] == CONTROLLER);
+    own.map(|class| (&**class, without_parameters(&class.json["spec"])))
+}
+
+/// The Gateways of Skiff's classes and their ListenerSets, oldest first.
+pub fn all(view: &View) -> Vec<Gateway<'_>> {
+    let classes: BTreeMap<_, _> = classes(view).map(|(class, is)| (class.identity.key.name.as_str(), is)).collect();
+    let own = view.gateways.iter().filter_map(|(key, object)| {
+        let (spec, from) = (&object.json["spec"], Referrer { view, kind: "Gateway", key });
+        let class = classes.get(str_at(spec, &["gatewayClassName"]))?;
+        Some((key, Gateway::new(object, object, class.clone().and_then(|()| GatewaySettings::of(&from, spec)))))
+    });
+    let own: BTreeMap<_, _> = own.collect();
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let mut all: Vec<_> = view.listener_sets.values().filter_map(|set| from_listener_set(view, set, &own)).collect();
+    all.extend(own.into_values());
+    all.sort_by_cached_key(|one| (one.since(), one.is_set(), since(one.object)));
+    let withheld = gateway_conflicts(view);
+    for gateway in &mut all {
+        let object = gateway.object;
+        let specs = list_at(&object.json, &["spec", "listeners"]);
+        gateway.listeners = specs.iter().map(|spec| listeners::evaluate(view, gateway, spec, &withheld)).collect();
+    }
+    listeners::resolve_conflicts(&mut all);
+    all
+}
+
+/// Returns None if the parent is not one of Skiff's Gateways.
+fn from_listener_set<'v>(
+    view: &View,
+    set: &'v Document,
+    gateways: &BTreeMap<&Key, Gateway<'v>>,
+) -> Option<Gateway<'v>> {
+    let from = Referrer { view, kind: "ListenerSet", key: &set.identity.key };
+    let (_, key) = parent(&set.json["spec"]["parentRef"], from.key).filter(|(kind, _)| *kind == "Gateway")?;
+    let gateway = gateways.get(&key)?;
+    let settings = if !from.is_allowed_by(&gateway.object.json["spec"]["allowedListeners"]["namespaces"], "None", &key)
+    {
+        fault("NotAllowed", format!("the allowedListeners of the Gateway {key} do not include this namespace"))
+    } else if gateway.accepted.is_err() {
+        fault("ParentNotAccepted", format!("the Gateway {key} is not accepted; see its status"))
+    } else {
+        Ok(gateway.settings.clone())
+    };
+    Some(Gateway::new(set, gateway.object, settings))
+}

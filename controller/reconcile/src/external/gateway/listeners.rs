@@ -1,0 +1,240 @@
+//! Validation and conflict resolution of Gateway listeners. All Gateways share the nodes' addresses, so listeners must
+//! be distinct across Gateways as well as within one.
+//!
+//! Within a Gateway all conflicting listeners are rejected, as the reference requires. Between Gateways the older
+//! listener wins, and no other namespace gets a host that it covers, except through ListenerSets that the Gateway
+//! allows.
+
+use super::super::ports::PortConflict;
+use super::references::Referrer;
+use super::settings::{ClientValidation, GatewaySettings};
+use super::verdict::{Fault, GROUP, Verdict, claim_times, fault, read, since, unsupported};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use skiff_api::meta::{list_at, str_at};
+use skiff_routing::ownership::{listener_claim, wildcards_over};
+use skiff_routing::{self as routing, Protocol, Socket, Transport};
+use skiff_view::{Document, View};
+use std::collections::BTreeMap;
+
+/// Each port is a socket on every node.
+const PORTS_MAX: usize = 256;
+
+/// A Gateway, or a ListenerSet.
+pub struct Gateway<'v> {
+    pub object: &'v Document,
+    /// The object itself, or the parent of a ListenerSet.
+    pub gateway: &'v Document,
+    pub accepted: Verdict,
+    pub settings: GatewaySettings,
+    pub listeners: Vec<Listener<'v>>,
+}
+
+pub struct Listener<'v> {
+    pub spec: &'v Value,
+    /// A listener without a certificate is still served and fails handshakes, so its host does not fall through to
+    /// another listener.
+    pub served: Verdict<routing::Listener>,
+    /// The reason that all clients are rejected. The listener is still served, to hold its host.
+    closed: Option<Fault>,
+    pub resolved: Verdict,
+    /// The route kinds that may attach, and the number of attached routes.
+    pub kinds: Vec<&'static str>,
+    pub attached: usize,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Tls {
+    mode: Option<String>,
+    certificate_refs: Vec<Value>,
+    options: Map<String, Value>,
+}
+
+impl<'v> Gateway<'v> {
+    /// Creates a Gateway with no listeners yet.
+    pub fn new(object: &'v Document, gateway: &'v Document, settings: Verdict<GatewaySettings>) -> Gateway<'v> {
+        let accepted = settings.as_ref().map(drop).map_err(Fault::clone);
+        Gateway { object, gateway, accepted, settings: settings.unwrap_or_default(), listeners: Vec::new() }
+    }
+
+    pub fn is_set(&self) -> bool {
+        !std::ptr::eq(self.object, self.gateway)
+    }
+
+    pub fn kind(&self) -> &'static str {
+        if self.is_set() { "ListenerSet" } else { "Gateway" }
+    }
+
+    /// The Unix time from which its claims count.
+    pub fn since(&self) -> i64 {
+        since(self.object).max(since(self.gateway))
+    }
+
+    pub fn served(&self) -> impl Iterator<Item = &routing::Listener> {
+        self.listeners.iter().filter_map(|listener| listener.served.as_ref().ok())
+    }
+}
+
+impl Listener<'_> {
+    pub fn accepted(&self) -> Verdict<&routing::Listener> {
+        self.closed.clone().map_or(self.served.as_ref().map_err(Fault::clone), Err)
+    }
+
+    /// Whether a route may attach to this listener of `owner`.
+    pub fn allows(&self, owner: &Document, route: &Referrer<'_>) -> bool {
+        let allowed = &self.spec["allowedRoutes"]["namespaces"];
+        self.kinds.contains(&route.kind) && route.is_allowed_by(allowed, "Same", &owner.identity.key)
+    }
+}
+
+/// The listener's protocol and the route kinds that it supports.
+fn protocol(spec: &Value) -> (Verdict<Protocol>, Vec<&'static str>) {
+    match str_at(spec, &["protocol"]) {
+        "HTTP" => (Ok(Protocol::Http), vec!["HTTPRoute", "GRPCRoute"]),
+        "HTTPS" => (Ok(Protocol::Https), vec!["HTTPRoute", "GRPCRoute"]),
+        "TLS" if spec["tls"]["mode"] == "Passthrough" => (Ok(Protocol::Tls), vec!["TLSRoute"]),
+        "TLS" => (Ok(Protocol::TlsTerminated), vec!["TLSRoute"]),
+        "TCP" => (Ok(Protocol::Tcp), vec!["TCPRoute"]),
+        "UDP" => (Ok(Protocol::Udp), vec!["UDPRoute"]),
+        other => (
+            fault("UnsupportedProtocol", format!("{other} is not supported; use HTTP, HTTPS, TLS, TCP or UDP")),
+            vec![],
+        ),
+    }
+}
+
+/// Validates a listener in isolation.
+pub fn evaluate<'v>(
+    view: &View,
+    gateway: &Gateway<'_>,
+    spec: &'v Value,
+    withheld: &dyn Fn(Socket) -> Option<PortConflict>,
+) -> Listener<'v> {
+    let ((protocol, mut kinds), mut closed) = (protocol(spec), None);
+    let requested = list_at(spec, &["allowedRoutes", "kinds"]);
+    let is = |one: &Value, kind: &str| one["kind"] == kind && one["group"].as_str().unwrap_or(GROUP) == GROUP;
+    let odd = requested.iter().find(|one| !kinds.iter().any(|kind| is(one, kind)));
+    let mut resolved =
+        odd.map_or(Ok(()), |odd| fault("InvalidRouteKinds", format!("{odd} is not compatible with this protocol")));
+    kinds.retain(|kind| requested.is_empty() || requested.iter().any(|one| is(one, kind)));
+    let served = protocol.and_then(|protocol| {
+        gateway.accepted.clone().or_else(|why| unsupported(why.message))?;
+        let (port, host) = (read::<std::num::NonZeroU16>(&spec["port"])?.get(), str_at(spec, &["hostname"]));
+        if let Some(taken) = withheld(protocol.transport().socket(port)) {
+            return fault("PortUnavailable", format!("{taken}; choose another"));
+        }
+        let from = Referrer { view, kind: gateway.kind(), key: &gateway.object.identity.key };
+        let mut secrets = Vec::new();
+        for reference in certificates(protocol, spec)? {
+            match from.secret(&reference, "InvalidCertificateRef") {
+                Ok(secret) => secrets.push(secret),
+                Err(why) => resolved = Err(why),
+            }
+        }
+        let clients = gateway.settings.clients(port).filter(|_| protocol == Protocol::Https);
+        if let Some(clients) = clients {
+            (resolved, closed) = (clients.resolved.clone().and(resolved.clone()), clients.rejection());
+        }
+        let (clients, addresses) =
+            (clients.and_then(ClientValidation::required_cas), gateway.settings.addresses.clone());
+        let claim = listener_claim(host, port.into(), str_at(spec, &["protocol"]));
+        let (host, since) = (host.into(), claim_times(gateway.object).since(&claim).max(gateway.since()));
+        Ok(routing::Listener { port, host, protocol, since, secrets, clients, client_secret: None, addresses })
+    });
+    Listener { spec, served, closed, resolved, kinds, attached: 0 }
+}
+
+fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
+    let tls: Option<Tls> = read(&spec["tls"])?;
+    let passes = tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
+    match (protocol, tls) {
+        (_, Some(tls)) if !tls.options.is_empty() => unsupported("tls.options is not supported; remove it"),
+        (Protocol::Https | Protocol::TlsTerminated, Some(tls)) if !passes && !tls.certificate_refs.is_empty() => {
+            Ok(tls.certificate_refs)
+        }
+        (Protocol::Https, _) => unsupported("HTTPS needs tls.certificateRefs, and the mode Terminate"),
+        (Protocol::TlsTerminated, _) => unsupported("TLS needs tls.certificateRefs, or the mode Passthrough"),
+        (Protocol::Tcp | Protocol::Udp, _) if !spec["hostname"].is_null() => {
+            unsupported("TCP and UDP listeners cannot have a hostname; remove it")
+        }
+        (Protocol::Tls, _) | (_, None) => Ok(Vec::new()),
+        _ => unsupported("tls is only valid for the protocols HTTPS and TLS; remove it"),
+    }
+}
+
+/// The listeners that were granted one port.
+struct PortOwners<'v> {
+    transport: Transport,
+    first: &'v Document,
+    hosts: BTreeMap<String, &'v Document>,
+}
+
+/// Rejects the listeners that conflict with another of their own Gateway, or with an older one. `gateways` are oldest
+/// first.
+pub fn resolve_conflicts(gateways: &mut [Gateway<'_>]) {
+    let mut order = Vec::new();
+    for (at, gateway) in gateways.iter_mut().enumerate() {
+        let (object, own) = (gateway.object, gateway.served().cloned().collect::<Vec<_>>());
+        for (index, listener) in gateway.listeners.iter_mut().enumerate() {
+            let Ok(new) = &listener.served else { continue };
+            let siblings = || own.iter().filter(|one| one.socket() == new.socket());
+            let is_mixed = siblings().any(|one| one.protocol.transport() != new.protocol.transport());
+            if is_mixed || siblings().filter(|one| one.host == new.host).count() > 1 {
+                (listener.served, listener.closed) = (conflict(is_mixed, object, new.socket()), None);
+            } else {
+                order.push((new.since, at, index));
+            }
+        }
+    }
+    order.sort_unstable();
+    let mut taken = BTreeMap::new();
+    for (_, at, index) in order {
+        let Gateway { object, gateway, listeners, .. } = &mut gateways[at];
+        let listener = &mut listeners[index];
+        if let Ok(new) = &listener.served
+            && let Err(why) = grant(&mut taken, object, gateway, new)
+        {
+            (listener.served, listener.closed) = (Err(why), None);
+        }
+    }
+}
+
+fn grant<'v>(
+    taken: &mut BTreeMap<Socket, PortOwners<'v>>,
+    object: &'v Document,
+    parent: &Document,
+    new: &routing::Listener,
+) -> Verdict {
+    let (socket, transport) = (new.socket(), new.protocol.transport());
+    if taken.len() >= PORTS_MAX && !taken.contains_key(&socket) {
+        return fault(
+            "PortUnavailable",
+            format!("Gateways already use the maximum of {PORTS_MAX} ports; share one of them"),
+        );
+    }
+    let port = taken.entry(socket).or_insert(PortOwners { transport, first: object, hosts: BTreeMap::new() });
+    if port.transport != transport {
+        return conflict(true, port.first, socket);
+    }
+    let is_foreign = |owner: &&&Document| {
+        owner.identity.key.namespace != object.identity.key.namespace && !std::ptr::eq(**owner, parent)
+    };
+    let wider =
+        wildcards_over(&new.host).chain([String::new()]).filter_map(|host| port.hosts.get(&host)).find(is_foreign);
+    if let Some(owner) = port.hosts.get(&new.host).or(wider) {
+        return conflict(false, owner, socket);
+    }
+    port.hosts.insert(new.host.clone(), object);
+    Ok(())
+}
+
+fn conflict<T>(is_protocol_conflict: bool, owner: &Document, port: Socket) -> Verdict<T> {
+    let (reason, what) =
+        if is_protocol_conflict { ("ProtocolConflict", "another protocol") } else { ("HostnameConflict", "this host") };
+    let owner = &owner.identity.key;
+    let message = format!(
+        "a listener of {owner} already uses {what} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
+    );
+    fault(reason, message)
+}

@@ -1,0 +1,75 @@
+//! Converts HTTPRoute and GRPCRoute matches into one common form.
+
+use super::verdict::{Verdict, is_path, unsupported};
+use serde::Deserialize;
+use serde_json::Value;
+use skiff_api::meta::str_at;
+use skiff_routing::{Match, Pair, Pattern, Subject};
+use std::collections::BTreeSet;
+
+const PATTERN: &str = "RegularExpression";
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct MatchSpec {
+    path: Value,
+    /// A string for HTTP, and a service and method for gRPC.
+    method: Value,
+    headers: Vec<Value>,
+    query_params: Vec<Value>,
+}
+
+pub fn parse(spec: &MatchSpec) -> Verdict<Match> {
+    let parts = [&spec.path, &spec.method].into_iter().chain(&spec.headers).chain(&spec.query_params);
+    let mut kinds = parts.filter_map(|one| one["type"].as_str());
+    if let Some(kind) = kinds.find(|kind| !matches!(*kind, "Exact" | "PathPrefix" | PATTERN)) {
+        return unsupported(format!("matches of the type {kind} are not supported"));
+    }
+    let mut when = Match { method: spec.method.as_str().map(Into::into), ..path(spec)? };
+    when.headers = values(&spec.headers, str::to_ascii_lowercase, Subject::Header, &mut when.patterns)?;
+    when.query = values(&spec.query_params, str::to_owned, Subject::Query, &mut when.patterns)?;
+    Ok(when)
+}
+
+fn pattern(text: &str) -> Verdict<Pattern> {
+    Pattern::new(text).or_else(|why| unsupported(format!("invalid regular expression, {why}: {text}")))
+}
+
+fn path(spec: &MatchSpec) -> Verdict<Match> {
+    let (service, method) = (spec.method["service"].as_str(), spec.method["method"].as_str());
+    let path = spec.path["value"].as_str().unwrap_or("/");
+    if spec.path["type"] == PATTERN {
+        return Ok(Match { patterns: vec![(Subject::Path, pattern(path)?)], ..Match::default() });
+    }
+    if spec.method["type"] == PATTERN {
+        let named = [(Subject::Service, service), (Subject::Method, method)].into_iter();
+        let patterns = named.filter_map(|(subject, text)| Some(pattern(text?).map(|pattern| (subject, pattern))));
+        return Ok(Match { patterns: patterns.collect::<Verdict<_>>()?, ..Match::default() });
+    }
+    let (path, is_exact, last) = match (service, method) {
+        (Some(service), Some(method)) => (format!("/{service}/{method}"), true, None),
+        (Some(service), None) => (format!("/{service}"), false, None),
+        (None, last) => (path.into(), spec.path["type"] == "Exact", last),
+    };
+    is_path(&path)?;
+    Ok(Match { path, is_exact, last: last.map(Into::into), ..Match::default() })
+}
+
+/// Returns the exact matches and appends regular expressions to `patterns`. Only the first entry per name counts.
+fn values(
+    all: &[Value],
+    normalize: fn(&str) -> String,
+    subject: fn(String) -> Subject,
+    patterns: &mut Vec<(Subject, Pattern)>,
+) -> Verdict<Vec<Pair>> {
+    let (mut seen, mut exact) = (BTreeSet::new(), Vec::new());
+    for one in all {
+        let (name, value) = (normalize(str_at(one, &["name"])), str_at(one, &["value"]));
+        match seen.insert(name.clone()) {
+            true if one["type"] == PATTERN => patterns.push((subject(name), pattern(value)?)),
+            true => exact.push(Pair { name, value: value.into() }),
+            false => {}
+        }
+    }
+    Ok(exact)
+}

@@ -1,0 +1,144 @@
+//! Gateway-wide settings for all listeners, including those of ListenerSets: addresses, client certificate validation
+//! and the backend client certificate.
+
+use super::references::Referrer;
+use super::verdict::{Fault, Verdict, fault, read};
+use serde::Deserialize;
+use serde_json::Value;
+use skiff_api::meta::{list_at, str_at};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+#[derive(Clone, Default)]
+pub struct GatewaySettings {
+    /// Empty means the addresses of all nodes.
+    pub addresses: Vec<IpAddr>,
+    /// `NAMESPACE/NAME`.
+    pub client_secret: Option<Verdict<String>>,
+    default: Option<ClientValidation>,
+    by_port: BTreeMap<u16, Option<ClientValidation>>,
+}
+
+/// Client certificate validation for HTTPS listeners.
+#[derive(Clone)]
+pub struct ClientValidation {
+    /// The CAs that resolved.
+    pub authorities: Vec<String>,
+    pub resolved: Verdict,
+    /// Clients without a valid certificate are still accepted.
+    pub allows_insecure: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct TlsSpec {
+    backend: BackendSpec,
+    frontend: FrontendSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct BackendSpec {
+    client_certificate_ref: Option<Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct FrontendSpec {
+    default: ClientsSpec,
+    per_port: Vec<PortSpec>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PortSpec {
+    port: u16,
+    tls: ClientsSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ClientsSpec {
+    validation: Option<ValidationSpec>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct ValidationSpec {
+    ca_certificate_refs: Vec<Value>,
+    mode: Option<Mode>,
+}
+
+#[derive(Deserialize, PartialEq)]
+enum Mode {
+    AllowValidOnly,
+    AllowInsecureFallback,
+}
+
+impl GatewaySettings {
+    pub fn of(from: &Referrer<'_>, spec: &Value) -> Verdict<GatewaySettings> {
+        for (field, value) in spec.as_object().into_iter().flatten() {
+            match field.as_str() {
+                "gatewayClassName" | "listeners" | "addresses" | "allowedListeners" | "tls" => {}
+                "infrastructure" => without_parameters(value)?,
+                _ => return fault("Invalid", format!("spec.{field} is not supported; remove it")),
+            }
+        }
+        let tls = read::<Option<TlsSpec>>(&spec["tls"])
+            .or_else(|why| fault("Invalid", format!("spec.tls: {}", why.message)))?;
+        let TlsSpec { backend, frontend } = tls.unwrap_or_default();
+        let clients = |spec: &ClientsSpec| {
+            let ValidationSpec { ca_certificate_refs, mode } = spec.validation.as_ref()?;
+            let (authorities, resolved) = from.authorities(ca_certificate_refs, "InvalidCACertificateKind");
+            Some(ClientValidation {
+                authorities,
+                resolved,
+                allows_insecure: *mode == Some(Mode::AllowInsecureFallback),
+            })
+        };
+        let own = backend.client_certificate_ref.map(|one| from.secret(&one, "InvalidClientCertificateRef"));
+        Ok(GatewaySettings {
+            addresses: addresses(list_at(spec, &["addresses"]))?,
+            client_secret: own,
+            default: clients(&frontend.default),
+            by_port: frontend.per_port.iter().map(|one| (one.port, clients(&one.tls))).collect(),
+        })
+    }
+
+    pub fn clients(&self, port: u16) -> Option<&ClientValidation> {
+        self.by_port.get(&port).unwrap_or(&self.default).as_ref()
+    }
+
+    pub fn allows_insecure(&self) -> bool {
+        self.by_port.values().chain([&self.default]).flatten().any(|clients| clients.allows_insecure)
+    }
+}
+
+impl ClientValidation {
+    pub fn rejection(&self) -> Option<Fault> {
+        let message = "none of the client CAs can be resolved, so all clients are rejected";
+        fault::<()>("NoValidCACertificate", message).err().filter(|_| self.authorities.is_empty())
+    }
+
+    /// The CAs to require. In insecure fallback mode no certificate is requested, because it would have no effect.
+    pub fn required_cas(&self) -> Option<Vec<String>> {
+        (!self.allows_insecure || self.authorities.is_empty()).then(|| self.authorities.clone())
+    }
+}
+
+pub fn without_parameters(part: &Value) -> Verdict {
+    part.get("parametersRef")
+        .map_or(Ok(()), |_| fault("InvalidParameters", "parameters are not supported; remove parametersRef"))
+}
+
+/// An entry without a value leaves the choice to Skiff, and adds nothing to entries that have one.
+fn addresses(all: &[Value]) -> Verdict<Vec<IpAddr>> {
+    if let Some(kind) = all.iter().filter_map(|one| one["type"].as_str()).find(|kind| *kind != "IPAddress") {
+        return fault(
+            "UnsupportedAddress",
+            format!("addresses of the type {kind} are not supported; use a node's IPAddress"),
+        );
+    }
+    let named = all.iter().map(|one| str_at(one, &["value"])).filter(|text| !text.is_empty());
+    named.map(|text| text.parse().or_else(|_| fault("Invalid", format!("{text:?} is not an IP address")))).collect()
+}

@@ -1,0 +1,55 @@
+//! Condition reasons and messages for rejected Gateway API objects (`Verdict`, `Fault`), and shared parsing functions.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
+use skiff_view::Document;
+
+pub const GROUP: &str = "gateway.networking.k8s.io";
+pub const CONTROLLER: &str = skiff_routing::GATEWAY_CONTROLLER;
+/// Messages quote user input, and a status must stay small enough to store.
+const MESSAGE_CHARS_MAX: usize = 500;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fault {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+pub type Verdict<T = ()> = Result<T, Fault>;
+
+pub fn fault<T>(reason: &'static str, message: impl AsRef<str>) -> Verdict<T> {
+    Err(Fault { reason, message: message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect() })
+}
+
+pub fn unsupported<T>(message: impl AsRef<str>) -> Verdict<T> {
+    fault("UnsupportedValue", message)
+}
+
+/// Deserializes into a type that lists the supported fields and rejects the rest, so fields of later versions are never
+/// silently ignored.
+pub fn read<T: DeserializeOwned>(value: &Value) -> Verdict<T> {
+    T::deserialize(value).or_else(|error| unsupported(format!("not supported: {error}")))
+}
+
+/// Whether `text` has only ASCII letters, digits and these marks.
+pub fn has_only(text: &str, marks: &str) -> bool {
+    text.chars().all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
+}
+
+pub fn is_path(path: &str) -> Verdict {
+    match (path.is_empty() || path.starts_with('/')) && has_only(path, "-._~!$&'()*+,;=:@%/") {
+        true => Ok(()),
+        false => {
+            unsupported(format!("{path:?} is not a valid path: start with / and percent-encode special characters"))
+        }
+    }
+}
+
+pub fn since(object: &Document) -> i64 {
+    skiff_api::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
+}
+
+pub fn claim_times(object: &Document) -> ClaimTimes<'_> {
+    ClaimTimes::new(since(object), skiff_api::meta::annotation(&object.json, CLAIMED_AT))
+}

@@ -1,0 +1,45 @@
+//! Gateway API condition builders and status updates.
+
+use super::gateway::Verdict;
+use crate::action::{Action, Context};
+use serde_json::{Value, json};
+use skiff_api::meta::{self, list_at};
+use skiff_view::{Document, Resource};
+
+pub fn status_update(object: &Document, status: Value) -> Option<Action> {
+    (object.json["status"] != status).then(|| {
+        let mut changed = object.json.clone();
+        changed["status"] = status;
+        // This is the storage version, which in upstream's CRDs is older than the version written to. The API server
+        // fills in the field.
+        changed.as_object_mut().and_then(|fields| fields.shift_remove("apiVersion"));
+        Action::Update {
+            resource: Resource::clone(&object.identity.resource),
+            object: changed,
+            subresource: Some("status"),
+        }
+    })
+}
+
+pub fn new_condition(kind: &str, is: bool, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": if is { "True" } else { "False" }, "reason": reason, "message": message})
+}
+
+pub fn verdict_condition<T>(kind: &str, verdict: &Verdict<T>) -> Value {
+    match verdict {
+        Ok(_) => new_condition(kind, true, kind, ""),
+        Err(fault) => new_condition(kind, false, fault.reason, &fault.message),
+    }
+}
+
+/// Adds timestamps and generations to `own`, and retains conditions of other types from `before`.
+pub fn conditions(c: &Context<'_>, object: &Document, before: &Value, mut own: Vec<Value>) -> Vec<Value> {
+    let before = list_at(before, &["conditions"]);
+    for one in &mut own {
+        let same = before.iter().find(|old| old["type"] == one["type"] && old["status"] == one["status"]);
+        one["lastTransitionTime"] =
+            same.map_or_else(|| meta::format_time(c.now).into(), |old| old["lastTransitionTime"].clone());
+        one["observedGeneration"] = meta::generation(&object.json).into();
+    }
+    own.iter().chain(before.iter().filter(|old| own.iter().all(|one| one["type"] != old["type"]))).cloned().collect()
+}

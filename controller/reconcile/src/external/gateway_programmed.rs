@@ -1,0 +1,172 @@
+//! Status of Gateways and ListenerSets. `Programmed` and the addresses follow from the nodes' reports.
+
+use super::gateway::{Fault, GROUP, Gateway, Listener, Verdict, fault};
+use super::gateway_conditions::{conditions, new_condition, verdict_condition};
+use super::{condition, serving_nodes};
+use crate::action::Context;
+use serde_json::{Value, json};
+use skiff_api::ingress;
+use skiff_api::meta::{list_at, str_at};
+use skiff_routing::{Report, Socket};
+use skiff_view::Pod;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The limit in upstream's CRD.
+const ADDRESSES_MAX: usize = 16;
+/// This condition is present only while it is true.
+const INSECURE_VALIDATION: &str = "InsecureFrontendValidationMode";
+
+type Nodes = [(IpAddr, Report)];
+
+/// The address and report of each serving node. Ports taken by a pod's `hostPort` are removed, because that traffic
+/// never reaches the proxy.
+pub fn reports(c: &Context<'_>) -> Vec<(IpAddr, Report)> {
+    let serving = serving_nodes(c).into_iter().filter(|(_, node)| !ingress::ports(node).is_empty());
+    let reports = serving.filter_map(|(address, node)| {
+        let mut report = Report::read(condition(node, ingress::READY)?.message.as_deref()?);
+        let pods = c.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
+        for taken in pods.flat_map(|(_, pod)| host_ports(pod)) {
+            report.ports.retain(|own| (own.protocol(), i32::from(own.port)) != taken);
+        }
+        // An invalid address would make every status write fail.
+        Some((address.parse().ok()?, report))
+    });
+    reports.collect()
+}
+
+fn host_ports(pod: &Pod) -> impl Iterator<Item = (&str, i32)> {
+    let ports = pod.spec.containers.iter().flat_map(|container| &container.ports);
+    ports.filter_map(|port| Some((port.protocol.as_deref().unwrap_or("TCP"), port.host_port?)))
+}
+
+/// `all` includes its ListenerSets.
+pub fn status(c: &Context<'_>, gateway: &Gateway<'_>, all: &[Gateway<'_>], nodes: &Nodes) -> Value {
+    let requested = &gateway.settings.addresses;
+    let nodes: Vec<_> =
+        nodes.iter().filter(|(ip, _)| requested.is_empty() || requested.contains(ip)).cloned().collect();
+    let listeners: Vec<_> = gateway.listeners.iter().map(|one| listener_status(c, gateway, one, &nodes)).collect();
+    let ports = gateway.listeners.iter().filter_map(|one| on_nodes(one, &nodes).0.ok()).collect();
+    let addresses = addresses(&ports, &nodes);
+    let mut own = vec![accepted(gateway), verdict_condition("Programmed", &programmed(gateway, &addresses))];
+    let mut before = gateway.object.json["status"].clone();
+    if gateway.is_set() {
+        return json!({"conditions": conditions(c, gateway.object, &before, own), "listeners": listeners});
+    }
+    own.push(verdict_condition("ResolvedRefs", &resolved(gateway, &nodes)));
+    if gateway.settings.allows_insecure() {
+        own.push(new_condition(
+            INSECURE_VALIDATION,
+            true,
+            "ConfigurationChanged",
+            "clients without a valid certificate are accepted",
+        ));
+    } else if let Some(old) = before.get_mut("conditions").and_then(Value::as_array_mut) {
+        old.retain(|one| one["type"] != INSECURE_VALIDATION);
+    }
+    let addresses: Vec<_> = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
+    let conditions = conditions(c, gateway.object, &before, own);
+    let mut status = json!({"addresses": addresses, "conditions": conditions, "listeners": listeners});
+    // Older CRDs have neither field, and would prune this one from every write.
+    if !gateway.object.json["spec"]["allowedListeners"].is_null() {
+        let sets = all.iter().filter(|one| one.is_set() && std::ptr::eq(one.gateway, gateway.object));
+        status["attachedListenerSets"] = sets.filter(|set| has_listener(set)).count().into();
+    }
+    status
+}
+
+fn has_listener(gateway: &Gateway<'_>) -> bool {
+    gateway.listeners.iter().any(|one| one.accepted().is_ok())
+}
+
+fn accepted(gateway: &Gateway<'_>) -> Value {
+    let rejected = gateway.listeners.iter().filter(|one| one.accepted().is_err());
+    let rejected: Vec<_> = rejected.map(|one| str_at(one.spec, &["name"])).collect();
+    let message = format!("not served: {}", rejected.join(", "));
+    match gateway.accepted.is_err() || rejected.is_empty() {
+        true => verdict_condition("Accepted", &gateway.accepted),
+        false => new_condition("Accepted", has_listener(gateway), "ListenersNotValid", &message),
+    }
+}
+
+fn addresses(ports: &BTreeSet<Socket>, nodes: &Nodes) -> Vec<IpAddr> {
+    // A single node that claims a port no other node serves must not become the only address.
+    let is_usual =
+        |port: &&Socket| 2 * nodes.iter().filter(|(_, node)| node.ports.contains(port)).count() > nodes.len();
+    let usual: Vec<_> = ports.iter().filter(is_usual).collect();
+    let complete = nodes.iter().filter(|(_, node)| {
+        ports.iter().any(|port| node.ports.contains(port)) && usual.iter().all(|port| node.ports.contains(port))
+    });
+    complete.take(ADDRESSES_MAX).map(|(ip, _)| *ip).collect()
+}
+
+fn programmed(gateway: &Gateway<'_>, addresses: &[IpAddr]) -> Verdict {
+    let message = "no node serves it; see the conditions of its listeners";
+    match (gateway.settings.addresses.iter().find(|ip| !addresses.contains(ip)), &gateway.accepted) {
+        (_, Err(why)) if gateway.is_set() => Err(why.clone()),
+        _ if !has_listener(gateway) => fault(if gateway.is_set() { "ListenersNotValid" } else { "Invalid" }, message),
+        (Some(ip), _) => {
+            let reason = if gateway.is_set() { "ParentNotProgrammed" } else { "AddressNotUsable" };
+            fault(reason, format!("{ip} is not the address of a ready node that serves these listeners"))
+        }
+        (None, _) if addresses.is_empty() => fault("Pending", message),
+        (None, _) => Ok(()),
+    }
+}
+
+/// Only the nodes that load a Secret can detect that its key does not match its certificate.
+fn usable(secret: &String, nodes: &Nodes, reason: &'static str) -> Verdict {
+    match !nodes.is_empty() && nodes.iter().all(|(_, node)| node.unusable.contains(secret)) {
+        true => fault(reason, format!("the Secret {secret} has no certificate that matches its key")),
+        false => Ok(()),
+    }
+}
+
+fn resolved(gateway: &Gateway<'_>, nodes: &Nodes) -> Verdict {
+    let named = gateway.settings.client_secret.clone().transpose()?;
+    named.map_or(Ok(()), |secret| usable(&secret, nodes, "InvalidClientCertificateRef"))?;
+    match gateway.listeners.iter().find(|one| on_nodes(one, nodes).1.is_err()) {
+        Some(one) => fault("ListenersNotResolved", format!("see the listener {}", str_at(one.spec, &["name"]))),
+        None => Ok(()),
+    }
+}
+
+fn listener_status(c: &Context<'_>, gateway: &Gateway<'_>, listener: &Listener<'_>, nodes: &Nodes) -> Value {
+    let (name, before) = (&listener.spec["name"], list_at(&gateway.object.json, &["status", "listeners"]));
+    let before = before.iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
+    let (programmed, resolved) = on_nodes(listener, nodes);
+    let conflicted = match &listener.served {
+        Err(Fault { reason, message }) if reason.ends_with("Conflict") => {
+            new_condition("Conflicted", true, reason, message)
+        }
+        _ => new_condition("Conflicted", false, "NoConflicts", ""),
+    };
+    let accepted = verdict_condition("Accepted", &listener.accepted());
+    let own = vec![
+        accepted,
+        verdict_condition("Programmed", &programmed),
+        verdict_condition("ResolvedRefs", &resolved),
+        conflicted,
+    ];
+    let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
+    let conditions = conditions(c, gateway.object, before, own);
+    json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
+}
+
+/// A listener's programmed socket, and whether its references resolve.
+fn on_nodes(listener: &Listener<'_>, nodes: &Nodes) -> (Verdict<Socket>, Verdict) {
+    let Ok(served) = listener.accepted() else {
+        return (fault("Invalid", "it is not accepted"), listener.resolved.clone());
+    };
+    let secrets = || served.secrets.iter().map(|secret| usable(secret, nodes, "InvalidCertificateRef"));
+    let socket = served.socket();
+    let programmed = if served.protocol.terminates_tls() && secrets().all(|one| one.is_err()) {
+        fault("Invalid", "it has no certificate")
+    } else if nodes.iter().any(|(_, node)| node.ports.contains(&socket)) {
+        Ok(socket)
+    } else {
+        let hint = format!("check the Node condition {} and pods that use this hostPort", ingress::READY);
+        fault("Pending", format!("no node serves port {socket}; {hint}"))
+    };
+    (programmed, secrets().collect::<Verdict>().and(listener.resolved.clone()))
+}

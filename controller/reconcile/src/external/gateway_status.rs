@@ -1,0 +1,165 @@
+//! Gateway API status controller for GatewayClasses, Gateways, ListenerSets, routes and policies. `Accepted` and
+//! `ResolvedRefs` depend only on the objects.
+
+use super::claims::{self, Claim};
+use super::gateway::{self, CONTROLLER, GROUP, Gateway, Route, Verdict, policies};
+use super::gateway_conditions::{conditions, status_update, verdict_condition};
+use super::gateway_programmed;
+use crate::action::{Action, Context, EventNote, Plan};
+use crate::{Controller, Reads};
+use serde_json::{Value, json};
+use skiff_api::ingress;
+use skiff_api::meta::list_at;
+use skiff_routing::ownership::wildcards_over;
+use skiff_view::{Change, Document, Key, View};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The limit in upstream's CRD.
+const ANCESTORS_MAX: usize = 16;
+
+pub(crate) struct Gateways;
+
+impl Controller for Gateways {
+    fn name(&self) -> &'static str {
+        "gateways"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[
+            (GROUP, "gatewayclasses"),
+            (GROUP, "gateways"),
+            (GROUP, "httproutes"),
+            (GROUP, "grpcroutes"),
+            (GROUP, "tlsroutes"),
+            (GROUP, "tcproutes"),
+            (GROUP, "udproutes"),
+            (GROUP, "listenersets"),
+            (GROUP, "referencegrants"),
+            (GROUP, "backendtlspolicies"),
+            ("networking.k8s.io", "ingresses"),
+            ("", "configmaps"),
+            ("", "namespaces"),
+            ("", "nodes"),
+            ("", "secrets"),
+            ("", "services"),
+        ])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        let is_near = !view.gateways.is_empty() && matches!(change.resource.plural.as_str(), "nodes" | "ingresses");
+        (is_near || gateway::is_affected_by(view, change)).then(all_gateways).into_iter().collect()
+    }
+
+    fn all(&self, view: &View) -> Vec<Key> {
+        (!view.gateway_classes.is_empty()).then(all_gateways).into_iter().collect()
+    }
+
+    fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
+        let mut plan = Plan::default();
+        let (gateways, routes) = gateway::evaluate(c.view);
+        for (object, accepted) in gateway::classes(c.view) {
+            let conditions =
+                conditions(c, object, &object.json["status"], vec![verdict_condition("Accepted", &accepted)]);
+            plan.actions.extend(status_update(object, json!({"conditions": conditions})));
+        }
+        if !gateways.is_empty() && !c.liveness.is_partitioned() {
+            let nodes = gateway_programmed::reports(c);
+            let status = |one| gateway_programmed::status(c, one, &gateways, &nodes);
+            plan.actions.extend(gateways.iter().filter_map(|one| status_update(one.object, status(one))));
+            plan.actions.extend(host_conflict_events(c.view, &gateways, &routes));
+        }
+        plan.actions.extend(routes.iter().filter_map(|route| status_update(route.object, route_status(c, route)?)));
+        let policies = c.view.backend_tls_policies.values();
+        plan.actions.extend(policies.filter_map(|policy| status_update(policy, policy_status(c, policy, &routes)?)));
+        plan
+    }
+}
+
+/// Ports and hosts are a shared pool, so there is a single key.
+fn all_gateways() -> Key {
+    Key::new("", "gateways")
+}
+
+/// Builds the per-parent or per-ancestor status list `field`. `own` holds each reference with its verdicts. Other
+/// controllers' entries are retained. Returns None if ours are unchanged.
+fn parent_statuses(
+    c: &Context<'_>,
+    object: &Document,
+    [field, reference]: [&str; 2],
+    own: Vec<(Value, [Verdict; 2])>,
+) -> Option<Value> {
+    let before = list_at(&object.json["status"], &[field]).iter();
+    let (had, others): (Vec<_>, Vec<_>) = before.partition(|one| one["controllerName"] == CONTROLLER);
+    let has = own.iter().map(|(above, [accepted, resolved])| {
+        let before = had.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
+        let own = vec![verdict_condition("Accepted", accepted), verdict_condition("ResolvedRefs", resolved)];
+        json!({reference: above, "controllerName": CONTROLLER, "conditions": conditions(c, object, before, own)})
+    });
+    let capacity = if field == "ancestors" { ANCESTORS_MAX.saturating_sub(others.len()) } else { usize::MAX };
+    let has: Vec<_> = has.take(capacity).collect();
+    has.iter().ne(had).then(|| json!({field: others.into_iter().chain(&has).collect::<Vec<_>>()}))
+}
+
+fn route_status(c: &Context<'_>, route: &Route<'_>) -> Option<Value> {
+    let own = route.parents.iter().map(|(parent, is)| ((*parent).clone(), [is.clone(), route.resolved.clone()]));
+    parent_statuses(c, route.object, ["parents", "parentRef"], own.collect())
+}
+
+/// A policy has a status entry for each Gateway with a route to one of its Services.
+fn policy_status(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
+    let (mut ancestors, mut resolved) = (BTreeMap::<&Key, Verdict>::new(), Ok(()));
+    let is_valid = policies::backend_tls(c.view, policy, &mut resolved).map(drop);
+    for (service, section) in policies::targets(policy) {
+        let holds = policies::check_effective(c.view, policy, &service, section);
+        for gateway in routes.iter().filter(|route| route.services.contains(&service)).flat_map(|route| &route.gateways)
+        {
+            let accepted = ancestors.entry(gateway).or_insert(Ok(()));
+            *accepted = accepted.clone().and(holds.clone());
+        }
+    }
+    let own = ancestors.into_iter().map(|(key, holds)| {
+        let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
+        (gateway, [holds.and(is_valid.clone()), resolved.clone()])
+    });
+    parent_statuses(c, policy, ["ancestors", "ancestorRef"], own.collect())
+}
+
+/// Warns the newer of an Ingress and a Gateway that claim the same host on the same port.
+fn host_conflict_events(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Action> {
+    let ports: BTreeSet<_> = view.nodes.values().flat_map(|node| ingress::ports(node)).collect();
+    let mut named = claims::of_gateways(gateways, routes);
+    named.retain(|one| one.port.is_some_and(|port| ports.contains(&port)));
+    let (ingresses, mut warned, mut actions) = (claims::of_ingresses(view), BTreeSet::new(), Vec::new());
+    let pairs =
+        covered(&named, &ingresses).into_iter().chain(covered(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
+    for (gateway, ingress) in pairs {
+        let (older, younger) = if gateway.since < ingress.since { (gateway, ingress) } else { (ingress, gateway) };
+        if warned.insert(&younger.by.uid) {
+            let message = format!(
+                "the {} {} claimed {} first and receives its requests on the shared ports",
+                older.kind,
+                older.by.key,
+                if older.host.is_empty() { "any host" } else { older.host }
+            );
+            actions.extend(EventNote::warning(younger.by, younger.kind, "HostTaken", message).once(view));
+        }
+    }
+    actions
+}
+
+/// Pairs each claim with the oldest of `others` for its host, and for each wildcard over it.
+fn covered<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) -> Vec<(&'c Claim<'v>, &'c Claim<'v>)> {
+    let mut oldest = BTreeMap::new();
+    for other in others {
+        let known = oldest.entry(other.host).or_insert(other);
+        if other.since < known.since {
+            *known = other;
+        }
+    }
+    let mut pairs = Vec::new();
+    for claim in claims {
+        let hosts = wildcards_over(claim.host).chain([claim.host.to_owned()]);
+        pairs.extend(hosts.filter_map(|host| Some((claim, *oldest.get(host.as_str())?))));
+    }
+    pairs
+}

@@ -1,0 +1,75 @@
+//! Controllers for traffic that enters the cluster through node IPs or a load balancer address pool. These controllers
+//! write the status of Ingresses, Gateways and `LoadBalancer` Services.
+//!
+//! Proxies on the nodes serve Ingresses, so their status follows the nodes' reports. For Services the status is the
+//! decision, and nodes derive their rules from it. Each host port has one owner ([`ports`]).
+
+pub mod acme;
+mod balancers;
+mod claims;
+mod external_ips;
+pub mod gateway;
+mod gateway_conditions;
+mod gateway_programmed;
+mod gateway_status;
+#[cfg(test)]
+mod gateway_tests;
+#[cfg(test)]
+mod gateway_tls_tests;
+mod ingresses;
+mod pools;
+mod ports;
+#[cfg(test)]
+mod tests;
+
+use crate::action::Context;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
+use skiff_api::ingress;
+use skiff_view::{Key, View};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub(crate) use balancers::LoadBalancers;
+pub(crate) use gateway_status::Gateways;
+pub(crate) use ingresses::Ingresses;
+
+fn condition<'n>(node: &'n Node, kind: &str) -> Option<&'n NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
+}
+
+fn is_true(node: &Node, kind: &str) -> bool {
+    condition(node, kind).is_some_and(|condition| condition.status == "True")
+}
+
+/// The nodes that currently accept external traffic, sorted by address.
+fn serving_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
+    let is_live = |name: &str| c.liveness.lost_since(name).is_none();
+    let open = c.view.nodes.iter().filter(|(key, node)| {
+        node.metadata.deletion_timestamp.is_none()
+            && is_live(&key.name)
+            && is_true(node, "Ready")
+            && ingress::is_open(node)
+    });
+    let mut found: Vec<_> =
+        open.flat_map(|(_, node)| addresses(node).into_iter().map(move |address| (address, node))).collect();
+    found.sort_by(|(a, _), (b, _)| a.cmp(b));
+    found
+}
+
+/// The node's first internal address of each IP family.
+fn addresses(node: &Node) -> Vec<String> {
+    let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let first = |is_ipv6| all().find(|one| one.type_ == "InternalIP" && one.address.contains(':') == is_ipv6);
+    [false, true].into_iter().filter_map(first).map(|one| one.address.clone()).collect()
+}
+
+fn is_local(service: &Service) -> bool {
+    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
+}
+
+fn nodes_with_pods(view: &View, service: &Key) -> BTreeSet<String> {
+    let endpoints = view.slices_of(service).into_iter().flat_map(|slice| slice.read().endpoints.unwrap_or_default());
+    let ready =
+        endpoints.filter(|one| one.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
+    ready.filter_map(|endpoint| endpoint.node_name).collect()
+}

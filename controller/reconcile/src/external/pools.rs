@@ -1,0 +1,148 @@
+//! Load balancer address pool: assigns pool addresses to Services and picks the node that announces them.
+//!
+//! Both are stored in the Service's status and change only when necessary, because a new address breaks DNS records and
+//! a new node breaks connections.
+
+use super::ports::ingress_points;
+use super::{addresses, is_local, nodes_with_pods, serving_nodes};
+use crate::action::{Action, Context, Plan, value};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use skiff_api::ingress::{ANNOUNCED, announcer, is_pooled};
+use skiff_view::{Key, Resource};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// The reason and message of a false condition.
+type Failure = (&'static str, String);
+
+pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
+    let mut services: Vec<_> = c.view.services.iter().filter(|(_, service)| is_pooled(service)).collect();
+    if services.is_empty() {
+        return;
+    }
+    services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
+    let mut free: BTreeSet<IpAddr> = c.settings.balancer_pool.iter().copied().collect();
+    let kept: Vec<_> = services.iter().map(|(_, service)| retain_addresses(service, &mut free)).collect();
+    // Node addresses are excluded only now, so a node cannot take an address from a Service by claiming it.
+    for ip in c.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
+        free.remove(&ip);
+    }
+    let mut nodes: BTreeMap<&str, Candidate> = BTreeMap::new();
+    for (ip, node) in serving_nodes(c) {
+        nodes.entry(node.metadata.name.as_deref().unwrap_or_default()).or_default().families.push(ip.contains(':'));
+    }
+    for name in services.iter().filter_map(|(_, service)| announcer(service)) {
+        nodes.entry(name).and_modify(|place| place.services += 1);
+    }
+    for ((key, service), mut ips) in services.into_iter().zip(kept) {
+        let failure = allocate_missing(service, &mut ips, &mut free);
+        let node = failure
+            .filter(|_| ips.is_empty())
+            .map_or_else(|| choose_announcer(c, (key, service), &ips, &mut nodes), Err);
+        let changed = with_status(c, service, &ips, node);
+        if changed.status != service.status {
+            let resource = Resource::new("", "v1", "services");
+            plan.push(Action::Update { resource, object: value(&changed), subresource: Some("status") });
+        }
+    }
+}
+
+/// A node that accepts external traffic.
+#[derive(Default)]
+struct Candidate {
+    /// For each of its addresses, whether it is IPv6.
+    families: Vec<bool>,
+    /// The number of Services that it announces.
+    services: usize,
+}
+
+/// For each IP family of a Service, whether it is IPv6, and the requested `loadBalancerIP`.
+fn requests(service: &Service) -> impl Iterator<Item = (bool, Option<IpAddr>)> {
+    let named = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_ref()?.parse::<IpAddr>().ok());
+    let families =
+        service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten()).map(|family| family == "IPv6");
+    families.map(move |is_ipv6| (is_ipv6, named.filter(|ip| ip.is_ipv6() == is_ipv6)))
+}
+
+/// Allocates the first free address in `among` that matches the request.
+fn take(among: Vec<IpAddr>, (is_ipv6, named): (bool, Option<IpAddr>), free: &mut BTreeSet<IpAddr>) -> Option<IpAddr> {
+    among.into_iter().find(|ip| ip.is_ipv6() == is_ipv6 && named.is_none_or(|named| named == *ip) && free.remove(ip))
+}
+
+fn retain_addresses(service: &Service, free: &mut BTreeSet<IpAddr>) -> Vec<IpAddr> {
+    let has = || ingress_points(service).iter().filter_map(|place| place.ip.as_ref()?.parse().ok()).collect();
+    requests(service).filter_map(|request| take(has(), request, free)).collect()
+}
+
+/// Allocates an address for each family that lacks one, or returns the reason it cannot.
+fn allocate_missing(service: &Service, ips: &mut Vec<IpAddr>, free: &mut BTreeSet<IpAddr>) -> Option<Failure> {
+    let mut failure = None;
+    for (at, request) in requests(service).enumerate() {
+        if ips.iter().any(|ip| ip.is_ipv6() == request.0) {
+            continue;
+        }
+        match (take(free.iter().copied().collect(), request, free), request.1) {
+            (Some(ip), _) => ips.insert(at.min(ips.len()), ip),
+            (None, Some(named)) => {
+                failure = Some(format!("{named} is taken, or not in the servers' --load-balancer-pool"))
+            }
+            (None, None) => {
+                failure = Some("no free address of its IP family; check the servers' --load-balancer-pool".into())
+            }
+        }
+    }
+    failure.map(|message| ("NoAddress", message))
+}
+
+/// Picks the current announcer if it is still eligible, and otherwise the least loaded node.
+fn choose_announcer(
+    c: &Context<'_>,
+    (key, service): (&Key, &Service),
+    ips: &[IpAddr],
+    nodes: &mut BTreeMap<&str, Candidate>,
+) -> Result<String, Failure> {
+    let with_pods = is_local(service).then(|| nodes_with_pods(c.view, key));
+    let fitting = nodes.iter_mut().filter(|(name, place)| {
+        ips.iter().all(|ip| place.families.contains(&ip.is_ipv6()))
+            && with_pods.as_ref().is_none_or(|with| with.contains(**name))
+    });
+    let is_new = |name: &str| announcer(service) != Some(name);
+    let Some((name, place)) = fitting.min_by_key(|(name, place)| (is_new(name), place.services)) else {
+        let pods = if with_pods.is_some() { " and one of its ready pods" } else { "" };
+        return Err((
+            "NoNode",
+            format!("no node that accepts external traffic has addresses of the Service's IP families{pods}"),
+        ));
+    };
+    place.services += usize::from(is_new(name));
+    Ok((*name).to_owned())
+}
+
+fn with_status(c: &Context<'_>, service: &Service, ips: &[IpAddr], node: Result<String, Failure>) -> Service {
+    let mut changed = service.clone();
+    let status = changed.status.get_or_insert_default();
+    let place = |ip: &IpAddr| LoadBalancerIngress {
+        ip: Some(ip.to_string()),
+        ip_mode: Some("VIP".into()),
+        ..Default::default()
+    };
+    status.load_balancer =
+        Some(LoadBalancerStatus { ingress: (!ips.is_empty()).then(|| ips.iter().map(place).collect()) });
+    let (is, (reason, message)) = node.map_or_else(|failure| ("False", failure), |name| ("True", ("ByNode", name)));
+    let conditions = status.conditions.get_or_insert_default();
+    let mut ours = conditions.iter().filter(|one| one.type_ == ANNOUNCED);
+    if ours.next().is_none_or(|one| one.status != is || one.message != message) {
+        conditions.retain(|one| one.type_ != ANNOUNCED);
+        let (type_, status, reason) = (ANNOUNCED.into(), is.into(), reason.into());
+        conditions.push(Condition {
+            type_,
+            status,
+            reason,
+            message,
+            last_transition_time: Time(c.now),
+            observed_generation: None,
+        });
+    }
+    changed
+}

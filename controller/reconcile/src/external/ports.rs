@@ -1,0 +1,167 @@
+//! Allocates the nodes' listening ports among `LoadBalancer` Services, Ingresses and Gateways. Each port has one owner
+//! across all nodes: the cluster itself, a `LoadBalancer` Service, or the Ingresses and Gateways together.
+//!
+//! An owner never loses its port to a later object, and pending Services are served oldest first. A Service gets all
+//! its ports or none, and never one that a pod already uses.
+
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
+use skiff_api::ingress;
+use skiff_routing::Socket;
+use skiff_view::{Key, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// System ports that no load balancer or Gateway gets. A tenant on one of them could cut off nodes or receive their
+/// credentials.
+const RESERVED: [(&str, i32, &str); 8] = [
+    ("TCP", 22, "SSH on the nodes"),
+    ("TCP", 2380, "the servers' store"),
+    ("TCP", 6445, "image layer sharing between nodes"),
+    ("TCP", 10250, "the kubelet API"),
+    ("UDP", 4, "node-to-node probes"),
+    ("UDP", 4789, "the pod network"),
+    ("UDP", 8472, "pod networks"),
+    ("UDP", 51830, "the encrypted pod network"),
+];
+/// Cluster DNS listens on its own address only. That blocks a Gateway's socket for all addresses, but not a load
+/// balancer, which needs no socket.
+const DNS_PORT: i32 = 53;
+/// The NodePort range.
+const NODE_PORTS: std::ops::RangeInclusive<i32> = 30000..=32767;
+
+/// Protocol and number.
+type Port = (String, i32);
+
+/// A port that has another owner.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PortConflict {
+    pub port: Port,
+    pub by: String,
+}
+
+/// A Service and the result of its port allocation.
+type Granted<'v> = (&'v Key, &'v Arc<Service>, Result<(), PortConflict>);
+
+/// The result of port allocation.
+#[derive(Debug)]
+pub struct Grants<'v> {
+    /// The Services that nodes are to serve.
+    pub services: Vec<Granted<'v>>,
+    /// The Ingress ports that Services have taken.
+    pub ingresses: Vec<PortConflict>,
+}
+
+impl std::fmt::Display for PortConflict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (protocol, port) = &self.port;
+        write!(f, "port {port}/{protocol} of the nodes is taken by {}", self.by)
+    }
+}
+
+/// Whether the nodes serve this Service: it has type `LoadBalancer` and no class, which would select another
+/// controller.
+pub fn is_node_load_balancer(service: &Service) -> bool {
+    let spec = service.spec.as_ref().filter(|_| service.metadata.deletion_timestamp.is_none());
+    spec.is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
+}
+
+/// The ingress points in a Service's status.
+pub fn ingress_points(service: &Service) -> &[LoadBalancerIngress] {
+    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default()
+}
+
+/// The ports of a Service.
+pub fn ports(service: &Service) -> Vec<PortStatus> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let status =
+        |protocol: Option<&str>, port| PortStatus { error: None, port, protocol: protocol.unwrap_or("TCP").into() };
+    ports.map(|port| status(port.protocol.as_deref(), port.port)).collect()
+}
+
+/// Whether a Service's status already grants all its current ports.
+pub fn has_its_ports(service: &Service) -> bool {
+    let has = ingress_points(service).first().and_then(|first| first.ports.as_ref());
+    let has: Option<BTreeSet<_>> = has.map(|all| all.iter().map(|one| (one.port, &one.protocol, &one.error)).collect());
+    has.is_some_and(|has| ports(service).iter().all(|one| has.contains(&(one.port, &one.protocol, &one.error))))
+}
+
+fn owner(all: &BTreeMap<Port, String>, port: &Port) -> Option<PortConflict> {
+    let by = all.get(port).map(String::as_str).or(NODE_PORTS.contains(&port.1).then_some("the range of node ports"))?;
+    Some(PortConflict { port: port.clone(), by: by.into() })
+}
+
+/// Allocates all the ports or none.
+fn take(all: &mut BTreeMap<Port, String>, wanted: &[Port], by: &str) -> Result<(), PortConflict> {
+    if let Some(taken) = wanted.iter().find_map(|port| owner(all, port)) {
+        return Err(taken);
+    }
+    all.extend(wanted.iter().map(|port| (port.clone(), by.to_owned())));
+    Ok(())
+}
+
+/// The cluster's own ports, including the API server's.
+fn reserved(view: &View) -> BTreeMap<Port, String> {
+    let fixed = RESERVED.iter().map(|(protocol, port, by)| ((protocol.to_string(), *port), by.to_string()));
+    let api = view.slices_of(&Key::new("default", "kubernetes")).into_iter().flat_map(|slice| slice.read().ports);
+    let api = api.flatten().filter_map(|port| Some((("TCP".to_owned(), port.port?), "the cluster's API".to_owned())));
+    fixed.chain(api).collect()
+}
+
+/// The host ports that pods use. `hostPort` also covers `hostNetwork` pods.
+fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, String)> {
+    let placed = view.pods.iter().filter(|(_, pod)| pod.node.is_some() && !pod.is_finished());
+    placed.flat_map(|(key, pod)| {
+        let containers = pod.spec.containers.iter().chain(&pod.spec.init_containers);
+        let ports = containers.flat_map(|container| &container.ports).filter_map(|port| {
+            Some((port.protocol.clone().unwrap_or_else(|| "TCP".into()), port.host_port.filter(|port| *port > 0)?))
+        });
+        ports.map(move |port| (port, format!("pods of the namespace {}", key.namespace)))
+    })
+}
+
+/// The ports on which nodes serve Ingresses, or none if there is no Ingress. Reserved ports are skipped: a node that
+/// cannot listen reports that itself.
+fn ports_of_ingresses(view: &View) -> Vec<Port> {
+    let nodes = view.served_ingresses().next().into_iter().flat_map(|_| view.nodes.values());
+    let numbers: BTreeSet<u16> = nodes.flat_map(|node| ingress::ports(node)).collect();
+    let (all, reserved) = (numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port))), reserved(view));
+    all.filter(|port| owner(&reserved, port).is_none()).collect()
+}
+
+fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
+    let wanted: Vec<Port> = ports(service).into_iter().map(|port| (port.protocol, port.port)).collect();
+    (key, service, take(all, &wanted, &format!("the Service {key}")))
+}
+
+/// Returns a lookup of the owner that prevents Gateways from using a port.
+pub fn gateway_conflicts(view: &View) -> impl Fn(Socket) -> Option<PortConflict> {
+    let mut all = reserved(view);
+    all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), "the nodes' DNS".into())));
+    for (key, service) in view.services.iter().filter(|(_, service)| is_node_load_balancer(service)) {
+        let had = ingress_points(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
+        all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
+    }
+    move |one| owner(&all, &(one.protocol().into(), one.port.into()))
+}
+
+/// Computes port ownership from the view and the ports of `gateways`.
+pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
+    let mut all = reserved(view);
+    let mut services: Vec<_> = view.services.iter().filter(|(_, service)| is_node_load_balancer(service)).collect();
+    let created = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
+    services.sort_by_cached_key(|(key, service)| (!has_its_ports(service), created(service), (*key).clone()));
+    let waiting = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));
+    let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut all, service)).collect();
+    // Ingresses rank after Services that already have their ports, and before pending ones.
+    let ingresses = ports_of_ingresses(view).into_iter();
+    let ingresses = ingresses.filter_map(|port| take(&mut all, &[port], "the cluster's Ingresses").err()).collect();
+    if !waiting.is_empty() {
+        let gateways = gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), "a Gateway".into()));
+        for (port, by) in gateways.chain(ports_of_pods(view)) {
+            all.entry(port).or_insert(by);
+        }
+    }
+    granted.extend(waiting.into_iter().map(|service| grant(&mut all, service)));
+    Grants { services: granted, ingresses }
+}

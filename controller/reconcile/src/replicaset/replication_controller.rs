@@ -1,0 +1,80 @@
+//! ReplicationController support. It is the predecessor of ReplicaSet and uses the same logic.
+
+use super::{ReplicaSet, ReplicaSetState, owners_on_lost_node};
+use crate::action::{Action, Context, Plan, value};
+use crate::owned::{matches, selector};
+use crate::parent::{Parent, Workload};
+use crate::{Controller, Reads, replica_failure};
+use k8s_openapi::api::apps::v1::{ReplicaSetSpec, ReplicaSetStatus};
+use k8s_openapi::api::core::v1::ReplicationController;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use skiff_view::{Change, Key, View};
+
+pub(crate) struct ReplicationControllers;
+
+const REPLICATION_CONTROLLERS: Workload =
+    Workload { group: "", plural: "replicationcontrollers", kind: "ReplicationController" };
+
+impl Controller for ReplicationControllers {
+    fn name(&self) -> &'static str {
+        "replicationcontroller"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[("", "replicationcontrollers"), ("", "pods"), ("", "nodes")])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        if change.resource.plural == REPLICATION_CONTROLLERS.plural {
+            return vec![change.key.clone()];
+        }
+        if change.resource.plural == "nodes" {
+            return owners_on_lost_node(view, &change.key, &REPLICATION_CONTROLLERS);
+        }
+        REPLICATION_CONTROLLERS.affected_keys(view, change, |labels| {
+            let all = view.replication_controllers.namespace(&change.key.namespace);
+            let fit = all.filter(|(_, one)| matches(&selector(&selector_of(one)), Some(labels)));
+            fit.map(|(key, _)| key.clone()).collect()
+        })
+    }
+
+    fn all(&self, view: &View) -> Vec<Key> {
+        view.replication_controllers.iter().map(|(k, _)| k.clone()).collect()
+    }
+
+    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+        let Some(one) = c.view.replication_controllers.get(key) else { return Plan::default() };
+        let set = as_set(one);
+        let with_status = |status: ReplicaSetStatus| {
+            let mut object = value(&**one);
+            object["status"] = value(&status);
+            object
+        };
+        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &one.metadata };
+        ReplicaSetState { parent, set: &set, selector: &selector(&selector_of(one)), with_status: &with_status }.plan(c)
+    }
+
+    fn on_rejected(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+        let Some(one) = c.view.replication_controllers.get(key) else { return Vec::new() };
+        let parent = Parent { workload: &REPLICATION_CONTROLLERS, meta: &one.metadata };
+        replica_failure::report(parent, &**one, c.now, why)
+    }
+}
+
+/// Its selector is a plain label map.
+fn selector_of(one: &ReplicationController) -> LabelSelector {
+    let labels = one.spec.as_ref().and_then(|spec| spec.selector.clone());
+    LabelSelector { match_labels: labels, match_expressions: None }
+}
+
+fn as_set(one: &ReplicationController) -> ReplicaSet {
+    let spec = one.spec.as_ref().map(|spec| ReplicaSetSpec {
+        min_ready_seconds: spec.min_ready_seconds,
+        replicas: spec.replicas,
+        selector: selector_of(one),
+        template: spec.template.clone(),
+    });
+    // Its status fields are a subset of a ReplicaSet's.
+    let status = serde_json::from_value(value(&one.status)).ok();
+    ReplicaSet { metadata: one.metadata.clone(), spec, status }
+}

@@ -1,0 +1,164 @@
+//! One reconcile step of a StatefulSet: creates pods in ascending ordinal order, and deletes and updates them in
+//! descending order.
+
+use super::{REVISION, StatefulSetState, availability, claims};
+use crate::action::{Context, Plan};
+use crate::parent::{BURST, create_burst, delete};
+use crate::{backoff, pods};
+use skiff_api::bug;
+use skiff_view::Pod;
+
+impl StatefulSetState<'_> {
+    fn is_ordered(&self) -> bool {
+        self.spec.pod_management_policy.as_deref() != Some("Parallel")
+    }
+
+    fn is_on_delete(&self) -> bool {
+        self.spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("OnDelete")
+    }
+
+    /// The first ordinal that uses the updated template.
+    pub fn first_updated(&self) -> i32 {
+        let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
+        let partition = rolling.and_then(|r| r.partition).unwrap_or(0).max(0);
+        if self.is_on_delete() { self.wanted.start } else { self.wanted.start.saturating_add(partition) }
+    }
+
+    pub fn is_outdated(&self, number: i32, pod: &Pod) -> bool {
+        number >= self.first_updated() && pod.labels.get(REVISION) != Some(&self.updated.name)
+    }
+
+    /// Whether the pod is available and not terminating. Requeues if it only needs more time.
+    pub fn serves(&self, c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
+        match pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
+            Ok(()) => !pod.is_deleting(),
+            Err(at) => {
+                at.into_iter().for_each(|at| plan.requeue_at(at));
+                false
+            }
+        }
+    }
+
+    pub fn step(&self, c: &Context<'_>, plan: &mut Plan) {
+        if self.scale_up(c, plan) && self.scale_down(c, plan) && !self.is_on_delete() {
+            self.update(c, plan);
+        }
+    }
+
+    /// Creates the pod for every desired ordinal. Returns false if later steps must wait.
+    fn scale_up(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
+        let (mut is_complete, mut created) = (true, 0);
+        let burst = std::cell::LazyCell::new(|| create_burst(self.spec));
+        for number in self.wanted.clone() {
+            // Each pod may lack thousands of claims.
+            if plan.actions.len() > 10 * BURST {
+                return false;
+            }
+            let proceeds = match self.pods.get(&number) {
+                None if created == *burst => return false,
+                None => {
+                    if claims::ensure(c.view, self, number, plan) {
+                        self.create(number, 0, plan);
+                        created += 1;
+                    }
+                    false
+                }
+                Some(pod) if pod.is_finished() && !pod.is_deleting() => {
+                    self.replace(c, number, pod, plan);
+                    false
+                }
+                Some(pod) => {
+                    claims::ensure(c.view, self, number, plan);
+                    claims::sync_owners(c.view, self, number, None, plan);
+                    self.may_pass(c, number, pod, plan)
+                }
+            };
+            is_complete &= proceeds;
+            if !proceeds && self.is_ordered() && !bug!("stateful_pods_not_in_order") {
+                return false;
+            }
+        }
+        is_complete || !self.is_ordered()
+    }
+
+    /// Whether this pod allows the next ordinal to proceed.
+    fn may_pass(&self, c: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) -> bool {
+        let serves = self.serves(c, pod, plan);
+        // Do not wait for a broken, outdated pod to become ready.
+        let is_waited_for = !serves && self.is_ordered() && !self.is_on_delete();
+        if is_waited_for
+            && !pod.is_deleting()
+            && !pod.is_ready()
+            && self.is_outdated(number, pod)
+            && availability::is_broken(c, pod, plan)
+            && self.update_budget(c, plan).try_take(pod, serves)
+        {
+            self.remove(pod, plan);
+        }
+        serves
+    }
+
+    /// Recreates a terminated pod under the same name.
+    fn replace(&self, c: &Context<'_>, number: i32, pod: &Pod, plan: &mut Plan) {
+        if let Some(until) = backoff::waits_until(pod, c.now) {
+            return plan.requeue_at(until);
+        }
+        plan.push(delete(pod));
+        let (set, name) = (self.parent.key(), &pod.identity.key);
+        let (word, reason) = match &*pod.phase {
+            "Succeeded" => ("succeeded", "RecreatingTerminatedPod"),
+            _ => ("failed", "RecreatingFailedPod"),
+        };
+        let message = format!("StatefulSet {set} is recreating {word} Pod {}", name.name);
+        plan.push(self.parent.warning(reason, message));
+        // The deletion is immediate. If a finalizer holds the pod, the creation conflicts and is retried once it is
+        // gone.
+        if claims::ensure(c.view, self, number, plan) {
+            self.create(number, backoff::failures(pod, c.now), plan);
+        }
+    }
+
+    fn remove(&self, pod: &Pod, plan: &mut Plan) {
+        plan.push(delete(pod));
+        let message = format!("delete Pod {} in StatefulSet {} successful", pod.identity.key.name, self.parent.name());
+        plan.push(self.parent.event("SuccessfulDelete", message));
+    }
+
+    /// Deletes surplus pods, highest ordinal first. Returns false while one is pending.
+    fn scale_down(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
+        let mut is_done = true;
+        for (number, pod) in self.pods.iter().rev().filter(|(number, _)| !self.wanted.contains(number)) {
+            is_done = false;
+            // A member that is unavailable may hold the only copy of some data, so it waits for the unavailable members
+            // below it.
+            let mut lower = self.pods.range(..*number);
+            if self.is_ordered()
+                && pod.was_ready
+                && !pod.is_finished()
+                && !self.serves(c, pod, plan)
+                && lower.any(|(_, other)| !self.serves(c, other, plan))
+            {
+                return false;
+            }
+            // Its PVCs must reference it as their owner before it is deleted.
+            if !pod.is_deleting() && claims::sync_owners(c.view, self, *number, Some(pod), plan) {
+                self.remove(pod, plan);
+            }
+            if self.is_ordered() {
+                return false;
+            }
+        }
+        is_done || !self.is_ordered()
+    }
+
+    /// Deletes outdated pods, highest ordinal first, within `maxUnavailable`.
+    fn update(&self, c: &Context<'_>, plan: &mut Plan) {
+        let mut budget = self.update_budget(c, plan);
+        for (number, pod) in self.pods.range(self.wanted.clone()).rev() {
+            let serves = self.serves(c, pod, plan);
+            if pods::is_active(pod) && self.is_outdated(*number, pod) && budget.try_take(pod, serves) {
+                self.remove(pod, plan);
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Handles administrators' CA rotation requests. Any server can serve them: the step and the servers' reports are in
+//! the store, and the nodes' states come from heartbeats.
+
+use super::plan::{Rotation, Step, waiting};
+use super::{ClusterCa, REPORTS, STEP};
+use skiff_apiserver::ObjectStore;
+use skiff_fleet::{Heartbeats, NodeApiError};
+use skiff_identity::Ca;
+use skiff_proto::fleet as pb;
+use skiff_store::{Compare, Op, RangeRequest, Txn};
+use skiff_view::{Key, SharedView};
+use std::sync::Arc;
+
+/// The ConfigMap that publishes the trust bundle to pods.
+const CA_MAP: &str = "kube-root-ca.crt";
+
+#[derive(Clone)]
+pub struct RotationHandler {
+    pub store: ObjectStore,
+    pub view: SharedView,
+    pub beats: Arc<Heartbeats>,
+}
+
+fn rejected(reason: impl std::fmt::Display) -> NodeApiError {
+    NodeApiError::Rejected(reason.to_string())
+}
+
+fn failed(error: impl std::fmt::Display) -> NodeApiError {
+    NodeApiError::Unavailable(format!("querying the store: {error}"))
+}
+
+impl RotationHandler {
+    /// Advances to the `wanted` step, if any, and returns the rotation status. Repeating the current step is a no-op,
+    /// so interrupted commands can be retried. `current` is this server's CA.
+    pub async fn handle(&self, wanted: &str, current: &ClusterCa) -> Result<pb::Rotation, NodeApiError> {
+        let (stored, revision) = self.step().await?;
+        let now = match (Step::parse(wanted), stored) {
+            (None, stored) if wanted.is_empty() => stored,
+            (None, _) => return Err(rejected(format!("{wanted:?} is not a step: use trust, issue or finish"))),
+            (Some(step), Some(stored)) if stored.step == step && step != Step::Finish => Some(stored),
+            (Some(Step::Finish), Some(stored)) if stored.step == Step::Finish => Some(stored),
+            (Some(Step::Trust), None) => Some(self.write(begin(current.ca().certificate())?, revision).await?),
+            (Some(Step::Trust), Some(stored)) if stored.step == Step::Finish => {
+                self.check_applied(&stored).await?;
+                Some(self.write(begin(&stored.new)?, revision).await?)
+            }
+            (Some(_), None) => {
+                return Err(rejected("no CA rotation was started; `skiff ca rotate` starts one"));
+            }
+            (Some(step), Some(stored)) => {
+                let next = stored.next(step).ok_or_else(|| {
+                    rejected(format!(
+                        "the rotation is at the step {:?}, which {:?} does not follow",
+                        stored.step.as_str(),
+                        step.as_str()
+                    ))
+                })?;
+                self.check_applied(&stored).await?;
+                Some(self.write(next, revision).await?)
+            }
+        };
+        let Some(now) = now else { return Ok(pb::Rotation { bundle: current.bundle(), ..Default::default() }) };
+        let (old, new) = now.names();
+        let waiting = self.waiting(&now).await?;
+        Ok(pb::Rotation { step: now.step.as_str().into(), old, new, waiting, bundle: now.bundle() })
+    }
+
+    /// Reads the rotation state and its revision.
+    async fn step(&self) -> Result<(Option<Rotation>, u64), NodeApiError> {
+        let request = RangeRequest { range: skiff_store::KeyRange::key(STEP), ..Default::default() };
+        let found = self.store.range(request).await.map_err(failed)?.kvs.into_iter().next();
+        let Some(found) = found else { return Ok((None, 0)) };
+        let rotation =
+            serde_json::from_slice(&found.value).map_err(|e| rejected(format!("{STEP} in the store: {e}")))?;
+        Ok((Some(rotation), found.mod_revision))
+    }
+
+    /// Writes the next step, unless another command has changed it.
+    async fn write(&self, next: Rotation, revision: u64) -> Result<Rotation, NodeApiError> {
+        let json = serde_json::to_vec(&next).map_err(rejected)?;
+        let txn = Txn { compare: vec![Compare::mod_revision(STEP, revision)], ..Txn::of(Op::put(STEP, json)) };
+        let response = self.store.txn(txn).await.map_err(failed)?;
+        match response.succeeded {
+            true => {
+                tracing::info!(step = next.step.as_str(), "CA rotation advanced to the next step");
+                Ok(next)
+            }
+            false => Err(rejected("another command has just advanced the rotation; check `skiff ca status`")),
+        }
+    }
+
+    async fn check_applied(&self, stored: &Rotation) -> Result<(), NodeApiError> {
+        let waiting = self.waiting(stored).await?;
+        match waiting.is_empty() {
+            true => Ok(()),
+            false => Err(rejected(format!(
+                "the step {:?} has not been applied everywhere yet; waiting for {}",
+                stored.step.as_str(),
+                waiting.join(", ")
+            ))),
+        }
+    }
+
+    async fn waiting(&self, stored: &Rotation) -> Result<Vec<String>, NodeApiError> {
+        let request = RangeRequest { range: skiff_store::KeyRange::prefix(REPORTS), ..Default::default() };
+        let reports = self.store.range(request).await.map_err(failed)?.kvs;
+        let report = |id| {
+            let key = format!("{REPORTS}{id:x}");
+            let found = reports.iter().find(|kv| kv.key == key.as_bytes());
+            found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
+        };
+        let servers: Vec<_> = self.store.store().members().into_iter().map(|m| (m.name, report(m.id))).collect();
+        let view = self.view.read();
+        let stances = self.beats.trust_states();
+        let nodes: Vec<_> = view.nodes.iter().map(|(k, _)| (k.name.clone(), stances.get(&k.name).cloned())).collect();
+        let namespaces = view.namespaces.iter().filter(|(_, n)| n.metadata.deletion_timestamp.is_none());
+        let maps: Vec<_> = namespaces
+            .map(|(namespace, _)| {
+                let map = view.config_maps.get(&Key::new(&namespace.name, CA_MAP));
+                let ca = map.and_then(|m| m.ca.as_deref()).map(str::to_owned);
+                (namespace.name.clone(), ca)
+            })
+            .collect();
+        Ok(waiting(&stored.stance(), &servers, &nodes, &stored.bundle(), &maps))
+    }
+}
+
+/// Starts a rotation by generating a new CA. `old` must be only the current issuer's certificate.
+pub(super) fn begin(old: &str) -> Result<Rotation, NodeApiError> {
+    let new = Ca::generate().map_err(rejected)?;
+    let pair = new.pair().clone();
+    Ok(Rotation { step: Step::Trust, old: old.to_owned(), new: pair.certificate, new_key: Some(pair.key) })
+}

@@ -1,0 +1,33 @@
+//! Renews the fencing leases that nodes need to run at-most-once pods. Only the leader renews them, after confirming
+//! its leadership.
+
+use super::ServerState;
+use futures_util::future::BoxFuture;
+use skiff_api::fencing::is_unreachable;
+use skiff_fleet::Renewals;
+use skiff_view::{Key, SharedView};
+use std::sync::Arc;
+
+/// Returns the renewal callback for the fleet ([`skiff_fleet::RenewLease`]).
+pub fn lease_renewer(
+    shared: &Arc<ServerState>,
+    view: &SharedView,
+    renewals: &Arc<Renewals>,
+) -> skiff_fleet::RenewLease {
+    let (shared, view, renewals) = (shared.clone(), view.clone(), renewals.clone());
+    Arc::new(move |node| Box::pin(renew_lease(shared.clone(), view.clone(), renewals.clone(), node)) as BoxFuture<_>)
+}
+
+async fn renew_lease(shared: Arc<ServerState>, view: SharedView, renewals: Arc<Renewals>, node: String) -> Option<u64> {
+    let leadership = shared.store.leadership();
+    let leads_in = || Some(leadership.borrow()).filter(|now| now.is_leader()).map(|now| now.term);
+    let term = leads_in()?;
+    // A quorum confirms leadership. Any newer leader started after this heartbeat arrived and waits a full lease.
+    shared.store.barrier().await.ok()?;
+    if leads_in() != Some(term) {
+        return None;
+    }
+    let view = view.read();
+    let is_marked = is_unreachable(view.nodes.get(&Key::new("", node.as_str()))?);
+    renewals.renew(&node, term, is_marked, view.revision)
+}

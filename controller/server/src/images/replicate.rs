@@ -1,0 +1,250 @@
+//! Replicates images between servers. It reconciles local blobs with the catalog on every change, and periodically in
+//! case a source server was unavailable.
+
+use super::blocking;
+use super::catalog::{self, PREFIX};
+use crate::ServerState;
+use skiff_client::grpc;
+use skiff_client::transfer;
+use skiff_fleet::NodeApiError;
+use skiff_proto::fleet as pb;
+use skiff_runtime::ImageStore;
+use skiff_runtime::image::ImageName;
+use skiff_runtime::image::{Digest, GcStats};
+use skiff_store::{KeyRange, WatchRequest, Watcher};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+/// Resync interval.
+pub const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// How long an import waits for replication to the other servers.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout for an image lookup on another server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs until `stop`.
+pub async fn run(shared: Arc<ServerState>, stop: CancellationToken) {
+    tokio::select! { () = follow(&shared) => {}, () = stop.cancelled() => {} }
+}
+
+async fn follow(shared: &Arc<ServerState>) {
+    loop {
+        let range = KeyRange::prefix(PREFIX);
+        match shared.store.watch(WatchRequest { range, ..Default::default() }).await {
+            Ok(watcher) => follow_one(shared, watcher).await,
+            Err(e) => tracing::debug!("watching the image catalog: {e}"),
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Reconciles on catalog changes until the watch closes.
+async fn follow_one(shared: &Arc<ServerState>, mut watcher: Watcher) {
+    loop {
+        match reconcile(shared).await {
+            Ok(()) => {}
+            Err(e) => tracing::debug!("{e}"),
+        }
+        let next_look = tokio::time::Instant::now() + RESYNC_INTERVAL;
+        loop {
+            match tokio::time::timeout_at(next_look, watcher.next()).await {
+                // A progress notification.
+                Ok(Ok(batch)) if batch.events.is_empty() => continue,
+                Ok(Ok(_)) | Err(_) => break,
+                Ok(Err(_)) => return,
+            }
+        }
+    }
+}
+
+async fn reconcile(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
+    let catalogue = adopt(shared, catalog::all(&shared.store).await?).await?;
+    let store = shared.images.store.clone();
+    let missing = blocking(move || {
+        let is_missing = |record: &pb::ImageRecord| manifest(record).is_some_and(|root| !store.is_complete(&root));
+        Ok(catalogue.into_iter().filter(is_missing).collect::<Vec<_>>())
+    });
+    for record in missing.await? {
+        fetch(shared, &record).await;
+    }
+    collect(shared).await
+}
+
+fn manifest(record: &pb::ImageRecord) -> Option<Digest> {
+    Digest::parse(&record.manifest).ok()
+}
+
+/// Fills in the manifest of records from older versions, which stored images unpacked, if this server has the image.
+async fn adopt(
+    shared: &Arc<ServerState>,
+    mut catalogue: Vec<pb::ImageRecord>,
+) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
+    for record in catalogue.iter_mut().filter(|record| record.manifest.is_empty()) {
+        let image = shared.images.store.resolve(&record.reference);
+        if let Some(image) = image.filter(|image| image.id.as_str() == record.digest) {
+            record.manifest = image.manifest.to_string();
+            catalog::put(&shared.store, std::slice::from_ref(record)).await?;
+        }
+    }
+    Ok(catalogue)
+}
+
+/// Whether the disk has space for an image's archive and its blobs.
+fn fits(store: &ImageStore, record: &pb::ImageRecord) -> bool {
+    store.has_space(record.size.saturating_mul(2))
+}
+
+/// Returns all referenced blobs, or `None` while an image that could still arrive is incomplete. If its only source is
+/// lost, the image that it replaced is the last usable copy.
+fn named(store: &ImageStore, catalogue: &[pb::ImageRecord]) -> Option<BTreeSet<Digest>> {
+    let mut named = BTreeSet::new();
+    for record in catalogue {
+        // Older versions recorded no manifest.
+        let root = manifest(record)?;
+        if store.is_complete(&root) {
+            named.extend(store.closure(&root).ok()?.iter().cloned());
+        } else if fits(store, record) {
+            return None;
+        }
+    }
+    Some(named)
+}
+
+/// Deletes unreferenced blobs, unless an import is in progress.
+async fn collect(shared: &Arc<ServerState>) -> Result<(), NodeApiError> {
+    let Ok(_alone) = shared.images.entering.try_write() else { return Ok(()) };
+    let catalogue = catalog::all(&shared.store).await?;
+    let (store, held) = (shared.images.store.clone(), shared.images.held.clone());
+    let freed = blocking(move || match named(&store, &catalogue) {
+        Some(named) => store.keep_only(|blob| named.contains(blob) || held.is_held(blob, Instant::now())),
+        None => Ok(GcStats::default()),
+    });
+    let freed = freed.await?;
+    if freed.objects > 0 {
+        tracing::info!(objects = freed.objects, bytes = freed.bytes, "deleted unreferenced image data");
+    }
+    Ok(())
+}
+
+/// Fetches an image from the first server whose copy matches the catalog.
+async fn fetch(shared: &Arc<ServerState>, record: &pb::ImageRecord) {
+    if !fits(&shared.images.store, record) {
+        tracing::warn!(
+            "not enough disk space for the image {}: remove other images, or use a larger disk",
+            record.reference
+        );
+        return;
+    }
+    for (server, channel) in others(shared) {
+        let Ok(Some(remote)) = lookup_on(channel.clone(), &record.reference).await else { continue };
+        if remote.manifest != record.manifest {
+            continue;
+        }
+        match transfer::fetch_packed(&shared.images.store, channel, &remote).await {
+            Ok(_) => return,
+            Err(e) => tracing::warn!(server, "fetching the image {} from another server: {e:#}", record.reference),
+        }
+    }
+    let name = &record.reference;
+    tracing::warn!(
+        "no reachable server has all of the image {name}: push it again or remove it; until then no image is deleted here"
+    );
+}
+
+/// Looks up `name` on a server. Fails if the server does not respond.
+async fn lookup_on(channel: Channel, name: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
+    let request = pb::ImageRequest { reference: name.to_owned(), ..Default::default() };
+    let mut client = grpc::client(channel);
+    let response = tokio::time::timeout(LOOKUP_TIMEOUT, client.images(request)).await;
+    let response = response.map_err(|_| tonic::Status::deadline_exceeded("request timed out"))??;
+    Ok(response.into_inner().images.into_iter().next())
+}
+
+fn others(shared: &Arc<ServerState>) -> Vec<(String, Channel)> {
+    let members = shared.store.members().into_iter().filter(|m| m.id != shared.store.id() && !m.client_addr.is_empty());
+    members
+        .filter_map(|m| {
+            let channel = grpc::with_trust(&m.client_addr, shared.authority.trust(), Some(&shared.own)).ok()?;
+            Some((m.name, channel))
+        })
+        .collect()
+}
+
+/// Waits until all reachable servers have these images.
+pub async fn wait_for_replication(shared: &Arc<ServerState>, records: &[pb::ImageRecord]) {
+    let all = others(shared).into_iter().map(|(server, channel)| async move {
+        let arrived = tokio::time::timeout(REPLICATION_TIMEOUT, arrived(channel, records)).await;
+        if !matches!(arrived, Ok(Ok(()))) {
+            tracing::warn!(
+                server,
+                "a server does not have a new image yet; it will fetch it when it is reachable again"
+            );
+        }
+    });
+    futures_util::future::join_all(all).await;
+}
+
+/// Waits until a server has these images. Fails if it does not respond.
+async fn arrived(channel: Channel, records: &[pb::ImageRecord]) -> Result<(), tonic::Status> {
+    for record in records {
+        while lookup_on(channel.clone(), &record.reference).await?.is_none_or(|held| held.manifest != record.manifest) {
+            tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Builds the catalog record of a local manifest.
+pub(super) async fn record(
+    shared: &ServerState,
+    name: &ImageName,
+    manifest: &Digest,
+) -> Result<pb::ImageRecord, NodeApiError> {
+    let (store, root) = (shared.images.store.clone(), manifest.clone());
+    let summary = blocking(move || store.summary(&root, None)).await?;
+    Ok(pb::ImageRecord {
+        reference: name.to_string(),
+        digest: summary.id.to_string(),
+        size: summary.size_bytes,
+        created: summary.created,
+        manifest: manifest.to_string(),
+        blobs: Vec::new(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gc_waits_for_incomplete_images() {
+        let dir = std::env::temp_dir().join(format!("skiff-keep-{}", std::process::id()));
+        let store = ImageStore::open(&dir, &[]).unwrap();
+        let put = |text: &str| store.put_blob(text.as_bytes(), None).unwrap().0.to_string();
+        let config = put("{}");
+        let whole = put(&format!(r#"{{"config":{{"digest":"{config}"}}}}"#));
+        let part = put(&format!(r#"{{"config":{{"digest":"{}"}}}}"#, Digest::of(b"never")));
+        let elsewhere = Digest::of(b"elsewhere").to_string();
+        let check = |manifests: &[(&str, u64)], expect: Option<usize>| {
+            let record = |(manifest, size): &(&str, u64)| pb::ImageRecord {
+                manifest: (*manifest).to_owned(),
+                size: *size,
+                ..Default::default()
+            };
+            let catalogue: Vec<_> = manifests.iter().map(record).collect();
+            assert_eq!(named(&store, &catalogue).map(|named| named.len()), expect, "{manifests:?}");
+        };
+        check(&[], Some(0));
+        check(&[(&whole, 1)], Some(2));
+        check(&[(&whole, 1), (&part, 1)], None);
+        check(&[(&whole, 1), (&elsewhere, 1)], None);
+        check(&[(&whole, 1), ("", 1)], None);
+        // An image that does not fit must not block collection.
+        check(&[(&whole, 1), (&elsewhere, u64::MAX)], Some(2));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}

@@ -1,0 +1,178 @@
+//! Admin API for the encryption-at-rest keys: status, rotation, and deletion of old keys.
+
+use super::records::{self, KeyPlan, KeyRecords};
+use super::rewrite::{self, EncryptionCounts};
+use super::{ServerState, plan_txn};
+use serde::{Deserialize, Serialize};
+use skiff_api::status::Status;
+use skiff_apiserver::store_status;
+use skiff_identity::sealing::{KeyId, SealingKey};
+use skiff_store::Op;
+use std::collections::BTreeMap;
+
+/// The endpoints: `GET` on [`PATH`], and `POST` on the others.
+pub const PATH: &str = "/skiff/sealing";
+pub const ROTATE: &str = "/skiff/sealing/rotate";
+/// Followed by the key ID.
+pub const FORGET: &str = "/skiff/sealing/forget/";
+/// Followed by the key ID.
+pub const DROP: &str = "/skiff/sealing/drop/";
+
+/// The encryption status of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EncryptionStatus {
+    /// The current or upcoming key; `None` until one is chosen.
+    pub key: Option<KeyId>,
+    /// All servers encrypt with the key, and all data is encrypted with it.
+    pub complete: bool,
+    pub servers: Vec<ServerKeyStatus>,
+    /// The number of encrypted objects per key.
+    pub sealed: BTreeMap<String, usize>,
+    /// The number of plaintext objects that should be encrypted.
+    pub clear: usize,
+    /// The store prefixes that any server encrypts.
+    pub prefixes: Vec<String>,
+}
+
+/// One server's key status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerKeyStatus {
+    pub name: String,
+    pub keys: Vec<KeyId>,
+    /// `None` if it does not encrypt or has not reported.
+    pub seals_with: Option<KeyId>,
+    /// The store prefixes that it encrypts.
+    pub prefixes: Vec<String>,
+}
+
+/// Handles an authorized request.
+///
+/// # Errors
+/// Fails if a precondition is not met or the store is unavailable.
+pub(crate) async fn handle(shared: &ServerState, method: &str, path: &str) -> Result<serde_json::Value, Status> {
+    match (method, path) {
+        ("get", PATH) => {}
+        ("post", ROTATE) => rotate(shared).await?,
+        ("post", path) if path.starts_with(FORGET) => {
+            let id = path
+                .trim_start_matches(FORGET)
+                .parse()
+                .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
+            forget(shared, id).await?;
+        }
+        ("post", path) if path.starts_with(DROP) => {
+            let id = path
+                .trim_start_matches(DROP)
+                .parse()
+                .map_err(|e: skiff_identity::Error| Status::bad_request(e.to_string()))?;
+            drop_undecryptable(shared, id).await?;
+        }
+        _ => return Err(Status::failure(404, "NotFound", "unknown path or method")),
+    }
+    let report = report(shared).await?;
+    serde_json::to_value(report).map_err(Status::internal_error)
+}
+
+async fn read(shared: &ServerState) -> Result<KeyRecords, Status> {
+    shared.store.barrier().await.map_err(store_status)?;
+    records::read(&shared.store).await.map_err(store_status)
+}
+
+async fn report(shared: &ServerState) -> Result<EncryptionStatus, Status> {
+    let records = read(shared).await?;
+    let server = |member: skiff_store::Member| {
+        let held = records.servers.get(&member.id).cloned().unwrap_or_default();
+        ServerKeyStatus { name: member.name, keys: held.keys, seals_with: held.seals_with, prefixes: held.prefixes }
+    };
+    let servers: Vec<_> = shared.store.members().into_iter().map(server).collect();
+    let prefixes = records.prefixes(shared.objects.sealing().prefixes());
+    let EncryptionCounts { sealed, clear } = rewrite::count(&shared.store, &prefixes).await.map_err(store_status)?;
+    let plan = records.plan.as_ref();
+    let key = plan.map(|plan| plan.key);
+    let only = sealed.keys().all(|id| Some(*id) == key);
+    let complete = plan.is_some_and(|plan| plan.in_use && plan.covers(&prefixes))
+        && servers.iter().all(|server| server.seals_with == key)
+        && (only && clear == 0);
+    let sealed = sealed.into_iter().map(|(id, count)| (id.to_string(), count)).collect();
+    Ok(EncryptionStatus { key, complete, servers, sealed, clear, prefixes })
+}
+
+/// Returns the plan if no rotation is in progress.
+fn idle_plan<'r>(shared: &ServerState, records: &'r KeyRecords) -> Result<&'r KeyPlan, Status> {
+    match &records.plan {
+        Some(plan) if plan.in_use && plan.covers(&records.prefixes(shared.objects.sealing().prefixes())) => Ok(plan),
+        _ => Err(Status::failure(
+            409,
+            "Conflict",
+            "another key rotation is in progress: every server must have and use the new key, and all data must be re-encrypted; see `skiff secrets-encrypt status` and the leader's log",
+        )),
+    }
+}
+
+async fn rotate(shared: &ServerState) -> Result<(), Status> {
+    let records = read(shared).await?;
+    let plan = idle_plan(shared, &records)?;
+    let key = SealingKey::generate().map_err(Status::internal_error)?;
+    let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan.clone() };
+    // Persist the key before announcing it.
+    shared.sealing.change(|keys| keys.add(key)).map_err(Status::internal_error)?;
+    // Write this server's record with the plan, or the new key would count as lost.
+    let held = super::held(shared, &records).map_err(Status::internal_error)?;
+    write(shared, &next, &records, Some(held)).await
+}
+
+async fn forget(shared: &ServerState, id: KeyId) -> Result<(), Status> {
+    let records = read(shared).await?;
+    let plan = idle_plan(shared, &records)?;
+    if plan.key == id {
+        let message = format!("the key {id} is in use; rotate it first (`skiff secrets-encrypt rotate`)");
+        return Err(Status::failure(409, "Conflict", message));
+    }
+    if !records.servers.values().any(|held| held.keys.contains(&id)) {
+        return Err(Status::failure(404, "NotFound", format!("no server has a key {id}")));
+    }
+    let count = rewrite::count(&shared.store, &[]).await.map_err(store_status)?.sealed.remove(&id).unwrap_or(0);
+    if count > 0 {
+        // Trigger another re-encryption pass, so that a later retry succeeds.
+        let again = KeyPlan { rewritten: Vec::new(), ..plan.clone() };
+        write(shared, &again, &records, None).await?;
+        let message = format!(
+            "{count} values in the store are encrypted with the key {id}; they are being re-encrypted now, try again"
+        );
+        return Err(Status::failure(409, "Conflict", message));
+    }
+    let mut next = plan.clone();
+    next.forgotten.push(id);
+    write(shared, &next, &records, None).await
+}
+
+/// Deletes values that no server can decrypt.
+async fn drop_undecryptable(shared: &ServerState, id: KeyId) -> Result<(), Status> {
+    let records = read(shared).await?;
+    let holds = records.servers.values().any(|held| held.keys.contains(&id));
+    if holds && !shared.sealing.ring.keys().contains(id) {
+        let message = format!("another server has the key {id}, and this one is about to receive it; try again");
+        return Err(Status::failure(409, "Conflict", message));
+    }
+    let dropped = rewrite::delete_undecryptable(shared, id).await.map_err(store_status)?;
+    match dropped {
+        0 => Err(Status::failure(404, "NotFound", format!("no undecryptable value is encrypted with the key {id}"))),
+        _ => Ok(()),
+    }
+}
+
+async fn write(shared: &ServerState, plan: &KeyPlan, records: &KeyRecords, also: Option<Op>) -> Result<(), Status> {
+    let mut txn = plan_txn(plan, records, None).map_err(Status::internal_error)?;
+    txn.success.extend(also);
+    let done = shared.store.txn(txn).await.map_err(store_status)?;
+    match done.succeeded {
+        true => Ok(()),
+        false => Err(Status::failure(
+            409,
+            "Conflict",
+            "a concurrent request changed the keys; check the status and try again",
+        )),
+    }
+}

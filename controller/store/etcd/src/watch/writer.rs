@@ -1,0 +1,95 @@
+//! Output side of a watch stream: batches messages into body chunks, with a short queue for backpressure.
+//!
+//! A gRPC message is a compression flag byte, four length bytes and the payload. Chunk boundaries in the HTTP body are
+//! independent of message boundaries.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use hyper::body::{Body, Frame};
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// Target chunk size: a few HTTP/2 frames.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Chunks queued for a client before its watches block.
+const QUEUED_CHUNKS_MAX: usize = 16;
+/// Size of the gRPC message prefix: a compression flag and the length.
+const PREFIX_BYTES: usize = 5;
+
+pub struct StreamWriter {
+    pieces: mpsc::Sender<Result<Bytes, Status>>,
+    buffer: BytesMut,
+}
+
+/// The receiving end, used as the HTTP response body.
+pub struct StreamBody {
+    pieces: mpsc::Receiver<Result<Bytes, Status>>,
+    ended: bool,
+}
+
+pub fn outlet() -> (StreamWriter, StreamBody) {
+    let (sender, pieces) = mpsc::channel(QUEUED_CHUNKS_MAX);
+    (StreamWriter { pieces: sender, buffer: BytesMut::new() }, StreamBody { pieces, ended: false })
+}
+
+impl StreamWriter {
+    /// Adds a message that consists of these parts.
+    pub fn message(&mut self, parts: &[&[u8]]) {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        self.buffer.reserve(len + PREFIX_BYTES);
+        self.buffer.put_u8(0);
+        self.buffer.put_u32(len as u32);
+        parts.iter().for_each(|part| self.buffer.put_slice(part));
+    }
+
+    /// Sends the buffer once it reaches the chunk size, waiting if the client is behind. Returns false if the client
+    /// has disconnected.
+    pub async fn flush_if_full(&mut self) -> bool {
+        self.buffer.len() < CHUNK_BYTES || self.flush().await
+    }
+
+    /// Sends the buffer. Returns false if the client has disconnected.
+    pub async fn flush(&mut self) -> bool {
+        if self.buffer.is_empty() {
+            return true;
+        }
+        let piece = self.buffer.split().freeze();
+        self.buffer.reserve(CHUNK_BYTES + (CHUNK_BYTES >> 3));
+        self.pieces.send(Ok(piece)).await.is_ok()
+    }
+
+    /// Ends the stream with an error.
+    pub async fn fail(mut self, status: Status) {
+        if self.flush().await {
+            let _ = self.pieces.send(Err(status)).await;
+        }
+    }
+
+    /// A handle for detecting that the client has disconnected.
+    pub fn client(&self) -> mpsc::Sender<Result<Bytes, Status>> {
+        self.pieces.clone()
+    }
+}
+
+impl Body for StreamBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        let status = match ready!(self.pieces.poll_recv(cx)) {
+            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.ended = true;
+        let mut trailers = http::HeaderMap::new();
+        // This fails only for text that is invalid in a header, and ours is plain.
+        let _ = status.add_header(&mut trailers);
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+}

@@ -1,0 +1,53 @@
+//! The cached form of a ReplicaSet. A Deployment retains ten old ones with full templates, so they are stored as bytes,
+//! with the commonly read fields decoded.
+
+use crate::metadata::Metadata;
+use crate::packed::Packed;
+use crate::row::{Row, RowContext};
+use k8s_openapi::api::apps::v1;
+use serde::Deserialize;
+use serde_json::Value;
+use skiff_api::selector::LabelSelector;
+use skiff_types::read::Decode;
+
+/// A cached ReplicaSet.
+#[derive(Clone, Debug)]
+pub struct ReplicaSet {
+    pub packed: Packed<v1::ReplicaSet>,
+    /// The desired replica count.
+    pub replicas: i32,
+    /// Its pod selector. An invalid one matches nothing.
+    pub selector: LabelSelector,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SetJson {
+    metadata: Metadata,
+    spec: Spec,
+}
+
+impl Decode for SetJson {}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Spec {
+    replicas: Option<i32>,
+    selector: Value,
+}
+
+impl Row for ReplicaSet {
+    type Json = SetJson;
+
+    fn metadata(json: &mut SetJson) -> Metadata {
+        std::mem::take(&mut json.metadata)
+    }
+
+    fn new(json: SetJson, rest: Metadata, context: RowContext<'_>) -> ReplicaSet {
+        ReplicaSet {
+            packed: Packed::of(rest.labels, context),
+            replicas: json.spec.replicas.unwrap_or(1),
+            selector: LabelSelector::from_json(&json.spec.selector).unwrap_or_else(|_| LabelSelector::nothing()),
+        }
+    }
+}

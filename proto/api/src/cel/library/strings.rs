@@ -1,0 +1,67 @@
+//! Metered CEL string functions (`replace`, `join`). Their output can far exceed their input, so they are charged
+//! before allocating it.
+
+use super::text;
+use crate::cel::Item;
+use crate::cel::budget::{charge, take};
+use cel::common::types::{CelInt, CelList, CelString, DYN_TYPE, INT_TYPE, LIST_TYPE, STRING_TYPE};
+use cel::common::value::CowVal;
+use cel::{DeclarationError, Env, ExecutionError};
+
+pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
+    let (replace, join) = ("@replace", "@join");
+    env.add_member_overload(replace, "@replace", STRING_TYPE, vec![STRING_TYPE, STRING_TYPE, DYN_TYPE], replace_all)?;
+    let some = vec![STRING_TYPE, STRING_TYPE, INT_TYPE, DYN_TYPE];
+    env.add_member_overload(replace, "@replace_n", STRING_TYPE, some, replace_some)?;
+    env.add_member_overload(join, "@join", LIST_TYPE, vec![DYN_TYPE], join_plainly)?;
+    env.add_member_overload(join, "@join_by", LIST_TYPE, vec![STRING_TYPE, DYN_TYPE], join_by)
+}
+
+pub(super) fn string<'a, 'b, 'v>(value: &'a CowVal<'b, 'v>) -> Result<&'a str, ExecutionError> {
+    let value: Option<&CelString<'_>> = value.downcast_ref();
+    value.map(CelString::inner).ok_or_else(ExecutionError::missing_argument_or_target)
+}
+
+fn replace_all<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [text, from, to, budget] = take(args)?;
+    replaced([&text, &from, &to, &budget], -1)
+}
+
+fn replace_some<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [text, from, to, limit, budget] = take(args)?;
+    let limit = limit.downcast_ref::<CelInt>().map_or(-1, |limit| *limit.inner());
+    replaced([&text, &from, &to, &budget], limit)
+}
+
+fn replaced<'b, 'v>(args: [&CowVal<'b, 'v>; 4], limit: i64) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [value, from, to, budget] = args;
+    let (value, from, to) = (string(value)?, string(from)?, string(to)?);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let found = value.matches(from).take(limit).count();
+    charge(&**budget, (found as u64).saturating_mul(to.len() as u64) / 10)?;
+    Ok(CowVal::owned(text(value.replacen(from, to, limit))))
+}
+
+fn join_plainly<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [list, budget] = take(args)?;
+    joined(&list, "", &budget)
+}
+
+fn join_by<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let [list, separator, budget] = take(args)?;
+    joined(&list, string(&separator)?, &budget)
+}
+
+fn joined<'b, 'v>(
+    list: &CowVal<'b, 'v>,
+    separator: &str,
+    budget: &CowVal<'b, 'v>,
+) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let list: &CelList<'_> = list.downcast_ref().ok_or_else(ExecutionError::missing_argument_or_target)?;
+    charge(&**budget, (list.inner().len() as u64).saturating_mul(separator.len() as u64) / 10)?;
+    let one = |item: &Item<'v>| match item.downcast_ref::<CelString<'_>>() {
+        Some(item) => Ok(item.inner().to_string()),
+        None => Err(ExecutionError::no_such_member_overload("join", vec!["list".into()])),
+    };
+    Ok(CowVal::owned(text(list.inner().iter().map(one).collect::<Result<Vec<_>, _>>()?.join(separator))))
+}

@@ -1,0 +1,237 @@
+//! API Priority and Fairness classifier: assigns each request a FlowSchema and a priority level.
+
+use super::bootstrap;
+use super::flow_schema::{FlowRequest, FlowSchema};
+use super::level::{Limits, PriorityLevel};
+use crate::meta;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The classification of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Classification<'o, 'a> {
+    pub schema: &'o FlowSchema,
+    pub level: &'o PriorityLevel,
+    /// The level's index in [`Classifier::limits`], or `None` if it is exempt.
+    pub limited: Option<usize>,
+    /// The flow distinguisher.
+    pub flow: &'a str,
+}
+
+/// FlowSchemas and priority levels in matching order. Missing mandatory objects are replaced by their defaults.
+#[derive(Clone, Debug, Default)]
+pub struct Classifier {
+    /// Sorted by precedence, then name, each with the index of its level.
+    schemas: Vec<(FlowSchema, usize)>,
+    levels: Vec<(PriorityLevel, Option<usize>)>,
+}
+
+impl Classifier {
+    pub fn new(schemas: &BTreeMap<String, FlowSchema>, levels: &BTreeMap<String, PriorityLevel>) -> Classifier {
+        let (mut schemas, mut levels) = (schemas.clone(), levels.clone());
+        for object in bootstrap::schemas().iter().filter(|object| bootstrap::is_mandatory(meta::name(object))) {
+            schemas.entry(meta::name(object).into()).or_insert_with(|| FlowSchema::read(object));
+        }
+        for object in bootstrap::levels().iter().filter(|object| bootstrap::is_mandatory(meta::name(object))) {
+            levels.entry(meta::name(object).into()).or_insert_with(|| PriorityLevel::read(object));
+        }
+        let mut limited = 0..;
+        let levels: Vec<(PriorityLevel, Option<usize>)> = levels
+            .into_values()
+            .map(|level| {
+                let place = if level.is_exempt() { None } else { limited.next() };
+                (level, place)
+            })
+            .collect();
+        // A FlowSchema whose level does not exist is skipped.
+        let place = |schema: &FlowSchema| levels.iter().position(|(level, _)| level.name == schema.level);
+        let mut schemas: Vec<_> =
+            schemas.into_values().filter_map(|schema| place(&schema).map(|place| (schema, place))).collect();
+        schemas.sort_by(|(a, _), (b, _)| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
+        Classifier { schemas, levels }
+    }
+
+    /// The first matching FlowSchema and its level. `None` if the request is in neither the authenticated nor the
+    /// unauthenticated group.
+    pub fn classify<'o, 'a>(&'o self, request: &FlowRequest<'a>) -> Option<Classification<'o, 'a>> {
+        let (schema, place) = self.schemas.iter().find(|(schema, _)| schema.matches(request))?;
+        let (level, limited) = self.levels.get(*place)?;
+        Some(Classification { schema, level, limited: *limited, flow: schema.flow(request) })
+    }
+
+    /// The names and limits of all non-exempt levels, given the server's `seats`.
+    pub fn limits(&self, seats: u32) -> Vec<(String, Limits)> {
+        let shares = self.levels.iter().map(|(level, _)| u64::from(level.shares())).sum();
+        let one =
+            |(level, _): &(PriorityLevel, Option<usize>)| Some((level.name.clone(), level.limits(seats, shares)?));
+        self.levels.iter().filter_map(one).collect()
+    }
+}
+
+/// A FlowSchema's conditions with `Dangling` updated, or `None` if it is unchanged.
+pub fn dangling_conditions(schema: &Value, level_exists: bool, now: Timestamp) -> Option<Vec<Value>> {
+    let level = meta::str_at(schema, &["spec", "priorityLevelConfiguration", "name"]);
+    let (status, reason, rest) = match level_exists {
+        true => ("False", "Found", "and it exists"),
+        false => ("True", "NotFound", "but there is no such object"),
+    };
+    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {rest}");
+    let mut conditions = meta::list_at(schema, &["status", "conditions"]).to_vec();
+    let is_it = |condition: &Value| meta::str_at(condition, &["type"]) == "Dangling";
+    let old = conditions.iter().find(|condition| is_it(condition));
+    if old.is_some_and(|old| {
+        let current = ["status", "reason", "message"].map(|key| meta::str_at(old, &[key]));
+        current == [status, reason, message.as_str()]
+    }) {
+        return None;
+    }
+    conditions.retain(|condition| !is_it(condition));
+    let at = meta::format_time(now);
+    conditions.push(
+        json!({"type": "Dangling", "status": status, "lastTransitionTime": at, "reason": reason, "message": message}),
+    );
+    Some(conditions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn order(further: &[Value]) -> Classifier {
+        let of = |kind: &str, all: Vec<Value>| {
+            all.into_iter().chain(further.iter().filter(|one| one["kind"] == kind).cloned()).collect::<Vec<_>>()
+        };
+        let schemas = of("FlowSchema", bootstrap::schemas());
+        let levels = of("PriorityLevelConfiguration", bootstrap::levels());
+        Classifier::new(
+            &schemas.iter().map(|one| (meta::name(one).to_owned(), FlowSchema::read(one))).collect(),
+            &levels.iter().map(|one| (meta::name(one).to_owned(), PriorityLevel::read(one))).collect(),
+        )
+    }
+
+    /// Builds a request from user, groups, verb and either a path or `group/resource[/subresource][@namespace]`.
+    fn request<'a>(user: &'a str, groups: &'a [String], verb: &'a str, what: &'a str) -> FlowRequest<'a> {
+        if what.starts_with('/') {
+            return FlowRequest { user, groups, verb, path: Some(what), ..Default::default() };
+        }
+        let (what, namespace) = what.split_once('@').unwrap_or((what, ""));
+        let mut parts = what.split(':');
+        let mut part = || parts.next().unwrap_or_default();
+        let (group, resource, subresource) = (part(), part(), part());
+        FlowRequest { user, groups, verb, path: None, group, resource, subresource, namespace }
+    }
+
+    #[test]
+    fn requests_are_classified_as_in_a_new_cluster() {
+        let order = order(&[]);
+        let check = |user: &str, groups: &[&str], verb: &str, what: &str, expect: (&str, &str, &str)| {
+            let groups: Vec<String> = groups.iter().map(ToString::to_string).collect();
+            let class = order.classify(&request(user, &groups, verb, what)).expect("a class");
+            assert_eq!(
+                (class.schema.name.as_str(), class.level.name.as_str(), class.flow),
+                expect,
+                "{user} {verb} {what}"
+            );
+        };
+        let users = &["system:authenticated"];
+        check("root", &["system:masters", users[0]], "list", ":pods", ("exempt", "exempt", ""));
+        check("ann", users, "get", "/healthz", ("probes", "exempt", ""));
+        check("ann", users, "get", "/livez/ping", ("probes", "exempt", ""));
+        check("ann", users, "get", "/livezone", ("global-default", "global-default", "ann"));
+        check("ann", users, "list", ":pods", ("global-default", "global-default", "ann"));
+        check(
+            "system:anonymous",
+            &["system:unauthenticated"],
+            "get",
+            "/version",
+            ("global-default", "global-default", "system:anonymous"),
+        );
+        let nodes = &["system:nodes", users[0]];
+        check("system:node:a", nodes, "patch", ":nodes:status", ("system-node-high", "node-high", "system:node:a"));
+        check(
+            "system:node:a",
+            nodes,
+            "update",
+            "coordination.k8s.io:leases@kube-node-lease",
+            ("system-node-high", "node-high", "system:node:a"),
+        );
+        check("system:node:a", nodes, "get", ":secrets@a", ("system-nodes", "system", "system:node:a"));
+        let accounts = &["system:serviceaccounts", users[0]];
+        let operator = "system:serviceaccount:kube-system:operator";
+        check(
+            operator,
+            accounts,
+            "update",
+            "coordination.k8s.io:leases@a",
+            ("system-leader-election", "leader-election", operator),
+        );
+        check(operator, accounts, "update", ":configmaps@a", ("workload-leader-election", "leader-election", operator));
+        check(operator, accounts, "list", ":configmaps@a", ("kube-system-service-accounts", "workload-high", "a"));
+        let other = "system:serviceaccount:kube-systems:operator";
+        check(other, accounts, "update", "coordination.k8s.io:leases@a", ("service-accounts", "workload-low", other));
+        let endpoints = "system:serviceaccount:kube-system:endpoint-controller";
+        check(endpoints, accounts, "update", ":endpoints@a", ("endpoint-controller", "workload-high", endpoints));
+    }
+
+    #[test]
+    fn precedence_wins_and_dangling_schema_is_skipped() {
+        let schema = |name: &str, level: &str, precedence: i64| {
+            json!({"kind": "FlowSchema", "metadata": {"name": name}, "spec": {
+                "priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence,
+                "rules": [{"subjects": [{"kind": "User", "user": {"name": "ann"}}], "resourceRules": [
+                    {"verbs": ["list"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["a"]}]}]}})
+        };
+        let groups = ["system:authenticated".to_owned()];
+        let check = |further: &[Value], what: &str, expect: &str| {
+            let order = order(further);
+            let class = order.classify(&request("ann", &groups, "list", what)).expect("a class");
+            assert_eq!(class.schema.name, expect, "{what}");
+        };
+        let (one, two, lost) = (schema("b", "system", 50), schema("a", "system", 50), schema("c", "nowhere", 10));
+        check(std::slice::from_ref(&one), ":pods@a", "b");
+        check(&[one.clone(), two, lost], ":pods@a", "a");
+        check(std::slice::from_ref(&one), ":pods@b", "global-default");
+        check(&[one], ":pods", "global-default");
+        // Mandatory objects apply even if the store has none.
+        let bare = Classifier::default();
+        assert!(bare.classify(&request("ann", &groups, "list", ":pods")).is_none());
+        let bare = Classifier::new(&BTreeMap::new(), &BTreeMap::new());
+        assert_eq!(
+            bare.classify(&request("ann", &groups, "list", ":pods")).map(|class| class.schema.name.clone()),
+            Some("catch-all".into())
+        );
+    }
+
+    #[test]
+    fn shares_become_seats() {
+        let limits: BTreeMap<String, Limits> = order(&[]).limits(600).into_iter().collect();
+        let check = |name: &str, expect: (u32, u32)| {
+            let found = limits[name];
+            assert_eq!((found.nominal, found.reserved), expect, "{name}");
+            assert_eq!(found.max, u32::MAX, "{name} borrows whatever there is");
+        };
+        check("catch-all", (13, 13));
+        check("global-default", (49, 24));
+        check("leader-election", (25, 25));
+        check("node-high", (98, 73));
+        check("workload-low", (245, 24));
+        assert!(!limits.contains_key("exempt"));
+    }
+
+    #[test]
+    fn sets_dangling_condition() {
+        let now: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
+        let mut schema = json!({"spec": {"priorityLevelConfiguration": {"name": "l"}}, "status": {"conditions": [{"type": "Other"}]}});
+        let conditions = dangling_conditions(&schema, false, now).expect("it is new");
+        assert_eq!(conditions.len(), 2);
+        assert_eq!(
+            conditions[1],
+            json!({"type": "Dangling", "status": "True", "lastTransitionTime": "2026-01-02T03:04:05Z", "reason": "NotFound",
+                "message": "This FlowSchema references the PriorityLevelConfiguration object named \"l\" but there is no such object"})
+        );
+        schema["status"]["conditions"] = json!(conditions);
+        assert_eq!(dangling_conditions(&schema, false, now), None);
+        assert_eq!(dangling_conditions(&schema, true, now).map(|c| c[1]["reason"].clone()), Some(json!("Found")));
+    }
+}

@@ -1,0 +1,209 @@
+//! Validation of CRD schema keywords and their combinations. The rules apply to every subschema, including those in
+//! compositions.
+//!
+//! Source: Kubernetes API reference, `JSONSchemaProps`.
+
+use crate::schema::Pattern;
+use crate::validate::check::{
+    Errors, Path, entries, field, flag, indexed, one_of, one_of_if_set, shown, some, strings, text,
+};
+use crate::validate::error::FieldError;
+use serde_json::Value;
+use std::collections::HashSet;
+
+/// How deeply schemas may be nested.
+const DEPTH_MAX: usize = 64;
+pub(super) const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+const MAP_TYPE: &str = "x-kubernetes-map-type";
+const MAP_KEYS: &str = "x-kubernetes-list-map-keys";
+pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+
+/// Whether a keyword has a value other than its zero value.
+pub(super) fn is_set(schema: &Value, key: &str) -> bool {
+    let is_empty =
+        |value: &Value| value.as_object().is_some_and(|m| m.is_empty()) || value.as_array().is_some_and(Vec::is_empty);
+    let has_no_zero =
+        matches!(key, "default" | "items" | "not" | "additionalProperties" | "additionalItems" | LIST_TYPE | MAP_TYPE);
+    some(schema, key).is_some_and(|value| has_no_zero || *value != false && *value != "" && !is_empty(value))
+}
+
+/// Validates a schema recursively. Returns whether it is well-formed enough for the structural checks.
+pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize) -> bool {
+    if depth > DEPTH_MAX {
+        errs.push(FieldError::invalid_without_value(
+            path,
+            format!("schemas are nested more than {DEPTH_MAX} levels deep"),
+        ));
+        return false;
+    }
+    let mut is_readable = supported(errs, schema, path);
+    if !text(schema, "type").is_empty() {
+        one_of(errs, schema, "type", path, &TYPES);
+    }
+    if flag(schema, "uniqueItems") {
+        errs.push(FieldError::forbidden(
+            path.child("uniqueItems"),
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
+        ));
+    }
+    if let Some(pattern) = some(schema, "pattern").and_then(Value::as_str)
+        && let Some(error) = Pattern::new(pattern).problem()
+    {
+        errs.push(FieldError::invalid(
+            path.child("pattern"),
+            pattern,
+            format!("must be a valid regular expression, but isn't: {error}"),
+        ));
+    }
+    additional_properties(errs, schema, path);
+    topology(errs, schema, path);
+    for key in ["items", "additionalProperties", "not"] {
+        if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
+            is_readable &= check(errs, inner, &path.child(key), depth + 1);
+        }
+    }
+    for (name, inner) in entries(schema, "properties") {
+        is_readable &= check(errs, inner, &path.child("properties").key(name), depth + 1);
+    }
+    for (inner, at) in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path)) {
+        is_readable &= check(errs, inner, &at, depth + 1);
+    }
+    is_readable
+}
+
+/// Reports JSON Schema features that CRDs do not support. Returns true if there are none.
+fn supported(errs: &mut Errors, schema: &Value, path: &Path) -> bool {
+    let before = errs.len();
+    for key in ["id", "$ref", "definitions", "dependencies", "patternProperties", "additionalItems"] {
+        if is_set(schema, key) {
+            errs.push(FieldError::forbidden(path.child(key), format!("{key} is not supported")));
+        }
+    }
+    if some(schema, "items").is_some_and(|items| !items.is_object()) {
+        errs.push(FieldError::forbidden(path.child("items"), "items must be a schema object and not an array"));
+    }
+    if some(schema, PRESERVE).is_some_and(|value| *value == false) {
+        errs.push(FieldError::invalid(path.child(PRESERVE), false, "must be true or undefined"));
+    }
+    errs.len() == before
+}
+
+fn additional_properties(errs: &mut Errors, schema: &Value, path: &Path) {
+    let detail = match some(schema, "additionalProperties") {
+        Some(Value::Bool(false)) => "additionalProperties cannot be set to false",
+        Some(other) if !other.is_boolean() && !other.is_object() => "must be a schema or true",
+        Some(_) if is_set(schema, "properties") => "additionalProperties and properties are mutual exclusive",
+        _ => return,
+    };
+    errs.push(FieldError::forbidden(path.child("additionalProperties"), detail));
+}
+
+/// Validates the list and map merge keywords.
+fn topology(errs: &mut Errors, schema: &Value, path: &Path) {
+    for (key, kind, values) in
+        [(MAP_TYPE, "object", &["atomic", "granular"][..]), (LIST_TYPE, "array", &["atomic", "map", "set"])]
+    {
+        if some(schema, key).is_some() && text(schema, "type") != kind {
+            errs.push(FieldError::invalid(
+                path.child("type"),
+                text(schema, "type"),
+                format!("must be {kind} if {key} is specified"),
+            ));
+        }
+        one_of_if_set(errs, schema, key, path, values);
+    }
+    let (list_type, items, at) = (text(schema, LIST_TYPE), field(schema, "items"), path.child("items"));
+    if list_type != "map" && is_set(schema, MAP_KEYS) {
+        errs.push(FieldError::invalid(
+            path.child(LIST_TYPE),
+            list_type,
+            format!("must be map if {MAP_KEYS} is non-empty"),
+        ));
+    }
+    if matches!(list_type, "set" | "map") && flag(items, "nullable") {
+        errs.push(FieldError::forbidden(
+            at.child("nullable"),
+            format!("cannot be nullable when {LIST_TYPE} is {list_type}"),
+        ));
+    }
+    // Lists are atomic by default, but objects are not.
+    let granular = match text(items, "type") {
+        "array" if !matches!(text(items, LIST_TYPE), "" | "atomic") => Some(LIST_TYPE),
+        "object" if text(items, MAP_TYPE) != "atomic" => Some(MAP_TYPE),
+        _ => None,
+    };
+    match (list_type, granular) {
+        ("set", Some(key)) => {
+            errs.push(FieldError::invalid(
+                at.child(key),
+                shown(items, LIST_TYPE),
+                format!("must be atomic as item of a list with {LIST_TYPE}=set"),
+            ));
+        }
+        ("map", _) => map_keys(errs, schema, path),
+        _ => {}
+    }
+}
+
+/// The items of a map list must be objects whose keys are scalars that are always present.
+fn map_keys(errs: &mut Errors, schema: &Value, path: &Path) {
+    if !is_set(schema, MAP_KEYS) {
+        errs.push(FieldError::required(path.child(MAP_KEYS), format!("must not be empty if {LIST_TYPE} is map")));
+    }
+    let at = path.child("items");
+    let Some(items) = some(schema, "items") else {
+        return errs.push(FieldError::required(at, format!("must have a schema if {LIST_TYPE} is map")));
+    };
+    let is_object = text(items, "type") == "object";
+    if !is_object {
+        errs.push(FieldError::invalid(
+            at.child("type"),
+            text(items, "type"),
+            format!("must be object if parent array's {LIST_TYPE} is map"),
+        ));
+    }
+    let (mandatory, mut seen): (HashSet<&str>, _) = (strings(items, "required").collect(), HashSet::new());
+    for key in strings(schema, MAP_KEYS) {
+        let property = some(field(items, "properties"), key);
+        if is_object && (property.is_none() || !seen.insert(key)) {
+            errs.push(FieldError::invalid(
+                path.child(MAP_KEYS),
+                key,
+                "entries must all be names of item properties, each once",
+            ));
+        }
+        let Some(property) = property else { continue };
+        let (at, what) = (at.child("properties").key(key), format!("this property is in {MAP_KEYS}, so it"));
+        if is_object && matches!(text(property, "type"), "array" | "object") {
+            errs.push(FieldError::invalid(
+                at.child("type"),
+                text(property, "type"),
+                format!("{what} must be a scalar"),
+            ));
+        }
+        if !mandatory.contains(key) && some(property, "default").is_none() {
+            errs.push(FieldError::required(
+                at.child("default"),
+                format!("{what} must have a default or be a required property"),
+            ));
+        }
+        if flag(property, "nullable") {
+            errs.push(FieldError::forbidden(at.child("nullable"), format!("{what} cannot be nullable")));
+        }
+    }
+}
+
+/// With the status subresource, spec and status are validated separately, so the root must not relate them through a
+/// composition.
+pub(super) fn root_with_status(errs: &mut Errors, schema: &Value, path: &Path) {
+    const ALLOWED: &str = "description type format title maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern maxItems \
+        minItems uniqueItems multipleOf required items properties externalDocs example x-kubernetes-preserve-unknown-fields x-kubernetes-validations";
+    let mut keys = schema.as_object().into_iter().flat_map(|all| all.keys());
+    if let Some(key) = keys.find(|key| is_set(schema, key) && !ALLOWED.split(' ').any(|allowed| allowed == *key)) {
+        errs.push(FieldError::invalid_without_value(
+            path,
+            format!("{key} is not allowed at the root of the schema if the status subresource is enabled"),
+        ));
+    }
+}

@@ -1,0 +1,394 @@
+//! CustomResourceDefinition (CRD) validation, on create and update.
+//!
+//! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions", and the API reference.
+
+mod keywords;
+mod rules;
+mod schema;
+
+use super::check::{
+    Errors, IMMUTABLE, Path, field, flag, formatted_or_empty, indexed, invalid_all, list, required_one_of, shown, some,
+    text,
+};
+use super::error::FieldError;
+use crate::custom::approval::{self, Approval};
+use crate::custom::{CONDITION_ESTABLISHED, JsonPath};
+use crate::meta::{self, names};
+use serde_json::{Value, json};
+use std::collections::HashSet;
+
+const SELECTABLE_MAX: usize = 8;
+
+/// The name must be `plural.group`.
+pub(crate) fn name(errs: &mut Errors, object: &Value) {
+    let expect =
+        format!("{}.{}", meta::str_at(object, &["spec", "names", "plural"]), meta::str_at(object, &["spec", "group"]));
+    if meta::name(object) != expect {
+        let detail = "must be spec.names.plural+\".\"+spec.group";
+        errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
+    }
+    super::metadata::fixed_prefix(errs, object, &expect);
+    let path = Path::new("metadata").child("annotations").key(approval::ANNOTATION);
+    match Approval::of(object) {
+        Some(missing @ Approval::Missing) => errs.push(FieldError::required(path, missing.message(object))),
+        Some(invalid @ Approval::Invalid) => {
+            let annotation = meta::annotation(object, approval::ANNOTATION).unwrap_or_default();
+            errs.push(FieldError::invalid(path, annotation, invalid.message(object)));
+        }
+        _ => {}
+    }
+}
+
+pub(crate) fn spec(errs: &mut Errors, object: &Value) {
+    let (spec, path) = (shown(object, "spec"), Path::new("spec"));
+    group(errs, text(&spec, "group"), &path.child("group"));
+    required_one_of(errs, &spec, "scope", &path, &["Cluster", "Namespaced"]);
+    let versions = list(&spec, "versions");
+    for (i, version) in versions.iter().enumerate() {
+        let at = path.child("versions").index(i);
+        if meta::at(version, &["schema", "openAPIV3Schema"]).is_none_or(Value::is_null) {
+            errs.push(FieldError::required(at.child("schema").child("openAPIV3Schema"), "schemas are required"));
+        }
+    }
+    for (i, version) in versions.iter().enumerate() {
+        self::version(errs, version, &path.child("versions").index(i));
+    }
+    formatted_or_empty(
+        errs,
+        &json!({"version": versions.first().map(|first| field(first, "name"))}),
+        "version",
+        &path,
+        names::dns1035_label,
+    );
+    for (version, at) in versions_with_paths(versions, "subresources") {
+        if let Some(scale) = some(field(version, "subresources"), "scale") {
+            scale_paths(errs, scale, &at.child("subresources.scale"));
+        }
+    }
+    for (version, at) in versions_with_paths(versions, "additionalPrinterColumns") {
+        indexed(version, "additionalPrinterColumns", &at).for_each(|(one, at)| column(errs, one, &at));
+    }
+    for (version, at) in versions_with_paths(versions, "selectableFields") {
+        selectable(errs, list(version, "selectableFields"), schema_of(version), &at.child("selectableFields"));
+    }
+    let with_status = || versions.iter().filter(|version| some(field(version, "subresources"), "status").is_some());
+    for (schema, at) in schemas(object) {
+        schema::check(errs, schema, &at);
+        if with_status().any(|version| schema_of(version) == Some(schema)) {
+            keywords::root_with_status(errs, schema, &at);
+        }
+    }
+    if flag(&spec, "preserveUnknownFields") {
+        let detail =
+            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+        errs.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
+    }
+    let names: HashSet<&str> = versions.iter().map(|v| text(v, "name")).collect();
+    if names.len() < versions.len() {
+        errs.push(FieldError::invalid_without_value(path.child("versions"), "must contain unique version names"));
+    }
+    if versions.iter().filter(|v| flag(v, "storage")).count() != 1 {
+        let detail = "must have exactly one version marked as storage version";
+        errs.push(FieldError::invalid_without_value(path.child("versions"), detail));
+    }
+    kind_names(errs, &shown(&spec, "names"), &path.child("names"));
+    conversion(errs, &shown(&spec, "conversion"), &path.child("conversion"));
+}
+
+fn schema_of(version: &Value) -> Option<&Value> {
+    some(field(version, "schema"), "openAPIV3Schema")
+}
+
+/// The versions, each with the path under which errors in its field `key` are reported. If all versions have the same
+/// value, upstream reports it once, under `spec`.
+fn versions_with_paths<'a>(versions: &'a [Value], key: &str) -> Vec<(&'a Value, Path)> {
+    match versions {
+        [first, rest @ ..] if rest.iter().all(|version| some(version, key) == some(first, key)) => {
+            vec![(first, Path::new("spec"))]
+        }
+        _ => versions.iter().enumerate().map(|(i, version)| (version, Path::new("spec.versions").index(i))).collect(),
+    }
+}
+
+/// The schemas of a CRD, each with the path used in errors. As upstream, a schema shared by all versions is reported
+/// under `spec.validation`.
+fn schemas(object: &Value) -> Vec<(&Value, Path)> {
+    let (versions, spec) = (meta::list_at(object, &["spec", "versions"]), Path::new("spec"));
+    let schema = schema_of;
+    let at = |place: Path| place.child("openAPIV3Schema");
+    match versions.first().and_then(schema) {
+        Some(shared) if versions.iter().all(|version| schema(version) == Some(shared)) => {
+            vec![(shared, at(spec.child("validation")))]
+        }
+        _ => {
+            let place = |i: usize| at(spec.child("versions").index(i).child("schema"));
+            versions.iter().enumerate().filter_map(|(i, version)| Some((schema(version)?, place(i)))).collect()
+        }
+    }
+}
+
+/// Validates the CEL rules of a CRD's schemas. Schemas that already have errors in `errs` are skipped.
+///
+/// Unchanged schemas are also skipped, so that rules accepted by another server version remain valid.
+pub(crate) fn rules(errs: &mut Errors, object: &Value, old: Option<&Value>) {
+    let old: Vec<&Value> = old.map(schemas).unwrap_or_default().into_iter().map(|(schema, _)| schema).collect();
+    let is_wrong = |at: &Path| errs.iter().any(|error| error.field.starts_with(&String::from(at)));
+    let new = schemas(object).into_iter().filter(|(schema, at)| !old.contains(schema) && !is_wrong(at));
+    let new: Vec<_> = new.collect();
+    rules::check(errs, &new);
+}
+
+fn group(errs: &mut Errors, group: &str, path: &Path) {
+    if group.is_empty() {
+        errs.push(FieldError::required(path, ""));
+    } else if let problems = names::dns1123_subdomain(group)
+        && !problems.is_empty()
+    {
+        errs.push(FieldError::invalid(path, group, problems.join(",")));
+    } else if !group.contains('.') {
+        errs.push(FieldError::invalid(path, group, "should be a domain with at least one dot"));
+    }
+}
+
+fn version(errs: &mut Errors, version: &Value, path: &Path) {
+    let name = text(version, "name");
+    let problems = names::dns1035_label(name);
+    if !problems.is_empty() {
+        errs.push(FieldError::invalid(path.child("name"), name, problems.join(",")));
+    }
+    if some(version, "deprecationWarning").is_some() && !flag(version, "deprecated") {
+        let detail = "can only be set for deprecated versions";
+        errs.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
+    }
+    let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
+    if let Some(warning) = warning.filter(|text| text.is_empty() || text.len() > 256 || text.contains(char::is_control))
+    {
+        errs.push(FieldError::invalid(
+            path.child("deprecationWarning"),
+            warning,
+            "must be 1 to 256 bytes of printable characters",
+        ));
+    }
+}
+
+/// Validates a field path that must start with one of `roots`.
+fn field_path(errs: &mut Errors, object: &Value, key: &str, roots: &[&str], at: &Path) {
+    let path = text(object, key);
+    let fields = JsonPath::parse(path).ok().and_then(|p| p.fields().map(|f| f.join(".")));
+    let problem = match fields {
+        _ if path.contains('[') => "should not contain \"[]\" or array index notation".to_string(),
+        None => "should be a json path under the object, such as .spec.replicas".to_string(),
+        Some(_) if !roots.iter().any(|root| path.starts_with(root)) => {
+            let shown: Vec<String> = roots.iter().map(|root| root.trim_end_matches('.').to_string()).collect();
+            format!("should be a json path under {}", shown.join(" or "))
+        }
+        Some(_) => return,
+    };
+    errs.push(FieldError::invalid(at.child(key), path, problem));
+}
+
+fn scale_paths(errs: &mut Errors, scale: &Value, path: &Path) {
+    for (key, roots) in [("specReplicasPath", &[".spec."][..]), ("statusReplicasPath", &[".status."])] {
+        if text(scale, key).is_empty() {
+            errs.push(FieldError::required(path.child(key), ""));
+        } else {
+            field_path(errs, scale, key, roots, path);
+        }
+    }
+    if !text(scale, "labelSelectorPath").is_empty() {
+        field_path(errs, scale, "labelSelectorPath", &[".spec.", ".status."], path);
+    }
+}
+
+fn column(errs: &mut Errors, column: &Value, path: &Path) {
+    if text(column, "name").is_empty() {
+        errs.push(FieldError::required(path.child("name"), ""));
+    }
+    let types = ["boolean", "date", "integer", "number", "string"];
+    if text(column, "type").is_empty() {
+        let detail = format!("must be one of {}", types.join(","));
+        errs.push(FieldError::required(path.child("type"), detail));
+    } else if !types.contains(&text(column, "type")) {
+        errs.push(FieldError::invalid(
+            path.child("type"),
+            text(column, "type"),
+            format!("must be one of {}", types.join(",")),
+        ));
+    }
+    let formats = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
+    if !text(column, "format").is_empty() && !formats.contains(&text(column, "format")) {
+        errs.push(FieldError::invalid(
+            path.child("format"),
+            text(column, "format"),
+            format!("must be one of {}", formats.join(",")),
+        ));
+    }
+    let at = text(column, "jsonPath");
+    if at.is_empty() {
+        errs.push(FieldError::required(path.child("JSONPath"), ""));
+    } else if let Err(error) = JsonPath::parse(at) {
+        errs.push(FieldError::invalid(path.child("JSONPath"), at, error));
+    }
+}
+
+fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path: &Path) {
+    if schema.is_none() && !fields.is_empty() {
+        return errs.push(FieldError::invalid(path, "", "may only be set when the version has a schema"));
+    }
+    let mut seen = HashSet::new();
+    for (i, field) in fields.iter().enumerate() {
+        let (json_path, at) = (text(field, "jsonPath"), path.index(i).child("jsonPath"));
+        if json_path.is_empty() {
+            errs.push(FieldError::required(at, ""));
+            continue;
+        }
+        let parsed = JsonPath::parse(json_path).ok();
+        let names = parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default();
+        let found = names
+            .iter()
+            .try_fold(schema.unwrap_or(&Value::Null), |schema, name| meta::at(schema, &["properties", name]));
+        let is_scalar = |s: &Value| matches!(text(s, "type"), "string" | "integer" | "boolean");
+        if names.is_empty() || !found.is_some_and(is_scalar) {
+            let detail = "is an invalid path: must be a string, boolean or integer field in the schema";
+            errs.push(FieldError::invalid(at, json_path, detail));
+        } else if names[0] == "metadata" {
+            errs.push(FieldError::invalid(at, json_path, "must not point to fields in metadata"));
+        } else if !seen.insert(json_path) {
+            errs.push(FieldError::duplicate(at, json_path));
+        }
+    }
+    if seen.len() > SELECTABLE_MAX {
+        errs.push(FieldError::too_many(path, seen.len(), SELECTABLE_MAX));
+    }
+}
+
+fn kind_names(errs: &mut Errors, names: &Value, path: &Path) {
+    for key in ["plural", "singular", "kind", "listKind"] {
+        if text(names, key).is_empty() {
+            errs.push(FieldError::required(path.child(key), ""));
+        }
+    }
+    name_formats(errs, names, path);
+}
+
+pub(crate) fn accepted_names(errs: &mut Errors, object: &Value) {
+    name_formats(errs, field(field(object, "status"), "acceptedNames"), &Path::new("status.acceptedNames"));
+}
+
+fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
+    let label = |errs: &mut Errors, value: &str, lower: &str, at: Path| {
+        let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(lower) };
+        invalid_all(errs, &at, value, problems);
+    };
+    for key in ["plural", "singular"] {
+        label(errs, text(names, key), text(names, key), path.child(key));
+    }
+    for key in ["kind", "listKind"] {
+        let value = text(names, key);
+        let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(&value.to_lowercase()) };
+        if !problems.is_empty() {
+            let detail = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+            errs.push(FieldError::invalid(path.child(key), value, detail));
+        }
+    }
+    for (key, items) in [("shortNames", list(names, "shortNames")), ("categories", list(names, "categories"))] {
+        for (i, item) in items.iter().enumerate() {
+            let item = item.as_str().unwrap_or_default();
+            let problems = names::dns1035_label(item);
+            if !problems.is_empty() {
+                errs.push(FieldError::invalid(path.child(key).index(i), item, problems.join(",")));
+            }
+        }
+    }
+    let (kind, list_kind) = (text(names, "kind"), text(names, "listKind"));
+    if !kind.is_empty() && kind == list_kind {
+        errs.push(FieldError::invalid(path.child("listKind"), list_kind, "kind and listKind may not be the same"));
+    }
+}
+
+/// The paths are those of upstream's internal form, which has no `webhook` level.
+fn conversion(errs: &mut Errors, conversion: &Value, path: &Path) {
+    required_one_of(errs, conversion, "strategy", path, &["None", "Webhook"]);
+    let webhook = field(conversion, "webhook");
+    let (config, versions) = (some(webhook, "clientConfig"), list(webhook, "conversionReviewVersions"));
+    let (config_path, versions_path) = (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
+    if text(conversion, "strategy") != "Webhook" {
+        for (_, at) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)]
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+        {
+            errs.push(FieldError::forbidden(at, "should not be set when strategy is not set to Webhook"));
+        }
+        return;
+    }
+    match config {
+        None => errs.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
+        Some(config) => super::webhooks::client(errs, config, &config_path),
+    }
+    super::webhooks::review_versions(errs, versions, &versions_path);
+}
+
+/// Objects may exist in any stored version, so none of those may be removed from the spec.
+pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
+    let path = Path::new("status").child("storedVersions");
+    let stored = meta::list_at(object, &["status", "storedVersions"]);
+    if stored.is_empty() {
+        errs.push(FieldError::invalid(path, Value::Null, "must have at least one stored version"));
+        return;
+    }
+    let versions = meta::list_at(object, &["spec", "versions"]);
+    for (i, stored) in stored.iter().enumerate() {
+        if !versions.iter().any(|v| v.get("name") == Some(stored)) {
+            errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
+        }
+    }
+    // Each stored version matches only one of several versions with the same name.
+    let mut unmatched: HashSet<&str> = stored.iter().filter_map(Value::as_str).collect();
+    let missing = versions.iter().find(|v| !unmatched.remove(text(v, "name")) && flag(v, "storage"));
+    if let Some(storage) = missing.map(|v| text(v, "name")) {
+        errs.push(FieldError::invalid(path, stored, format!("must have the storage version {storage}")));
+    }
+}
+
+/// Group and plural are immutable. Scope and kind become immutable once the CRD is established.
+pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value) {
+    let conditions = meta::list_at(old, &["status", "conditions"]);
+    let established =
+        conditions.iter().any(|c| text(c, "type") == CONDITION_ESTABLISHED && text(c, "status") == "True");
+    let fixed: &[&[&str]] = match established {
+        true => &[&["spec", "scope"], &["spec", "names", "kind"], &["spec", "group"], &["spec", "names", "plural"]],
+        false => &[&["spec", "group"], &["spec", "names", "plural"]],
+    };
+    for path in fixed.iter().filter(|path| meta::at(new, path) != meta::at(old, path)) {
+        errs.push(FieldError::invalid(path.join("."), meta::str_at(new, path), IMMUTABLE));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds CRDs with one version per rule and checks which schemas get errors.
+    #[test]
+    fn unchanged_schemas_are_not_revalidated() {
+        let version = |rule: &&str| {
+            let text = json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": rule}]});
+            json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"x": text}}}})
+        };
+        let of = |rules: &[&str]| json!({"spec": {"versions": rules.iter().map(version).collect::<Value>()}});
+        let check = |new: &[&str], old: &[&str], expect: &[&str]| {
+            let mut errs = Vec::new();
+            rules(&mut errs, &of(new), (!old.is_empty()).then(|| of(old)).as_ref());
+            let told: Vec<&str> = errs.iter().filter_map(|error| error.field.split(".properties").next()).collect();
+            assert_eq!(told, expect, "{new:?} {old:?}");
+        };
+        let (right, wrong, worse) = ("self != ''", "self > 1", "self.x");
+        check(&[right], &[], &[]);
+        check(&[wrong], &[], &["spec.validation.openAPIV3Schema"]);
+        check(&[wrong, wrong], &[], &["spec.validation.openAPIV3Schema"]);
+        check(&[right, wrong], &[], &["spec.versions[1].schema.openAPIV3Schema"]);
+        check(&[right, wrong], &[wrong], &[]);
+        check(&[wrong], &[right], &["spec.validation.openAPIV3Schema"]);
+        check(&[wrong, worse], &[wrong], &["spec.versions[1].schema.openAPIV3Schema"]);
+    }
+}

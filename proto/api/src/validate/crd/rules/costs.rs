@@ -1,0 +1,69 @@
+//! Limits on the estimated cost of a CRD's CEL rules.
+
+use crate::validate::check::{Errors, Path};
+use crate::validate::error::FieldError;
+
+/// Cost limit for one expression, in units (upstream `StaticEstimatedCostLimit`).
+pub(super) const RULE_UNITS_MAX: u64 = 10_000_000;
+/// Total cost limit for a schema's rules (upstream `StaticEstimatedCRDCostLimit`).
+const ALL_UNITS_MAX: u64 = 100_000_000;
+/// Number of rules reported when the total is over the limit.
+const NAMED_MAX: usize = 4;
+
+/// The total cost and its largest contributors.
+#[derive(Default)]
+pub(super) struct CostTotal {
+    units: u64,
+    most_expensive: Vec<(u64, Path)>,
+}
+
+impl CostTotal {
+    pub fn add(&mut self, at: Path, cost: u64) {
+        self.units = self.units.saturating_add(cost);
+        if cost >= ALL_UNITS_MAX / 100 {
+            self.most_expensive.push((cost, at));
+            self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+            self.most_expensive.truncate(NAMED_MAX);
+        }
+    }
+
+    /// The errors to report if the total exceeds the limit.
+    pub fn errors(self, schema: &Path) -> Errors {
+        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        let Some(message) = exceeds(what, self.units, ALL_UNITS_MAX) else { return Vec::new() };
+        let part = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        let parts = self.most_expensive.into_iter().map(|(_, at)| FieldError::forbidden(at, part));
+        parts.chain([FieldError::forbidden(schema, message)]).collect()
+    }
+}
+
+/// The error message if `cost` exceeds `limit`.
+pub(super) fn exceeds(what: &str, cost: u64, limit: u64) -> Option<String> {
+    #[expect(clippy::cast_precision_loss, reason = "the factor is shown with few decimal places")]
+    let factor = cost as f64 / limit as f64;
+    let factor = match factor {
+        _ if cost <= limit => return None,
+        factor if factor > 100.0 => "more than 100x".to_string(),
+        factor if factor < 1.5 => format!("{factor:.6}x"),
+        factor => format!("{factor:.1}x"),
+    };
+    let advice = "try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared";
+    Some(format!("{what} exceeds budget by factor of {factor} ({advice})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_factor_over_budget() {
+        let check = |cost: u64, expect: Option<&str>| {
+            let errors = exceeds("it", cost, 10);
+            assert_eq!(errors.as_ref().map(|errors| errors.split(" (").next().unwrap_or_default()), expect, "{cost}");
+        };
+        check(10, None);
+        check(12, Some("it exceeds budget by factor of 1.200000x"));
+        check(25, Some("it exceeds budget by factor of 2.5x"));
+        check(u64::MAX, Some("it exceeds budget by factor of more than 100x"));
+    }
+}

@@ -1,0 +1,211 @@
+//! Validation of a CRD's CEL rules (`x-kubernetes-validations`) on write: rule fields, type checking and estimated
+//! cost.
+//!
+//! Source: Kubernetes documentation, "Validation rules"; API reference, `ValidationRule`; the behaviour of the
+//! reference server.
+
+mod costs;
+mod rule_fields;
+
+use crate::cel::{BatchCompiler, Declarations, Declared, REQUEST_BYTES, Type};
+use crate::validate::check::{Errors, Path, flag, int, list, some, text};
+use crate::validate::error::FieldError;
+use costs::{CostTotal, RULE_UNITS_MAX, exceeds};
+use serde_json::Value;
+
+const RULES: &str = "x-kubernetes-validations";
+const SELF: &str = "self";
+const OLD: &str = "oldSelf";
+
+/// Maximum total size of a CRD's rules. Parsing this much takes a third of a second.
+const BYTES_MAX: usize = 256 << 10;
+
+/// Maximum rule errors per schema. Further rules are not compiled.
+const PROBLEMS_MAX: usize = 100;
+
+/// Appends rule errors for schemas that are otherwise valid.
+pub(super) fn check(errs: &mut Errors, schemas: &[(&Value, Path)]) {
+    if !schemas.iter().any(|(schema, _)| has_rules(schema)) {
+        return;
+    }
+    let size: usize = schemas.iter().map(|(schema, _)| bytes(schema)).sum();
+    if let Some((_, path)) = schemas.first().filter(|_| size > BYTES_MAX) {
+        return errs.push(FieldError::too_long(path.child(RULES), BYTES_MAX));
+    }
+    let errors = BatchCompiler::enter(|compiler| {
+        schemas.iter().flat_map(|(schema, path)| validate_schema(compiler, schema, path)).collect::<Errors>()
+    });
+    match errors {
+        Ok(errors) => errs.extend(errors),
+        Err(reason) => errs.extend(schemas.first().map(|(_, path)| FieldError::internal(path, reason))),
+    }
+}
+
+fn validate_schema(compiler: &BatchCompiler, schema: &Value, path: &Path) -> Errors {
+    let mut validator = RuleValidator { compiler, forms: Vec::new(), errs: Vec::new(), total: CostTotal::default() };
+    validator.schema(
+        schema,
+        path,
+        NodeContext { declared: None, cardinality: Some(1), uncorrelated: None, is_object: true },
+    );
+    let mut errors = [validator.forms, validator.errs].concat();
+    errors.truncate(PROBLEMS_MAX);
+    errors.extend(validator.total.errors(path));
+    errors
+}
+
+/// The direct child schemas.
+fn below(schema: &Value) -> impl Iterator<Item = &Value> {
+    let properties = schema.get("properties").and_then(Value::as_object);
+    let inner = ["items", "additionalProperties"].iter().filter_map(|key| schema.get(key));
+    properties.into_iter().flat_map(|all| all.values()).chain(inner)
+}
+
+fn has_rules(schema: &Value) -> bool {
+    !list(schema, RULES).is_empty() || below(schema).any(has_rules)
+}
+
+/// The total size of a schema's rule expressions.
+fn bytes(schema: &Value) -> usize {
+    let own = list(schema, RULES).iter().map(|rule| text(rule, "rule").len() + text(rule, "messageExpression").len());
+    own.sum::<usize>() + below(schema).map(bytes).sum::<usize>()
+}
+
+/// The context of a schema node.
+#[derive(Clone, Copy)]
+struct NodeContext<'p> {
+    /// The node's CEL type. `None` if no ancestor has a rule or the node is not visible to CEL.
+    declared: Option<&'p Declared>,
+    /// Maximum occurrences of this value in one object. `None` means limited only by request size.
+    cardinality: Option<u64>,
+    /// The enclosing list whose items cannot be correlated with their old values.
+    uncorrelated: Option<&'p Path>,
+    /// Whether the node has `apiVersion`, `kind` and `metadata`.
+    is_object: bool,
+}
+
+struct RuleValidator<'r> {
+    compiler: &'r BatchCompiler,
+    /// Errors in rule fields. Rules of enclosing schemas are then not compiled.
+    forms: Errors,
+    errs: Errors,
+    total: CostTotal,
+}
+
+impl RuleValidator<'_> {
+    fn schema(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
+        let (rules, before) = (list(schema, RULES), self.forms.len());
+        let is_first = context.declared.is_none() && !rules.is_empty();
+        let own = is_first.then(|| Declared::read(schema, context.is_object)).flatten();
+        let context = NodeContext { declared: context.declared.or(own.as_ref()), ..context };
+        self.parts(schema, path, context);
+        let at = path.child(RULES);
+        for (i, rule) in rules.iter().enumerate() {
+            rule_fields::check(&mut self.forms, schema, rule, &at.index(i));
+        }
+        if rules.is_empty() || self.forms.len() > before {
+            return;
+        }
+        let Some(declared) = context.declared else {
+            let reason = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to convert structural schema to CEL declarations";
+            return self.errs.push(FieldError::internal(at, reason));
+        };
+        for (i, rule) in rules.iter().enumerate() {
+            if self.errs.len() < PROBLEMS_MAX {
+                self.rule(rule, &at.index(i), declared, &context);
+            }
+        }
+    }
+
+    fn parts(&mut self, schema: &Value, path: &Path, context: NodeContext<'_>) {
+        let cardinality = context.cardinality.zip(times(schema)).map(|(above, here)| above.saturating_mul(here));
+        let below = |schema: &Value, declared| NodeContext {
+            declared,
+            cardinality,
+            is_object: flag(schema, "x-kubernetes-embedded-resource"),
+            uncorrelated: context.uncorrelated,
+        };
+        if let Some(values) = some(schema, "additionalProperties").filter(|values| values.is_object()) {
+            let declared = context.declared.and_then(Declared::inner);
+            self.schema(values, &path.child("additionalProperties"), below(values, declared));
+        }
+        for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
+            let declared = context.declared.and_then(|declared| declared.property(name));
+            self.schema(property, &path.child("properties").key(name), below(property, declared));
+        }
+        if let Some(items) = some(schema, "items") {
+            let declared = context.declared.and_then(Declared::inner);
+            let is_correlated = text(schema, "x-kubernetes-list-type") == "map";
+            let uncorrelated = context.uncorrelated.or((!is_correlated).then_some(path));
+            self.schema(items, &path.child("items"), NodeContext { uncorrelated, ..below(items, declared) });
+        }
+    }
+
+    fn rule(&mut self, rule: &Value, at: &Path, declared: &Declared, context: &NodeContext<'_>) {
+        let own = declared.kind();
+        let old = if flag(rule, "optionalOldSelf") { Type::optional(own.clone()) } else { own.clone() };
+        let names: Declarations<'_> = vec![(SELF.into(), own), (OLD.into(), old)];
+        let analyzed = self.compiler.analyze(text(rule, "rule"), &names, declared);
+        let error = match &analyzed {
+            Err(reason) => Some(format!("compilation failed: {reason}")),
+            Ok(analyzed) => (!matches!(analyzed.kind, Type::Bool | Type::Dyn))
+                .then(|| "cel expression must evaluate to a bool".to_string()),
+        };
+        let is_transition = match (error, analyzed) {
+            (None, Ok(analyzed)) => {
+                let times = context.cardinality.unwrap_or(REQUEST_BYTES / (declared.bytes_min + 1));
+                self.costs("estimated rule cost", at.child("rule"), analyzed.cost_max.saturating_mul(times));
+                self.message(rule, at, declared, &names);
+                analyzed.mentions(OLD)
+            }
+            (error, _) => {
+                let error = error.unwrap_or_default();
+                self.errs.push(FieldError::invalid(at.child("rule"), rule_fields::shown(rule), error));
+                false
+            }
+        };
+        if let (true, Some(within)) = (is_transition, context.uncorrelated) {
+            let within = String::from(within);
+            let detail = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {within}");
+            self.errs.push(FieldError::invalid(at.child("rule"), text(rule, "rule"), detail));
+        }
+        if let (false, Some(optional)) = (is_transition, some(rule, "optionalOldSelf")) {
+            let detail = "may not be set if oldSelf is not used in rule";
+            self.errs.push(FieldError::invalid(at.child("optionalOldSelf"), optional.clone(), detail));
+        }
+    }
+
+    /// Validates the rule's `messageExpression`.
+    fn message(&mut self, rule: &Value, at: &Path, declared: &Declared, names: &Declarations<'_>) {
+        let (expression, at) = (text(rule, "messageExpression"), at.child("messageExpression"));
+        if expression.is_empty() {
+            return;
+        }
+        let error = match self.compiler.analyze(expression, names, declared) {
+            Err(reason) => format!("messageExpression compilation failed: {reason}"),
+            Ok(analyzed) if matches!(analyzed.kind, Type::String | Type::Dyn) => {
+                return self.costs("estimated messageExpression cost", at, analyzed.cost_max);
+            }
+            Ok(_) => "messageExpression must evaluate to a string".to_string(),
+        };
+        self.errs.push(FieldError::invalid(at, rule_fields::shown(rule), error));
+    }
+
+    fn costs(&mut self, what: &str, at: Path, cost: u64) {
+        self.errs.extend(exceeds(what, cost, RULE_UNITS_MAX).map(|reason| FieldError::forbidden(&at, reason)));
+        self.total.add(at, cost);
+    }
+}
+
+/// Maximum number of children that a schema allows, or `None` if it is unbounded.
+fn times(schema: &Value) -> Option<u64> {
+    let limit = |key: &str| int(schema, key).map(|most| u64::try_from(most).unwrap_or(0));
+    match text(schema, "type") {
+        "object" if some(schema, "additionalProperties").is_some() => limit("maxProperties"),
+        "array" => limit("maxItems"),
+        _ => Some(1),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! Validation of a CEL rule's fields: `message`, `messageExpression`, `reason` and `fieldPath`.
+
+use crate::validate::check::{Errors, Path, some, text};
+use crate::validate::error::FieldError;
+use serde_json::{Value, json};
+
+const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
+
+pub(super) fn check(errs: &mut Errors, schema: &Value, rule: &Value, at: &Path) {
+    let (expression, message) = (text(rule, "rule").trim(), text(rule, "message"));
+    if expression.is_empty() {
+        errs.push(FieldError::required(at.child("rule"), "rule is not specified"));
+    } else if !message.is_empty() && message.trim().is_empty() {
+        errs.push(FieldError::invalid(at.child("message"), message, "message must be non-empty if specified"));
+    } else if has_line_breaks(message.trim()) {
+        errs.push(FieldError::invalid(at.child("message"), message, "message must not contain line breaks"));
+    } else if has_line_breaks(expression) && message.is_empty() {
+        let detail = "message must be specified if rule contains line breaks";
+        errs.push(FieldError::required(at.child("message"), detail));
+    }
+    let expression = text(rule, "messageExpression");
+    if !expression.is_empty() && expression.trim().is_empty() {
+        let detail = "messageExpression must be non-empty if specified";
+        errs.push(FieldError::required(at.child("messageExpression"), detail));
+    }
+    if let Some(reason) = some(rule, "reason").filter(|reason| !REASONS.iter().any(|known| reason == known)) {
+        errs.push(FieldError::not_supported(at.child("reason"), reason.clone(), &REASONS));
+    }
+    let (field, at) = (text(rule, "fieldPath"), at.child("fieldPath"));
+    if field.is_empty() {
+        return;
+    }
+    if field.trim().is_empty() {
+        errs.push(FieldError::invalid(&at, field, "fieldPath must be non-empty if specified"));
+    }
+    if has_line_breaks(field) {
+        errs.push(FieldError::invalid(&at, field, "fieldPath must not contain line breaks"));
+    }
+    if !resolves(field, schema) {
+        errs.push(FieldError::invalid(&at, field, "fieldPath must be a valid path"));
+    }
+}
+
+fn has_line_breaks(text: &str) -> bool {
+    text.contains(['\n', '\r'])
+}
+
+/// Formats a rule for error messages.
+pub(super) fn shown(rule: &Value) -> Value {
+    let or_null = |key: &str| some(rule, key).cloned().unwrap_or_default();
+    json!({
+        "Rule": text(rule, "rule"),
+        "Message": text(rule, "message"),
+        "MessageExpression": text(rule, "messageExpression"),
+        "Reason": or_null("reason"),
+        "FieldPath": text(rule, "fieldPath"),
+        "OptionalOldSelf": or_null("optionalOldSelf"),
+    })
+}
+
+/// Whether a path (`.spec.names['first name']`) resolves to a field in the schema. It cannot pass through a list.
+fn resolves(path: &str, schema: &Value) -> bool {
+    let (mut rest, mut schema) = (path, Some(schema));
+    while !rest.is_empty() {
+        let Some((name, after)) = step(rest) else { return false };
+        let properties =
+            |schema: &'_ Value| schema.get("properties").and_then(Value::as_object).is_some_and(|all| !all.is_empty());
+        schema = match schema {
+            Some(here) if properties(here) => match here["properties"].get(&name) {
+                Some(found) => Some(found),
+                None => return false,
+            },
+            Some(here) => match some(here, "additionalProperties") {
+                Some(values) => Some(values).filter(|values| values.is_object()),
+                None => return false,
+            },
+            // The schema does not describe anything below this point.
+            None => None,
+        };
+        rest = after;
+    }
+    true
+}
+
+/// Parses the first name of a path and returns the rest.
+fn step(path: &str) -> Option<(String, &str)> {
+    if let Some(rest) = path.strip_prefix('.') {
+        let (name, after) = rest.split_at(rest.find(['.', '[', ']']).unwrap_or(rest.len()));
+        return (!name.is_empty()).then(|| (name.to_string(), after));
+    }
+    let quoted = path.strip_prefix("['")?;
+    let (mut name, mut rest) = (String::new(), quoted.chars());
+    loop {
+        match rest.next()? {
+            '\'' => return Some((name, rest.as_str().strip_prefix(']')?)),
+            '\\' => name.push(match rest.next()? {
+                'a' => '\u{7}',
+                'b' => '\u{8}',
+                'f' => '\u{c}',
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                'v' => '\u{b}',
+                sign @ ('\'' | '\\') => sign,
+                _ => return None,
+            }),
+            other => name.push(other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolves_field_paths() {
+        let inner = json!({"type": "object", "properties": {"b c": {"type": "string"}, "it's": {"type": "string"}}});
+        let schema = json!({"type": "object", "properties": {"a": inner, "list": {"type": "array", "items": inner},
+            "map": {"type": "object", "additionalProperties": inner}}});
+        let check = |path: &str, expect: bool| assert_eq!(resolves(path, &schema), expect, "{path}");
+        check(".a", true);
+        check(".a['b c']", true);
+        check("['a']['b c']", true);
+        check(".a['it\\'s']", true);
+        check(".map.any['b c']", true);
+        check(".map['any']['b c']", true);
+        check(".b", false);
+        check("a", false);
+        check(".", false);
+        check(".a.", false);
+        check("..a", false);
+        check(".a[b c]", false);
+        check(".a['b c'", false);
+        check(".a['\\x']", false);
+        check(".list[0]", false);
+        check(".list['b c']", false);
+        check(".map.any.none", false);
+    }
+}

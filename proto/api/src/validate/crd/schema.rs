@@ -1,0 +1,330 @@
+//! Structural schema validation: every value has exactly one type, and compositions only restrict values.
+//!
+//! Source: Kubernetes documentation, "Specifying a structural schema".
+
+use super::keywords::{self, PRESERVE, is_set};
+use crate::schema::Constraints;
+use crate::validate::check::{Errors, Path, entries, field, flag, indexed, list, some, text};
+use crate::validate::error::FieldError;
+use serde_json::{Value, json};
+
+/// Maximum errors reported per schema, which may have thousands of nodes.
+const PROBLEMS_MAX: usize = 100;
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+
+/// A schema's position, which determines its required keywords.
+#[derive(Clone, Copy, PartialEq)]
+enum Level {
+    Root,
+    Item,
+    Field,
+}
+
+pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
+    let first = errs.len();
+    if flag(schema, "nullable") {
+        errs.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
+    }
+    // This also bounds the recursion depth of the checks below.
+    let is_readable = keywords::check(errs, schema, path, 0);
+    if is_readable && names_dialect(schema) {
+        if errs.len() == first {
+            errs.push(FieldError::invalid(path, "", "$schema is not supported"));
+        }
+    } else if is_readable {
+        let before = errs.len();
+        structure(errs, schema, Level::Root, path);
+        compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, schema, path));
+        if errs.len() == before {
+            defaults(errs, schema, path);
+        }
+    }
+    errs.truncate(first + PROBLEMS_MAX);
+}
+
+fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
+    kind(errs, schema, level, path);
+    match some(schema, "items") {
+        Some(items) => structure(errs, items, Level::Item, &path.child("items")),
+        None if text(schema, "type") == "array" => {
+            errs.push(FieldError::required(path.child("items"), "must be specified"))
+        }
+        None => {}
+    }
+    if let Some(inner) = some(schema, "additionalProperties").filter(|inner| inner.is_object()) {
+        structure(errs, inner, Level::Field, &path.child("additionalProperties"));
+    }
+    for (name, inner) in entries(schema, "properties") {
+        structure(errs, inner, Level::Field, &path.child("properties").key(name));
+    }
+    for key in [PRESERVE, EMBEDDED].into_iter().filter(|key| flag(schema, key) && flag(schema, INT_OR_STRING)) {
+        errs.push(FieldError::invalid(path.child(key), true, format!("must be false if {INT_OR_STRING} is true")));
+    }
+    if level == Level::Root || flag(schema, EMBEDDED) {
+        resource(errs, schema, level == Level::Root, path);
+    }
+    narrowings(errs, schema, path, true);
+}
+
+fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
+    let (kind, at) = (text(schema, "type"), path.child("type"));
+    if flag(schema, EMBEDDED) && kind != "object" {
+        errs.push(FieldError::invalid(at, kind, format!("must be object if {EMBEDDED} is true")));
+    } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING)) && !flag(schema, PRESERVE) {
+        let detail = match level {
+            Level::Root => "must not be empty at the root",
+            Level::Item => "must not be empty for specified array items",
+            Level::Field => "must not be empty for specified object fields",
+        };
+        errs.push(FieldError::required(at, detail));
+    } else if level == Level::Root && !matches!(kind, "" | "object") {
+        errs.push(FieldError::invalid(at, kind, "must be object at the root"));
+    }
+}
+
+/// Validates the schema of a complete object: the root or an embedded resource.
+fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
+    if some(schema, "additionalProperties").is_some() {
+        errs.push(FieldError::forbidden(
+            path.child("additionalProperties"),
+            "must not be used at the root or in an embedded resource",
+        ));
+    }
+    if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && !is_set(schema, "properties") {
+        errs.push(FieldError::required(
+            path.child("properties"),
+            format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"),
+        ));
+    }
+    for (name, kind) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
+        let Some(inner) = some(field(schema, "properties"), name) else { continue };
+        let at = path.child("properties").key(name);
+        if text(inner, "type") != kind {
+            errs.push(FieldError::invalid(at.child("type"), text(inner, "type"), format!("must be {kind}")));
+        }
+        if is_root && some(inner, "default").is_some() {
+            errs.push(FieldError::forbidden(at.child("default"), format!("must not be set in top-level {name}")));
+        }
+        let open = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
+        let restricts_more = || {
+            entries(inner, "properties").any(|(key, _)| !matches!(key, "name" | "generateName"))
+                || open.iter().any(|key| is_set(inner, key))
+        };
+        if is_root && name == "metadata" && restricts_more() {
+            let detail =
+                "must not specify anything other than name and generateName, but metadata is implicitly specified";
+            errs.push(FieldError::forbidden(at, detail));
+        }
+    }
+}
+
+fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (&'a Value, Path)> {
+    let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path));
+    listed.chain(some(schema, "not").map(|inner| (inner, path.child("not"))))
+}
+
+/// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the
+/// first `allOf`.
+fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+    let is_type =
+        |one: &Value, kind: &str| crate::meta::equal_except(one, &json!({"type": kind}), &["example", "externalDocs"]);
+    let are_types =
+        |all: &[Value]| matches!(all, [first, second] if is_type(first, "integer") && is_type(second, "string"));
+    let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
+        .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
+    for (inner, at) in compositions(schema, path) {
+        if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|one| std::ptr::eq(one, inner)) {
+            continue;
+        }
+        let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, inner));
+        narrowing(errs, inner, &at, is_first && spelled_out[1].is_some());
+    }
+}
+
+/// A schema in a composition may restrict values, but not describe them.
+fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+    const DESCRIBING: [&str; 13] = [
+        "type",
+        "additionalProperties",
+        "title",
+        "description",
+        "default",
+        "nullable",
+        PRESERVE,
+        EMBEDDED,
+        INT_OR_STRING,
+        "x-kubernetes-list-type",
+        "x-kubernetes-list-map-keys",
+        "x-kubernetes-map-type",
+        "x-kubernetes-validations",
+    ];
+    for key in DESCRIBING.into_iter().filter(|key| is_set(schema, key)) {
+        errs.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
+    }
+    for (name, inner) in entries(schema, "properties") {
+        let at = path.child("properties").key(name);
+        if name == "metadata" {
+            errs.push(FieldError::forbidden(&at, "must not be specified in a nested context"));
+        }
+        narrowing(errs, inner, &at, false);
+    }
+    if let Some(inner) = some(schema, "items") {
+        narrowing(errs, inner, &path.child("items"), false);
+    }
+    narrowings(errs, schema, path, allows_types);
+}
+
+/// Every field in a root composition must also be declared in `outer`. Upstream checks no other compositions.
+fn declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
+    compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, outer, outer_path));
+    let properties = entries(schema, "properties").map(|(name, inner)| {
+        let found = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
+        (inner, path.child("properties").key(name), found, outer_path.child("properties").key(name))
+    });
+    let items = some(schema, "items")
+        .map(|inner| (inner, path.child("items"), some(outer, "items"), outer_path.child("items")));
+    for (inner, at, found, found_path) in properties.chain(items) {
+        match found {
+            Some(found) => declared(errs, inner, &at, found, &found_path),
+            None => {
+                errs.push(FieldError::required(found_path, format!("because it is defined in {}", String::from(at))))
+            }
+        }
+    }
+}
+
+/// Defaults must be valid against their own schema.
+fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
+    if let Some(default) = some(schema, "default") {
+        let mut found = Vec::new();
+        Constraints::read(schema).check(default, None, &mut found);
+        let at = String::from(path.child("default"));
+        let kind = text(schema, "type");
+        if !kind.is_empty() && !keywords::TYPES.contains(&kind) {
+            errs.push(FieldError::invalid(&at, default.clone(), format!("must be of type {kind}")));
+        }
+        if has_unknown_fields(schema, default) {
+            errs.push(FieldError::invalid(&at, default.clone(), "must not have unknown fields"));
+        }
+        let below =
+            |field: &str| if field.is_empty() || field == "<nil>" { at.clone() } else { format!("{at}.{field}") };
+        errs.extend(found.into_iter().map(|error| {
+            let field = below(&error.field);
+            error.at(field)
+        }));
+    }
+    for (key, inner) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
+        defaults(errs, inner, &path.child("properties").key(key));
+    }
+    for key in ["items", "additionalProperties"] {
+        if let Some(inner) = some(schema, key).filter(|inner| inner.is_object()) {
+            defaults(errs, inner, &path.child(key));
+        }
+    }
+}
+
+/// Whether pruning would remove something from the value.
+fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
+    let is_unknown = |(key, member): (&String, &Value)| match some(field(schema, "properties"), key)
+        .or(some(schema, "additionalProperties"))
+    {
+        _ if flag(schema, EMBEDDED) && matches!(key.as_str(), "apiVersion" | "kind" | "metadata") => false,
+        Some(inner) => inner.is_object() && has_unknown_fields(inner, member),
+        None => !flag(schema, PRESERVE),
+    };
+    match value {
+        Value::Object(members) => members.iter().any(is_unknown),
+        Value::Array(items) => {
+            some(schema, "items").is_some_and(|inner| items.iter().any(|item| has_unknown_fields(inner, item)))
+        }
+        _ => false,
+    }
+}
+
+/// Whether `$schema` is set anywhere in the schema.
+fn names_dialect(schema: &Value) -> bool {
+    let single = ["items", "additionalProperties", "not"].into_iter().filter_map(|key| some(schema, key));
+    let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| list(schema, key));
+    let properties = entries(schema, "properties").map(|(_, inner)| inner);
+    is_set(schema, "$schema") || single.chain(listed).chain(properties).any(names_dialect)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each case has a schema for field `x` and the expected errors: a path suffix and a message fragment.
+    #[test]
+    fn reports_non_structural_schemas_with_paths() {
+        let check = |x: Value, expect: &[(&str, &str)]| {
+            let schema = json!({"type": "object", "properties": {"x": x}});
+            let mut errs = Vec::new();
+            super::check(&mut errs, &schema, &Path::new("s"));
+            let told: Vec<_> =
+                errs.iter().map(|e| (e.field.trim_start_matches("s.properties[x]").to_string(), e.body())).collect();
+            assert_eq!(told.len(), expect.len(), "{x}: {told:?}");
+            for ((field, body), (place, words)) in told.iter().zip(expect) {
+                assert!(field == place && body.contains(words), "{x}: {field} {body}");
+            }
+        };
+        check(json!({"type": "string"}), &[]);
+        check(json!({}), &[(".type", "must not be empty for specified object fields")]);
+        check(json!({"x-kubernetes-preserve-unknown-fields": true}), &[]);
+        check(json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}), &[]);
+        check(json!({"type": "array"}), &[(".items", "must be specified")]);
+        check(json!({"type": "array", "items": {}}), &[(".items.type", "must not be empty for specified array items")]);
+        check(json!({"type": "string", "pattern": "("}), &[(".pattern", "must be a valid regular expression")]);
+        check(
+            json!({"type": "array", "uniqueItems": true, "items": {"type": "string"}}),
+            &[(".uniqueItems", "quadratic")],
+        );
+        let keyed = |keys: Value| {
+            json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys,
+            "items": {"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}}}})
+        };
+        check(keyed(json!(["k"])), &[]);
+        check(keyed(json!([])), &[(".x-kubernetes-list-map-keys", "must not be empty")]);
+        check(keyed(json!(["z"])), &[(".x-kubernetes-list-map-keys", "names of item properties")]);
+        let listed =
+            |kind: &str, items: Value| json!({"type": "array", "x-kubernetes-list-type": kind, "items": items});
+        check(listed("set", json!({"type": "string"})), &[]);
+        check(listed("set", json!({"type": "string", "nullable": true})), &[(".items.nullable", "cannot be nullable")]);
+        check(listed("set", json!({"type": "object", "x-kubernetes-map-type": "atomic"})), &[]);
+        check(listed("set", json!({"type": "object"})), &[(".items.x-kubernetes-map-type", "must be atomic")]);
+        check(listed("set", json!({"type": "array", "items": {"type": "string"}})), &[]);
+        let inner = listed("set", json!({"type": "string"}));
+        check(listed("set", inner), &[(".items.x-kubernetes-list-type", "must be atomic")]);
+        let by_key = |key: Value| {
+            let mut by_key = listed("map", json!({"type": "object", "properties": {"k": key}}));
+            by_key["x-kubernetes-list-map-keys"] = json!(["k"]);
+            by_key
+        };
+        check(by_key(json!({"type": "string", "default": ""})), &[]);
+        check(by_key(json!({"type": "string"})), &[(".items.properties[k].default", "must have a default or be")]);
+        check(
+            by_key(json!({"type": "string", "default": "", "nullable": true})),
+            &[(".items.properties[k].nullable", "cannot be nullable")],
+        );
+        let object = |rest: Value| {
+            let mut object = json!({"type": "object", "properties": {"a": {"type": "string"}}});
+            object.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
+            object
+        };
+        check(
+            object(json!({"additionalProperties": {"type": "string"}})),
+            &[(".additionalProperties", "mutual exclusive")],
+        );
+        check(object(json!({"anyOf": [{"required": ["a"]}]})), &[]);
+        check(
+            object(json!({"anyOf": [{"properties": {"a": {"type": "string"}}}]})),
+            &[(".anyOf[0].properties[a].type", "must be empty to be structural")],
+        );
+        check(object(json!({"allOf": [{"properties": {"b": {"maxLength": 1}}}]})), &[]);
+        check(object(json!({"default": {"b": 5}})), &[(".default", "must not have unknown fields")]);
+        check(object(json!({"default": {"a": 5}})), &[(".default.a", "must be of type string")]);
+        let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,
+            "properties": {"metadata": {"type": "object", "properties": {"labels": {"type": "object"}}}}});
+        check(embedded, &[]);
+    }
+}

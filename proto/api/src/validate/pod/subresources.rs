@@ -1,0 +1,116 @@
+//! Validation of updates through the pod `resize` and `ephemeralcontainers` subresources.
+
+use super::annotations::MIRROR;
+use crate::meta;
+use crate::strategy::qos_class;
+use crate::validate::check::{Errors, Path, entries, field, indexed, list, some, text};
+use crate::validate::error::FieldError;
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
+
+/// The path of an error that concerns no field.
+const NO_FIELD: &str = "[]";
+
+pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
+    let (spec, was, path) = (field(new, "spec"), field(old, "spec"), Path::new("spec"));
+    let is_static = meta::annotation(old, MIRROR).is_some();
+    if is_static || meta::str_at(was, &["os", "name"]) == "windows" {
+        let what = if is_static { "static" } else { "windows" };
+        *errs = vec![FieldError::forbidden(NO_FIELD, format!("{what} pods cannot be resized"))];
+        return;
+    }
+    if qos_class(old) != qos_class(new) {
+        errs.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
+    }
+    if some(was, "resources").is_some() && some(spec, "resources").is_none() {
+        errs.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
+    } else if !only_resized(errs, spec, was, &path, "pod-level resource") {
+        errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
+    }
+    if !same_containers(errs, spec, was, &path) {
+        return;
+    }
+    for name in ["initContainers", "containers"] {
+        for ((container, at), before) in indexed(spec, name, &path).zip(list(was, name)) {
+            let is_valid = only_resized(errs, container, before, &at, "resource")
+                && some(container, "resizePolicy") == some(before, "resizePolicy");
+            match (is_valid, name) {
+                (true, "containers") => {}
+                (false, "containers") => {
+                    errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable"))
+                }
+                (false, _) => {
+                    errs.push(FieldError::forbidden(
+                        at,
+                        "only cpu and memory resources for init or sidecar containers are mutable",
+                    ));
+                }
+                (true, _) => {
+                    let restarts =
+                        list(container, "resizePolicy").iter().any(|p| text(p, "restartPolicy") == "RestartContainer");
+                    if restarts && container != before && text(container, "restartPolicy") != "Always" {
+                        let detail =
+                            "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+                        errs.push(FieldError::forbidden(at, detail));
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn same_containers(errs: &mut Errors, spec: &Value, was: &Value, path: &Path) -> bool {
+    let count = errs.len();
+    for name in ["containers", "initContainers"] {
+        if list(spec, name).len() != list(was, name).len() {
+            errs.push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
+            continue;
+        }
+        for ((container, at), before) in indexed(spec, name, path).zip(list(was, name)) {
+            if text(container, "name") != text(before, "name") {
+                errs.push(FieldError::forbidden(
+                    at.child("name"),
+                    format!("{name} may not be renamed or reordered on resize"),
+                ));
+            }
+        }
+    }
+    errs.len() == count
+}
+
+/// Reports removed requests and limits of a container or pod. Returns whether its resources differ only in CPU and
+/// memory.
+fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
+    let (new, old) = (field(new, "resources"), field(old, "resources"));
+    let mut is_same = some(new, "claims") == some(old, "claims");
+    for key in ["requests", "limits"] {
+        if entries(old, key).any(|(name, _)| some(field(new, key), name).is_none()) {
+            errs.push(FieldError::forbidden(
+                path.child("resources").child(key),
+                format!("{subject} {key} cannot be removed"),
+            ));
+        }
+        let fixed =
+            |of| entries(of, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>();
+        is_same &= fixed(new) == fixed(old);
+    }
+    is_same
+}
+
+pub(crate) fn ephemeral_containers(errs: &mut Errors, new: &Value, old: &Value) {
+    if meta::annotation(old, MIRROR).is_some() {
+        *errs = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
+        return;
+    }
+    let all = |pod| meta::list_at(pod, &["spec", "ephemeralContainers"]).iter().map(|c| (text(c, "name"), c));
+    let now: HashMap<&str, &Value> = all(new).collect();
+    for (name, container) in all(old) {
+        let verb = match now.get(name) {
+            None => "removed",
+            Some(found) if *found != container => "changed",
+            Some(_) => continue,
+        };
+        let detail = format!("existing ephemeral containers {name:?} may not be {verb}\n");
+        errs.push(FieldError::forbidden("spec.ephemeralContainers", detail));
+    }
+}

@@ -1,0 +1,127 @@
+//! Encodes API object updates that servers stream to node agents, once for all recipients and split into messages of
+//! bounded size.
+//!
+//! A connection retains a buffer the size of its largest message, and there may be thousands of connections.
+
+use crate::fleet::{Object, Objects};
+use bytes::Bytes;
+use prost::{DecodeError, Message as _};
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A message is full when its objects reach this size. A single object may be larger.
+const CHUNK_BYTES: usize = 8 << 10;
+
+/// An object and its wire encoding.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Encoded {
+    object: Object,
+    wire: Bytes,
+}
+
+impl From<Object> for Encoded {
+    fn from(object: Object) -> Encoded {
+        let wire = Bytes::from(object.encode_to_vec());
+        // Decode it again so that the object shares the encoded bytes.
+        let object = Object::decode(wire.clone()).unwrap_or(object);
+        Encoded { object, wire }
+    }
+}
+
+impl Deref for Encoded {
+    type Target = Object;
+    fn deref(&self) -> &Object {
+        &self.object
+    }
+}
+
+/// All changes up to a revision.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ObjectUpdate {
+    pub revision: u64,
+    pub objects: Vec<Object>,
+    /// Whether this is a full snapshot, so that any object not listed is deleted.
+    pub complete: bool,
+}
+
+/// The messages that carry these objects: at least one, and exactly one unless `chunked`.
+pub fn messages(revision: u64, objects: &[Arc<Encoded>], complete: bool, chunked: bool) -> Vec<Objects> {
+    let mut all = vec![Objects { revision, objects: Vec::new(), snapshot: complete, more: false }];
+    let mut size = 0;
+    for object in objects {
+        if chunked && size >= CHUNK_BYTES {
+            all.push(all[0].clone_empty());
+            size = 0;
+        }
+        size += object.wire.len();
+        if let Some(last) = all.last_mut() {
+            last.objects.push(object.wire.clone());
+        }
+    }
+    let last = all.len() - 1;
+    all[..last].iter_mut().for_each(|message| message.more = true);
+    all
+}
+
+impl Objects {
+    fn clone_empty(&self) -> Objects {
+        Objects { objects: Vec::new(), ..*self }
+    }
+}
+
+/// Reassembles chunked messages.
+#[derive(Debug, Default)]
+pub struct Reassembler {
+    objects: Vec<Object>,
+}
+
+impl Reassembler {
+    /// Adds a message and returns the update after its last chunk.
+    pub fn push(&mut self, message: Objects) -> Result<Option<ObjectUpdate>, DecodeError> {
+        for object in message.objects {
+            self.objects.push(Object::decode(object)?);
+        }
+        let complete = || ObjectUpdate {
+            revision: message.revision,
+            objects: std::mem::take(&mut self.objects),
+            complete: message.snapshot,
+        };
+        Ok((!message.more).then(complete))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn updates_of_any_size_round_trip() {
+        let check = |sizes: &[usize], expect: usize| {
+            let object = |(n, size): (usize, &usize)| Object {
+                resource: "pods".into(),
+                name: n.to_string(),
+                json: vec![b' '; *size].into(),
+                ..Object::default()
+            };
+            let objects: Vec<Object> = sizes.iter().enumerate().map(object).collect();
+            let told: Vec<_> = objects.iter().map(|object| Arc::new(Encoded::from(object.clone()))).collect();
+            for complete in [false, true] {
+                let single = messages(7, &told, complete, false);
+                assert_eq!((single.len(), single[0].more, single[0].objects.len()), (1, false, told.len()));
+                let messages = messages(7, &told, complete, true);
+                assert_eq!(messages.len(), expect, "{sizes:?}");
+                let mut hearing = Reassembler::default();
+                // Round-trip through the wire format, as a stream does.
+                let read = |message: Objects| Objects::decode(Bytes::from(message.encode_to_vec())).unwrap();
+                let mut heard: Vec<_> = messages.into_iter().map(|m| hearing.push(read(m)).unwrap()).collect();
+                assert_eq!(heard.pop(), Some(Some(ObjectUpdate { revision: 7, objects: objects.clone(), complete })));
+                assert!(heard.iter().all(Option::is_none), "nothing before it is complete");
+            }
+        };
+        check(&[], 1);
+        check(&[10, 20], 1);
+        check(&[CHUNK_BYTES, 20], 2);
+        check(&[20, 3 * CHUNK_BYTES, 20], 2);
+        check(&[CHUNK_BYTES / 4; 40], 10);
+    }
+}

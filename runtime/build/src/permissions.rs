@@ -1,0 +1,175 @@
+//! Parsing of `--chown` (resolved with the image's account files) and `--chmod` (octal or symbolic).
+
+/// Resolves `user[:group]` with the contents of passwd(5) and group(5). A bare UID is also the GID; a bare name gets
+/// its primary group.
+///
+/// # Errors
+/// Fails if the image has no such name.
+pub fn owner(text: &str, passwd: &str, group: &str) -> Result<(u32, u32), String> {
+    let (user, group_name) = match text.split_once(':') {
+        Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
+        None => (text, None),
+    };
+    let find = |file: &str, name: &str| -> Option<(u32, Option<u32>)> {
+        let row =
+            file.lines().map(|row| row.split(':').collect::<Vec<_>>()).find(|fields| fields.first() == Some(&name))?;
+        Some((row.get(2)?.parse().ok()?, row.get(3).and_then(|field| field.parse().ok())))
+    };
+    let (uid, own_group) = match user.parse::<u32>() {
+        Ok(uid) => (uid, uid),
+        Err(_) if user.is_empty() => (0, 0),
+        Err(_) => {
+            let (uid, gid) = find(passwd, user).ok_or_else(|| {
+                format!("the image's /etc/passwd has no user {user:?}; use an existing name or a numeric id")
+            })?;
+            (uid, gid.unwrap_or(uid))
+        }
+    };
+    let gid = match group_name.map(|name| (name, name.parse::<u32>())) {
+        None => own_group,
+        Some((_, Ok(gid))) => gid,
+        Some((name, Err(_))) => {
+            find(group, name)
+                .ok_or_else(|| {
+                    format!("the image's /etc/group has no group {name:?}; use an existing name or a numeric id")
+                })?
+                .0
+        }
+    };
+    Ok((uid, gid))
+}
+
+/// A change of permissions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mode {
+    /// An absolute mode.
+    Bits(u32),
+    /// `u=rwX,go=rX`.
+    Changes(Vec<Change>),
+}
+
+/// One step of a symbolic mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// The mask of the affected classes, such as 0o700 for the owner.
+    who: u32,
+    /// `+`, `-` or `=`.
+    operation: char,
+    /// Letters from `rwxXst`, or one of `ugo` to copy its bits.
+    what: String,
+}
+
+impl Mode {
+    /// Parses `755` or `u=rwX,go=rX`.
+    ///
+    /// # Errors
+    /// Fails on any other syntax.
+    pub fn read(text: &str) -> Result<Mode, String> {
+        let fail = || format!("--chmod={text} is neither octal digits such as 755 nor changes such as u=rwX,go=rX");
+        if text.starts_with(|c: char| c.is_ascii_digit()) {
+            return u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= 0o7777).map(Mode::Bits).ok_or_else(fail);
+        }
+        let mut changes = Vec::new();
+        for clause in text.split(',') {
+            let end = clause.find(['+', '-', '=']).ok_or_else(fail)?;
+            let who = clause[..end].chars().map(of).collect::<Option<Vec<u32>>>().ok_or_else(fail)?;
+            let who = who.into_iter().fold(0, |all, bits| all | bits);
+            let mut rest = clause[end..].chars().peekable();
+            while let Some(operation) = rest.next() {
+                let what: String = std::iter::from_fn(|| rest.next_if(|c| !"+-=".contains(*c))).collect();
+                let copied = what.len() == 1 && "ugo".contains(&what);
+                if !copied && !what.chars().all(|c| "rwxXst".contains(c)) {
+                    return Err(fail());
+                }
+                changes.push(Change { who: if who == 0 { 0o777 } else { who }, operation, what });
+            }
+        }
+        Ok(Mode::Changes(changes))
+    }
+
+    /// Returns the new permissions of a file with `mode`.
+    pub fn apply(&self, mode: u32, directory: bool) -> u32 {
+        match self {
+            Mode::Bits(bits) => *bits,
+            Mode::Changes(changes) => changes.iter().fold(mode, |mode, change| change.apply(mode, directory)),
+        }
+    }
+}
+
+fn of(who: char) -> Option<u32> {
+    match who {
+        'u' => Some(0o700),
+        'g' => Some(0o070),
+        'o' => Some(0o007),
+        'a' => Some(0o777),
+        _ => None,
+    }
+}
+
+impl Change {
+    fn apply(&self, mode: u32, directory: bool) -> u32 {
+        let triple = |bits: u32| bits << 6 | bits << 3 | bits;
+        let mut bits = 0;
+        for letter in self.what.chars() {
+            bits |= match letter {
+                'r' => triple(4) & self.who,
+                'w' => triple(2) & self.who,
+                'x' => triple(1) & self.who,
+                'X' if directory || mode & 0o111 != 0 => triple(1) & self.who,
+                's' => {
+                    (if self.who & 0o700 != 0 { 0o4000 } else { 0 }) | (if self.who & 0o070 != 0 { 0o2000 } else { 0 })
+                }
+                't' => 0o1000,
+                'u' => triple(mode >> 6 & 7) & self.who,
+                'g' => triple(mode >> 3 & 7) & self.who,
+                'o' => triple(mode & 7) & self.who,
+                _ => 0,
+            };
+        }
+        match self.operation {
+            '+' => mode | bits,
+            '-' => mode & !bits,
+            _ => mode & !self.who | bits,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners() {
+        let passwd = "root:x:0:0::/:\nbin:x:2:3::/:\n";
+        let group = "root:x:0:\nmygroup:x:50:\n";
+        let check =
+            |text: &str, expect: Option<(u32, u32)>| assert_eq!(owner(text, passwd, group).ok(), expect, "{text}");
+        check("55:mygroup", Some((55, 50)));
+        check("bin", Some((2, 3)));
+        check("1", Some((1, 1)));
+        check("10:11", Some((10, 11)));
+        check("bin:", Some((2, 3)));
+        check(":mygroup", Some((0, 50)));
+        check("nobody", None);
+        check("1:none", None);
+    }
+
+    #[test]
+    fn modes() {
+        let check = |text: &str, mode: u32, directory: bool, expect: u32| {
+            assert_eq!(Mode::read(text).unwrap().apply(mode, directory), expect, "{text} {mode:o}");
+        };
+        check("755", 0o600, false, 0o755);
+        check("4755", 0o600, false, 0o4755);
+        check("+x", 0o644, false, 0o755);
+        check("u=rwX,go=rX", 0o600, false, 0o644);
+        check("u=rwX,go=rX", 0o700, false, 0o755);
+        check("u=rwX,go=rX", 0o600, true, 0o755);
+        check("g=u", 0o640, false, 0o660);
+        check("a-w+x", 0o666, false, 0o555);
+        check("u+s,+t", 0o755, false, 0o5755);
+        for wrong in ["", "999", "77777", "x", "u=rwz", "z+x", "u"] {
+            assert!(Mode::read(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Dispatches registry requests to their handlers.
+
+use futures_util::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response};
+
+use crate::error::{Body, ErrorCode, RegistryError, body};
+use crate::names::NameStore;
+use crate::pages::value;
+use crate::registry::Registry;
+use crate::request::{Repository, Route};
+
+/// Checks whether the client may read a repository other than the request's.
+pub type MayRead<'a> = &'a (dyn Fn(Repository) -> BoxFuture<'a, bool> + Send + Sync);
+
+impl<N: NameStore> Registry<N> {
+    /// Handles a request that was authorized for [`Route::right`].
+    pub async fn handle(&self, route: Route, request: Request<Body>, may_read: MayRead<'_>) -> Response<Body> {
+        let is_head = request.method() == Method::HEAD;
+        let mut response = self.route(route, request, may_read).await.unwrap_or_else(|error| error.response());
+        if is_head {
+            *response.body_mut() = body("");
+        }
+        response
+    }
+
+    async fn route(
+        &self,
+        route: Route,
+        request: Request<Body>,
+        may_read: MayRead<'_>,
+    ) -> Result<Response<Body>, RegistryError> {
+        let query = request.uri().query().unwrap_or_default().to_owned();
+        let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+        let only = |allowed: bool, methods: &str| match allowed {
+            true => Ok(()),
+            false => Err(RegistryError::new(ErrorCode::Unsupported, format!("this path supports only {methods}"))),
+        };
+        match route {
+            Route::Version => {
+                only(reads, "GET")?;
+                let mut response = Response::new(body("{}"));
+                response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+                Ok(response)
+            }
+            Route::Catalog => {
+                only(reads, "GET")?;
+                let mut seen = Vec::new();
+                for repository in self.repositories().await? {
+                    if may_read(repository.clone()).await {
+                        seen.push(repository);
+                    }
+                }
+                self.catalog(seen, &query)
+            }
+            Route::Tags(repository) => {
+                only(reads, "GET")?;
+                self.tags(&repository, &query).await
+            }
+            Route::Referrers(repository, subject) => {
+                only(reads, "GET")?;
+                self.referrers(&repository, &subject, &query).await
+            }
+            Route::Manifest(repository, reference) => self.manifest(&repository, &reference, request).await,
+            Route::Blob(repository, blob) => self.blob(&repository, &blob, request.method(), request.headers()).await,
+            Route::Uploads(repository) => {
+                only(*request.method() == Method::POST, "POST")?;
+                let from = value(&query, "from").and_then(|path| Repository::read(&path));
+                let readable = match from {
+                    Some(from) if may_read(from.clone()).await => Some(from),
+                    _ => None,
+                };
+                self.start_upload(&repository, request, readable).await
+            }
+            Route::Upload(repository, id) => self.continue_upload(&repository, &id, request).await,
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! SSRF protection for registry requests. A registry chooses the URLs of tokens, layers and uploads, the node requests
+//! them from its own network, and responses appear in pod events. They must therefore not point to a cloud metadata
+//! service or to loopback.
+//!
+//! Private networks are allowed, because companies host layers there. A name is checked by the addresses that are
+//! actually dialled, since a separate lookup could return different ones (DNS rebinding).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+
+use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+
+/// Metadata services whose addresses are not link-local: Alibaba's, Azure's, Oracle's, and over IPv6 Amazon's and
+/// Google's.
+const METADATA: [IpAddr; 5] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+const PROXY_VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+
+/// The addresses that one registry may direct requests to.
+#[derive(Clone)]
+pub struct AddressPolicy {
+    host: String,
+    /// Whether the registry itself is on loopback, fixed by its first known address.
+    local: Arc<OnceLock<bool>>,
+}
+
+impl AddressPolicy {
+    pub fn of(registry: &Url) -> AddressPolicy {
+        let local = address(registry).map_or_else(OnceLock::new, |address| address.is_loopback().into());
+        AddressPolicy { host: registry.host_str().unwrap_or_default().to_owned(), local: Arc::new(local) }
+    }
+
+    /// The reason a URL is blocked, if that is evident without DNS.
+    pub fn block_reason(&self, url: &Url) -> Option<&'static str> {
+        if !matches!(url.scheme(), "http" | "https") {
+            return Some("it is neither HTTP nor HTTPS");
+        }
+        block_reason(address(url)?, self.local.get() == Some(&true))
+    }
+
+    /// Filters a name's addresses to those that may be dialled.
+    fn filter_addresses(&self, name: &str, mut found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, String> {
+        if name == self.host {
+            self.local.get_or_init(|| found.iter().all(|at| at.ip().is_loopback()));
+        }
+        let blocked = |at: &SocketAddr| block_reason(at.ip(), self.local.get() == Some(&true));
+        let reason = found.iter().find_map(blocked).unwrap_or("it has no address");
+        found.retain(|at| blocked(at).is_none());
+        if found.is_empty() { Err(format!("{name} is blocked: {reason}")) } else { Ok(found) }
+    }
+}
+
+impl Resolve for AddressPolicy {
+    fn resolve(&self, name: Name) -> Resolving {
+        let reach = self.clone();
+        Box::pin(async move {
+            let found: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            let found = if is_proxy(name.as_str()) { found } else { reach.filter_addresses(name.as_str(), found)? };
+            Ok(Box::new(found.into_iter()) as Addrs)
+        })
+    }
+}
+
+/// Proxies are configured by the administrator, so any address is allowed.
+fn is_proxy(name: &str) -> bool {
+    let mut proxies = PROXY_VARIABLES.iter().filter_map(|variable| std::env::var(variable).ok());
+    proxies.any(|proxy| proxy.split(['/', ':', '@']).any(|part| part.eq_ignore_ascii_case(name)))
+}
+
+/// A URL's address, if it needs no DNS lookup.
+fn address(url: &Url) -> Option<IpAddr> {
+    match url.host_str()? {
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        host => host.trim_matches(['[', ']']).parse().ok(),
+    }
+}
+
+fn block_reason(address: IpAddr, from_local: bool) -> Option<&'static str> {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    if is_link_local || METADATA.contains(&address) {
+        Some("that is where clouds keep a machine's metadata and keys")
+    } else if address.is_unspecified() {
+        Some("it is no address of a host")
+    } else if address.is_loopback() && !from_local {
+        Some("it is on this machine, and the registry is not")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reach(registry: &str) -> AddressPolicy {
+        AddressPolicy::of(&Url::parse(&format!("https://{registry}")).unwrap())
+    }
+
+    #[test]
+    fn blocks_metadata_and_loopback_targets() {
+        let check = |registry: &str, to: &str, expect: bool| {
+            assert_eq!(reach(registry).block_reason(&Url::parse(to).unwrap()).is_none(), expect, "{registry} to {to}");
+        };
+        check("r.example", "https://layers.example/x", true);
+        check("r.example", "http://10.0.0.9:9000/x", true);
+        check("r.example", "file:///etc/shadow", false);
+        for here in ["127.0.0.1:2379", "LOCALHOST", "[::1]", "[::ffff:127.0.0.1]", "2130706433"] {
+            check("r.example", &format!("http://{here}/"), false);
+            check("localhost:5000", &format!("http://{here}/"), true);
+        }
+        let spelt = ["169.254.169.254", "0xa9fea9fe", "[::ffff:a9fe:a9fe]", "r.example@169.254.170.2"];
+        for never in spelt.into_iter().chain(["[fd00:ec2::254]", "[fe80::1]", "100.100.100.200", "0.0.0.0", "[::]"]) {
+            for registry in ["r.example", "127.0.0.1:5000", never] {
+                check(registry, &format!("http://{never}/"), false);
+            }
+        }
+    }
+
+    #[test]
+    fn checks_names_by_resolved_address() {
+        let check = |reach: &AddressPolicy, name: &str, found: &[&str], expect: usize| {
+            let found = found.iter().map(|text| SocketAddr::new(text.parse().unwrap(), 0)).collect();
+            assert_eq!(reach.filter_addresses(name, found).map_or(0, |left| left.len()), expect, "{name}");
+        };
+        let (far, near) = (reach("r.example"), reach("r.example"));
+        check(&far, "r.example", &["192.0.2.1", "127.0.0.1"], 1);
+        // Its DNS record has changed (rebinding).
+        check(&far, "r.example", &["127.0.0.1"], 0);
+        check(&far, "metadata.example", &["169.254.169.254"], 0);
+        check(&near, "r.example", &["127.0.0.1", "::1"], 2);
+        check(&near, "tokens.example", &["127.0.0.1", "169.254.169.254"], 1);
+    }
+}
