@@ -42,7 +42,16 @@ pub fn render(registry: &Registry) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = prometheus_text::encode(&mut text, registry);
-    text
+    text.lines().map(|line| without_zero_fraction(line) + "\n").collect()
+}
+
+/// The library writes 1 as `1.0`. Scripts compare values as integers, and `le="1.0"` would be another series.
+fn without_zero_fraction(line: &str) -> String {
+    match line.rsplit_once("le=\"") {
+        _ if line.starts_with('#') => line.to_owned(),
+        Some((series, bound)) if series.contains("_bucket{") => format!("{series}le=\"{}", bound.replace(".0\"", "\"")),
+        _ => line.strip_suffix(".0").unwrap_or(line).to_owned(),
+    }
 }
 
 fn render_one(name: &str, help: &str, kind: MetricType, series: Series) -> String {
