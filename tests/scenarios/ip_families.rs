@@ -136,7 +136,7 @@ fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
             Ok(true)
         })
     };
-    says(&|said, _| said.contains(&format!("2 nodes, {ways} ways")) && !said.contains("->"))?;
+    says(&|said, _| said.contains(&format!("2 nodes, {ways} paths")) && !said.contains("->"))?;
     let status = local.cluster()?.host.status()?;
     let a2 = status.nodes.iter().find(|node| node.name == "a2").context("the node a2")?;
     let a2 = std::fs::File::open(format!("/proc/{}/fd/{}", status.pid, a2.namespace_fd))?;
@@ -151,7 +151,7 @@ fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
     says(&|said, is_well| {
         !is_well
             && said.contains("a1 -> a2 (fd00:42:")
-            && said.contains("the machine answers")
+            && said.contains("the machine responds")
             && !said.contains("(10.42")
     })?;
     blackhole("delete")

@@ -73,7 +73,7 @@ pub fn status_restarts(local: &Local) -> anyhow::Result<()> {
     ensure!(line("s1")?.contains("running") && line("a1")?.contains("a1.log"), "{}", line("s1")?);
     died("a1")?;
     let said = local.run(&["status", "--dir", local.dir(), "--restart", "a1"])?;
-    ensure!(said.contains("a1 runs again") && line("a1")?.contains("running"), "{said}");
+    ensure!(said.contains("restarted a1") && line("a1")?.contains("running"), "{said}");
     died("s1")?;
     let said = local.run(&["up", "--servers", "1", "--agents", "2", "--dir", local.dir()])?;
     ensure!(said.contains("s1 was not running"), "{said}");

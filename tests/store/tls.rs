@@ -192,7 +192,7 @@ async fn idle_connections() -> anyhow::Result<()> {
     let request = client.leases(skiff_proto::store::LeasesRequest::default());
     // Shorter than the idle connection timeout.
     tokio::time::timeout(Duration::from_secs(2), request).await.map_err(|_| anyhow::anyhow!("a member waits"))??;
-    holds(&server.output(), &["from 127.0.0.2 are turned away"])?;
+    holds(&server.output(), &["rejecting TLS handshakes of peers", "source=127.0.0.2"])?;
     let ends = async {
         for stream in &mut held {
             // A reset also counts as closed.

@@ -132,9 +132,12 @@ mod tests {
             assert!(matches!(&faults(&readings)[..], [one] if one.contains(expect)), "{expect}")
         };
         assert!(faults(&well()).is_empty());
-        check(HostReadings { connections: (950, 1000), ..well() }, "connections is 95 % full");
-        check(HostReadings { files: (10, 10), ..well() }, "inodes is 100 % full");
-        check(HostReadings { controllers: "cpuset memory pids".into(), ..well() }, "no controller cpu,");
+        check(HostReadings { connections: (950, 1000), ..well() }, "conntrack table is 95 % full");
+        check(HostReadings { files: (10, 10), ..well() }, "inode table is 100 % full");
+        check(
+            HostReadings { controllers: "cpuset memory pids".into(), ..well() },
+            "the cpu cgroup controller is missing",
+        );
         check(HostReadings { unforwarded: vec!["ipv4/ip_forward"], ..well() }, "net/ipv4/ip_forward");
     }
 }

@@ -181,7 +181,7 @@ mod tests {
         check("RUN x\nFROM a", None, "f:1: only ARG may appear before");
         check("FROM $x", None, "f:1: $x is empty");
         check("FROM a AS b", Some("c"), "no stage \"c\" to build; there are b");
-        check("FROM --platform=plan9/386 a", None, "not for plan9/386");
+        check("FROM --platform=plan9/386 a", None, "plan9/386 is not supported");
         check("FROM a\nCOPY --from=$x /a /", None, "f:2: variables are not expanded in from");
     }
 }

@@ -238,13 +238,13 @@ mod tests {
         check("90s", Some(Duration::from_secs(90)));
         check("30m", Some(Duration::from_secs(1800)));
         check("12h", Some(Duration::from_secs(43_200)));
+        check("1.5h", Some(Duration::from_secs(5400)));
         check("250ms", Some(Duration::from_millis(250)));
         for bad in [
             "",
             "h",
             "-1s",
             "1d",
-            "1.5h",
             "307445734561825861m",
             "18446744073709551615h",
             "18446744073709551615",

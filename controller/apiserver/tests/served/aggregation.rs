@@ -175,7 +175,7 @@ async fn namespace_deletion_removes_aggregated_objects() -> anyhow::Result<()> {
     until_unavailable(&cluster).await?;
     let refused = cluster.admin().delete_aggregated("bay").await.map_err(|status| status.message);
     let told = refused.err().unwrap_or_default();
-    assert!(told.starts_with("the namespace bay cannot end yet: "), "{told}");
+    assert!(told.starts_with("cannot delete namespace bay yet: "), "{told}");
     Ok(())
 }
 

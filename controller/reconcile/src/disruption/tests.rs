@@ -132,6 +132,6 @@ fn any_kind_with_a_scale_counts() {
         format!("{} {} {}", object["status"]["disruptionsAllowed"], condition["reason"], condition["message"])
     };
     assert_eq!(said(told(Ok(scale))), r#"0 "InsufficientPods" """#, "one is away already");
-    let why = r#"0 "SyncFailed" "the scale of Crew \"deck\": there is none""#;
+    let why = r#"0 "SyncFailed" "failed to get the scale of Crew \"deck\": there is none""#;
     assert_eq!(said(told(Err("there is none".into()))), why);
 }

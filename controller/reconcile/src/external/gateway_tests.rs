@@ -414,7 +414,7 @@ fn warns_gateway_about_older_catch_all_ingress() {
         }
         gateway(&mut world, "d/g", 1, &[listener(json!({}))]);
         put(&mut world, "httproutes", "d/r", 1, json!({"parentRefs": [{"name": "g"}], "hostnames": hosts}));
-        assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i named any host first"), expect);
+        assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i claimed any host first"), expect);
     }
 }
 

@@ -202,7 +202,7 @@ fn ingress_status_lists_serving_nodes() {
     check("of another class", vec![node(1, json!({}))], json!({"spec": {"ingressClassName": "other"}}), &[]);
     let taken = "warning Ingress d/i PortTaken: port 80/TCP of the nodes is taken by the Service d/a; nodes that use it serve no Ingress until it is free";
     check("a Service has the port", vec![node(1, json!({})), service("a", 1, 80, &["192.0.2.1"])], json!({}), &[taken]);
-    let missing = r#"warning Ingress d/i SecretMissing: Secret \"s\" with a certificate not found: its hosts are not served over https"#;
+    let missing = r#"warning Ingress d/i SecretMissing: Secret "s" with a certificate not found: its hosts are not served over https"#;
     check("no certificate", vec![node(1, json!({}))], json!({"spec": {"tls": [{"secretName": "s"}]}}), &[missing, one]);
 }
 
@@ -238,13 +238,13 @@ fn a_pool_gives_each_service_an_address_and_a_node() {
         });
         assert_eq!(written.collect::<Vec<_>>(), expect, "{services:?}");
     };
-    check(&["a", "b", "c"], &[], &["a 8 n1", "b 9 n2", "c - no address"]);
+    check(&["a", "b", "c"], &[], &["a 8 n1", "b 9 n2", "c - no free ad"]);
     check(&["a", "b 8 n1"], &[], &["a 9 n2"]);
     check(&["a 9 n2", "b 8 n2"], &[], &[]);
     check(&["a 9 n2", "b 8 n1"], &["n2"], &["a 9 n3"]);
     check(&["a - - 9", "b - - 9"], &[], &["a 9 n1", "b - 9 is taken"]);
     // Manually edited statuses: another Service's address, and one outside the pool.
-    check(&["a 8 n1", "b 8 n2", "c 254 n3"], &[], &["b 9 n2", "c - no address"]);
+    check(&["a 8 n1", "b 8 n2", "c 254 n3"], &[], &["b 9 n2", "c - no free ad"]);
 }
 
 fn planned(objects: Vec<Value>, controller: &dyn Controller, key: &str) -> String {

@@ -115,7 +115,7 @@ fn rejects_invalid_values() {
         let error = after(lines, &[]).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(expect), "{lines:.60}: {error:.300}");
     };
-    check("EXPOSE 0", "f:1: \"0\" is no port");
+    check("EXPOSE 0", "f:1: \"0\" is not a port");
     check("EXPOSE 9-8", "is not a port");
     check("EXPOSE 80/x", "is not a port");
     check("STOPSIGNAL quit", "is not a signal");
