@@ -34,6 +34,10 @@ enum Command {
     #[command(flatten)]
     Short(container::ContainerShortcut),
     Store(store::StoreArgs),
+    /// Print a shell completion script
+    Completion {
+        shell: clap_complete::Shell,
+    },
     /// Run the supervisor process of a local cluster
     #[command(hide = true)]
     LocalSupervisor {
@@ -63,7 +67,9 @@ pub(crate) fn command() -> clap::Command {
 /// Parses the command line and runs the command.
 pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
-    let matches = command().get_matches();
+    let root = command();
+    let arguments = crate::config_file::complete(&root, std::env::args_os().collect())?;
+    let matches = root.get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();
     match cli.command {
@@ -96,6 +102,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         // This must run before any thread is spawned, because it creates namespaces.
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),
+        Command::Completion { shell } => print_completion(shell)?,
         Command::Demo(args) => return block_on(2, demo::run(args)),
         Command::Bench { arguments } => exec_bench(&arguments)?,
         Command::Up(args) => return block_on(1, up::up(args)),
@@ -107,6 +114,13 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Kube(verb) => return block_on(1, kube::run(verb)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
+    // Buffered, because the generator panics when it cannot write.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command(), "skiff", &mut script);
+    kube::print_bytes(&script)
 }
 
 /// Replaces this process with `skiff-bench`, found beside this binary or on the `PATH`.

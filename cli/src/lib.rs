@@ -6,6 +6,7 @@
 mod allocator;
 mod cli;
 pub mod commands;
+mod config_file;
 mod data_dir;
 mod help;
 mod secrets;

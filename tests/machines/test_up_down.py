@@ -101,3 +101,13 @@ def test_cluster_of_the_previous_release_is_recognised(laptop):
     assert " Ready" in kubectl(laptop, "get", "nodes", kubeconfig="/var/lib/copy")
     laptop.skiff("down")
     assert names(laptop.data_dir / "local") == ["thesis.txt"]
+
+
+def test_down_can_keep_the_data(laptop):
+    laptop.skiff("up", "--agents", "1")
+    kubectl(laptop, "create", "configmap", "precious", "--from-literal", "key=value")
+    laptop.skiff("down", "--keep-data")
+    assert laptop.skiff("status", check=False).returncode != 0
+    laptop.skiff("up")
+    assert kubectl(laptop, "get", "configmap", "precious", "-o", "jsonpath={.data.key}") == "value"
+    laptop.skiff("down")

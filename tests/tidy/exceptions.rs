@@ -54,6 +54,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/endpoints/", &[]),
     ("proto/api/src/aggregation/resources.rs", &[]),
     ("controller/apiserver/src/aggregate/discovery.rs", &["serverRelativeURL"]),
+    ("cli/src/commands/kube/token.rs", &["serverAddressByClientCIDRs", "serverAddress"]),
     ("cli/src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/external/gateway", &[]),

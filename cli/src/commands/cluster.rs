@@ -173,7 +173,17 @@ impl LocalCluster {
         let mut argv;
         let secret = if plan::is_server(name) {
             let address = addresses[0].to_string();
-            argv = self_argv(&["server", "--name", name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
+            argv = self_argv(&[
+                "server",
+                NO_CONFIG,
+                "--name",
+                name,
+                "--data-dir",
+                &data,
+                "--advertise",
+                &address,
+                "--no-agent",
+            ])?;
             // The host reaches the API, and therefore the registry, at this address.
             argv.extend(["--registry-name".into(), format!("127.0.0.1:{}", host.port())]);
             argv.extend(families.ranges(host.address(name)?));
@@ -187,6 +197,7 @@ impl LocalCluster {
             let cgroup = host.cgroup(name);
             argv = self_argv(&[
                 "agent",
+                NO_CONFIG,
                 "--server",
                 &first,
                 "--node-name",
@@ -293,6 +304,9 @@ pub fn overlay_in(dir: &Path) -> String {
 pub fn store_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
     std::fs::write(dir.join("overlay"), overlay).with_context(|| format!("writing to {}", dir.display()))
 }
+
+/// A local cluster ignores the configuration file of a real server or agent on the same machine.
+const NO_CONFIG: &str = "--config=/dev/null";
 
 fn self_argv(self_argv: &[&str]) -> anyhow::Result<Vec<String>> {
     let own = skiff_daemon::process::binary().context("finding this binary")?;

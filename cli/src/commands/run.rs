@@ -18,6 +18,8 @@ const POOL_MAX: u64 = 4096;
 /// Run a server: store, API, controllers and scheduler.
 #[derive(clap::Args, Debug)]
 pub struct ServerArgs {
+    #[command(flatten)]
+    config: crate::config_file::ConfigArgs,
     /// Server name [default: the host name]
     #[arg(long, help_heading = "Server")]
     name: Option<String>,
@@ -117,6 +119,9 @@ pub struct ServerArgs {
 struct NodeArgs {
     #[command(flatten, next_help_heading = "Pods")]
     settings: skiff_node::settings::NodeSettings,
+    /// Label of this node, as key=value; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+    node_label: Vec<(String, String)>,
     /// Maximum number of processes and threads in a pod; 0 for no limit
     #[arg(long, default_value_t = 4096)]
     pod_pids_limit: u64,
@@ -175,6 +180,8 @@ impl IngressArgs {
 /// Run a node: its pods, network and DNS.
 #[derive(clap::Args, Debug)]
 pub struct AgentArgs {
+    #[command(flatten)]
+    config: crate::config_file::ConfigArgs,
     /// Address of any server, or of a load balancer in front of them: HOST[:PORT] or https://HOST[:PORT]
     #[arg(long, help_heading = "Agent")]
     server: String,
@@ -187,14 +194,15 @@ pub struct AgentArgs {
     /// Directory for all state
     #[arg(long, default_value = "/var/lib/skiff", help_heading = "Agent")]
     data_dir: PathBuf,
-    /// Node label, as key=value
-    #[arg(long, help_heading = "Agent")]
-    node_label: Vec<String>,
     /// Parent cgroup of the pods
     #[arg(long, default_value = "skiff", help_heading = "Agent")]
     cgroup: String,
     #[command(flatten)]
     node: NodeArgs,
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected key=value")
 }
 
 fn host_name() -> anyhow::Result<String> {
@@ -262,18 +270,13 @@ impl ServerArgs {
 
 impl AgentArgs {
     pub fn options(self) -> anyhow::Result<skiff_node::Options> {
-        let label = |text: &String| {
-            let (key, value) =
-                text.split_once('=').with_context(|| format!("--node-label {text:?} is not key=value"))?;
-            anyhow::Ok((key.to_owned(), value.to_owned()))
-        };
         Ok(skiff_node::Options {
             node: self.node_name.map_or_else(host_name, Ok)?,
             server: self.server,
             token: self.token.map(|token| token.0),
             data_dir: self.data_dir,
             network: self.node.network,
-            labels: self.node_label.iter().map(label).collect::<Result<_, _>>()?,
+            labels: self.node.node_label,
             cgroup: self.cgroup,
             registries: self.node.registries,
             pod_pids_limit: self.node.pod_pids_limit,
@@ -298,7 +301,7 @@ mod tests {
     #[test]
     fn a_server_forwards_its_node_flags_to_its_agent() {
         let typed = "--name m --advertise 192.0.2.1 --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 \
-            --pod-pids-limit 77 --seccomp-default --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn \
+            --node-label a=b --pod-pids-limit 77 --seccomp-default --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn \
             --insecure-registry a:1 --insecure-registry b:2 --ingress-http-port 8080 --ingress-https-port 0 \
             --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
             --eviction-hard= --system-reserved cpu=250m,memory=1Gi --eviction-pressure-transition-period 7s";

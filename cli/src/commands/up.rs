@@ -34,6 +34,10 @@ pub struct UpArgs {
 /// Stop the local cluster and delete the files that it created
 #[derive(clap::Args, Debug)]
 pub struct DownArgs {
+    /// Only stop the cluster, so that `skiff up` can start it again with its objects and volumes
+    #[arg(long)]
+    keep_data: bool,
+    /// Folder of the cluster
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
 }
@@ -41,6 +45,7 @@ pub struct DownArgs {
 /// Show the local cluster's members, nodes and processes
 #[derive(clap::Args, Debug)]
 pub struct StatusArgs {
+    /// Folder of the cluster
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
     /// Restart a server or agent
@@ -116,6 +121,10 @@ pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(nix::unistd::geteuid().is_root(), "removing a local cluster needs root: run it with sudo");
     let had_files = Folder::find(&dir)?.is_some();
     let was_running = Host::stop(&dir, &registry())?;
+    if args.keep_data && Folder::find(&dir)?.is_some() {
+        tell!("stopped the local cluster in {}; `skiff up` starts it again", dir.display());
+        return Ok(ExitCode::SUCCESS);
+    }
     // Read again: the files of a demo are removed with its processes.
     let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
     if had_files || was_running {

@@ -86,7 +86,8 @@ async fn start(shared: &ServerState, mut api: ReadyApi) -> anyhow::Result<tokio:
 fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     let Options { name, data_dir, listen, .. } = options;
     let server = format!("127.0.0.1:{}", listen.port());
-    let base = ["agent", "--server", &server, "--node-name", name, "--data-dir"];
+    // The server has read the configuration file, and its node flags are among `agent_flags`.
+    let base = ["agent", "--config=/dev/null", "--server", &server, "--node-name", name, "--data-dir"];
     let mut arguments: Vec<std::ffi::OsString> = base.iter().map(Into::into).collect();
     arguments.push(data_dir.into());
     arguments.extend(options.agent_flags.iter().flatten().cloned());

@@ -58,7 +58,18 @@ impl BenchServer {
         let log = std::fs::File::create(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
         let own = skiff_daemon::process::binary().context("finding this binary")?;
         let mut command = Command::new(own);
-        command.args(["server", "--no-agent", "--name", "s1", "--advertise", "127.0.0.1", "--data-dir"]).arg(dir);
+        command
+            .args([
+                "server",
+                "--config=/dev/null",
+                "--no-agent",
+                "--name",
+                "s1",
+                "--advertise",
+                "127.0.0.1",
+                "--data-dir",
+            ])
+            .arg(dir);
         command.args(["--listen", &SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()]);
         command.args(["--peer-port", &peer_port.to_string(), "--cluster-cidr", CLUSTER_CIDR]);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

@@ -1,10 +1,13 @@
-//! `skiff token create`: creates join tokens for agents and servers.
+//! `skiff token`: creates, lists and deletes join tokens for agents and servers.
 
 use super::output::print_text;
 use super::target::ClusterArgs;
 use anyhow::{Context as _, bail};
-use jiff::SignedDuration;
-use skiff_identity::Role;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use skiff_client::{Api, join};
+use skiff_identity::{Role, Token};
+use skiff_types::{base64, meta};
 use std::process::ExitCode;
 
 /// Manage join tokens
@@ -27,7 +30,26 @@ enum Verb {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
+    /// List join tokens, without their secrets
+    #[command(visible_alias = "ls")]
+    List {
+        /// Output format
+        #[arg(short, long, value_parser = ["json"])]
+        output: Option<String>,
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Revoke a join token; machines that have already joined are unaffected
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// The token, or its ID from `skiff token list`
+        token: String,
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
 }
+
+const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 
 /// Parses a TTL; `None` means no expiry.
 fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
@@ -43,13 +65,74 @@ fn lifetime(text: &str) -> anyhow::Result<Option<SignedDuration>> {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let Verb::Create { server, ttl, cluster } = options.verb;
-    let lifetime = lifetime(&ttl)?;
-    let api = cluster.api()?;
-    let role = if server { Role::Server } else { Role::Agent };
-    let token = skiff_client::join::write_token(&api, &api.ca, role, lifetime).await?;
-    print_text(&format!("{token}\n"))?;
+    match options.verb {
+        Verb::Create { server, ttl, cluster } => {
+            let (lifetime, api) = (lifetime(&ttl)?, cluster.api()?);
+            let role = if server { Role::Server } else { Role::Agent };
+            let token = join::write_token(&api, &api.ca, role, lifetime).await?;
+            print_text(&format!("{token}\n"))?;
+            let command = if server { "server --join" } else { "agent --server" };
+            eprintln!("On the new machine, run:\n  skiff {command} {} --token {token}", join_address(&api).await);
+        }
+        Verb::List { output, cluster } => {
+            let tokens = list(&cluster.api()?).await?;
+            print_text(&if output.is_some() { format!("{:#}\n", json!(tokens)) } else { table(&tokens) })?;
+        }
+        Verb::Delete { token, cluster } => {
+            let (id, api) = (token.parse().map_or(token, |token: Token| token.id), cluster.api()?);
+            // The argument is not repeated, because it may be a mistyped token.
+            let is_known = list(&api).await?.iter().any(|token| token.id == id);
+            anyhow::ensure!(is_known, "there is no such token; `skiff token list` shows the IDs");
+            api.delete(&format!("{SECRETS}/bootstrap-token-{}", super::target::encode(&id)), &json!({})).await?;
+            print_text(&format!("deleted token {id}\n"))?;
+        }
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// An address at which another machine reaches a server. On a server, the kubeconfig has a loopback address.
+async fn join_address(api: &Api) -> String {
+    if !api.host().parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
+        return api.host().to_owned();
+    }
+    let advertised = api.get("/api").await.unwrap_or_default();
+    advertised["serverAddressByClientCIDRs"][0]["serverAddress"].as_str().unwrap_or(api.host()).to_owned()
+}
+
+/// A join token without its secret.
+#[derive(serde::Serialize)]
+struct TokenInfo {
+    id: String,
+    /// `agent` or `server`. `None` for a bootstrap token that another tool created, which cannot join a machine.
+    role: Option<String>,
+    /// RFC 3339; `None` for no expiry.
+    expires: Option<String>,
+    expired: bool,
+}
+
+async fn list(api: &Api) -> anyhow::Result<Vec<TokenInfo>> {
+    let secrets = api.get(&format!("{SECRETS}?fieldSelector=type%3Dbootstrap.kubernetes.io%2Ftoken")).await?;
+    Ok(meta::list_at(&secrets, &["items"]).iter().filter_map(|secret| describe(secret, Timestamp::now())).collect())
+}
+
+fn describe(secret: &Value, now: Timestamp) -> Option<TokenInfo> {
+    let field = |name: &str| String::from_utf8(base64::decode(secret["data"][name].as_str()?)?).ok();
+    let expires = field("expiration");
+    Some(TokenInfo {
+        id: meta::name(secret).strip_prefix("bootstrap-token-")?.to_owned(),
+        role: field("auth-extra-groups")
+            .and_then(|groups| groups.strip_prefix("system:bootstrappers:skiff:").map(String::from)),
+        expired: expires.as_deref().is_some_and(|time| meta::parse_time(time).is_none_or(|time| time <= now)),
+        expires,
+    })
+}
+
+fn table(tokens: &[TokenInfo]) -> String {
+    let rows = tokens.iter().map(|TokenInfo { id, role, expires, expired }| {
+        let (role, expires) = (role.as_deref().unwrap_or("<none>"), expires.as_deref().unwrap_or("<never>"));
+        format!("{id:<6}   {role:<6}   {expires}{}\n", if *expired { " (expired)" } else { "" })
+    });
+    format!("ID       ROLE     EXPIRES\n{}", rows.collect::<String>())
 }
 
 #[cfg(test)]

@@ -1,0 +1,227 @@
+//! The configuration file of `skiff server` and `skiff agent`, which has one YAML key for each flag.
+//!
+//! The file's values are appended to the command line as flags, so that both have the same parser, defaults and
+//! checks. A flag or environment variable that is already set replaces its key.
+
+use anyhow::{Context as _, bail, ensure};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use serde_json::{Map, Value};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+const DEFAULT_PATH: &str = "/etc/skiff/config.yaml";
+/// The commands that read a configuration file.
+const COMMANDS: [&str; 2] = ["server", "agent"];
+
+#[derive(clap::Args, Debug)]
+pub struct ConfigArgs {
+    /// YAML file with a key for each flag; flags and environment variables take precedence [default:
+    /// /etc/skiff/config.yaml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+/// Returns the command line with the configuration file's values appended, if its command reads such a file.
+pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    if !arguments.get(1).is_some_and(|name| COMMANDS.iter().any(|command| name == command)) {
+        return Ok(arguments);
+    }
+    // `--help` and syntax errors are left to the final parse. A required flag may still come from the file.
+    let lenient = root.clone().mut_subcommands(|command| command.mut_args(|arg| arg.required(false)));
+    let given = match lenient.clone().try_get_matches_from(&arguments) {
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
+            lenient.ignore_errors(true).try_get_matches_from(&arguments).ok()
+        }
+        given => given.ok(),
+    };
+    let Some((name, given)) = given.as_ref().and_then(ArgMatches::subcommand) else { return Ok(arguments) };
+    let named = given.get_one::<PathBuf>("config");
+    let path = named.map_or(Path::new(DEFAULT_PATH), PathBuf::as_path);
+    let bytes = match std::fs::read(path) {
+        Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => return Ok(arguments),
+        read => read.with_context(|| format!("reading the configuration file {}", path.display()))?,
+    };
+    let flags = flags(root, name, &bytes, given).with_context(|| path.display().to_string())?;
+    arguments.extend(flags.into_iter().map(Into::into));
+    Ok(arguments)
+}
+
+/// Converts a file to flags of the command `name`, without those that `given` already has.
+fn flags(root: &Command, name: &str, file: &[u8], given: &ArgMatches) -> anyhow::Result<Vec<String>> {
+    let text = std::str::from_utf8(file).ok().context("the file is not UTF-8; save it in that encoding")?;
+    let text = text.trim_start_matches('\u{feff}');
+    let keys: Option<Map<String, Value>> = serde_yaml::from_str(text)
+        .map_err(|error| anyhow::anyhow!("expected lines such as `data-dir: /srv/skiff`: {}", first_line(&error)))?;
+    let mut flags = Vec::new();
+    for (key, value) in keys.iter().flatten() {
+        let converted = find(root, name, key).and_then(|arg| {
+            ensure!(has_exact_numbers(value, text), "YAML reads this value as the number {value}; put it in quotes");
+            Ok((arg, convert(root, name, arg, value)?))
+        });
+        let (arg, values) = converted.with_context(|| match line_of(text, key) {
+            Some(line) => format!("line {line}: {key}"),
+            None => key.clone(),
+        })?;
+        if given.value_source(arg.get_id().as_str()).is_none_or(|source| source == ValueSource::DefaultValue) {
+            flags.extend(values);
+        }
+    }
+    Ok(flags)
+}
+
+/// The flag that a key names. The error suggests the nearest valid key.
+fn find<'c>(root: &'c Command, name: &str, key: &str) -> anyhow::Result<&'c Arg> {
+    let args = |name: &str| {
+        root.find_subcommand(name).into_iter().flat_map(Command::get_arguments).filter(|arg| arg.get_id() != "config")
+    };
+    let is_named =
+        |arg: &&Arg| arg.get_long() == Some(key) || arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&key));
+    if let Some(arg) = args(name).find(is_named) {
+        return Ok(arg);
+    }
+    if let Some(other) = COMMANDS.into_iter().find(|other| args(other).any(|arg| is_named(&arg))) {
+        bail!("this key is for `skiff {other}`, not for `skiff {name}`; remove it, or use another file with --config");
+    }
+    let visible = args(name).filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
+    let nearest = visible.min_by_key(|long| strsim::damerau_levenshtein(&key.to_lowercase(), long));
+    bail!("unknown key; the nearest valid one is `{}`", nearest.unwrap_or_default())
+}
+
+/// The flags that stand for one key's value, each checked with the flag's parser.
+fn convert(root: &Command, name: &str, arg: &Arg, value: &Value) -> anyhow::Result<Vec<String>> {
+    let flag = format!("--{}", arg.get_long().unwrap_or_default());
+    let is_list = matches!(arg.get_action(), ArgAction::Append);
+    let values = match value {
+        Value::Null => bail!("the value is missing; give one, or remove the key"),
+        Value::Bool(on) if !arg.get_action().takes_values() => return Ok(on.then_some(flag).into_iter().collect()),
+        _ if !arg.get_action().takes_values() => bail!("expected true or false"),
+        // An empty value overrides a default.
+        Value::Array(items) if is_list && items.is_empty() && !arg.get_default_values().is_empty() => {
+            vec![String::new()]
+        }
+        Value::Array(items) if is_list => items.iter().map(scalar).collect::<Result<_, _>>()?,
+        // Flags such as `--cluster-cidr` take their list as one value.
+        Value::Array(items) if COMMA_LISTS.contains(&arg.get_id().as_str()) => {
+            vec![items.iter().map(scalar).collect::<Result<Vec<_>, _>>()?.join(",")]
+        }
+        single => vec![scalar(single)?],
+    };
+    let flags: Vec<_> = values.iter().map(|value| format!("{flag}={value}")).collect();
+    if let Err(error) =
+        root.clone().try_get_matches_from(["skiff", name].into_iter().chain(flags.iter().map(String::as_str)))
+    {
+        // Other errors concern flags that the file or the command line may give elsewhere.
+        let is_wrong = matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue);
+        let message = error.to_string();
+        let message = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+        ensure!(!is_wrong, "{}", message.split_whitespace().collect::<Vec<_>>().join(" "));
+    }
+    Ok(flags)
+}
+
+/// Flags that are given once, with a comma-separated list.
+const COMMA_LISTS: [&str; 6] =
+    ["cluster_cidr", "service_cidr", "eviction_hard", "eviction_soft", "eviction_soft_grace_period", "system_reserved"];
+
+fn scalar(value: &Value) -> anyhow::Result<String> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Number(number) => Ok(number.to_string()),
+        Value::Bool(_) => bail!("YAML reads this value as true or false; put it in quotes"),
+        _ => bail!("expected a value as on the command line, such as `key=value`, not a nested list or map"),
+    }
+}
+
+/// Whether the file spells each number as it was parsed. YAML turns a name such as `1.10` or `007` into another text.
+fn has_exact_numbers(value: &Value, text: &str) -> bool {
+    let mut words = text.split(|c: char| c.is_whitespace() || ",:[]{}".contains(c));
+    match value {
+        Value::Number(number) => words.any(|word| word == number.to_string()),
+        Value::Array(items) => items.iter().all(|item| has_exact_numbers(item, text)),
+        _ => true,
+    }
+}
+
+/// The number of the line that starts with a key. `None` in a file that is written as one flow mapping.
+fn line_of(text: &str, key: &str) -> Option<usize> {
+    let has_key =
+        |line: &str| line.split_once(':').is_some_and(|(first, _)| first.trim().trim_matches(['"', '\'']) == key);
+    text.lines().position(has_key).map(|index| index + 1)
+}
+
+/// A YAML error without the excerpt of the file that follows it, which could show a token.
+fn first_line(error: &impl ToString) -> String {
+    error.to_string().split(['\n', ';']).next().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn convert(line: &str, file: &str) -> Result<String, String> {
+        let root = crate::cli::command();
+        let matches = root.clone().get_matches_from(line.split(' '));
+        let (name, given) = matches.subcommand().unwrap();
+        flags(&root, name, file.as_bytes(), given).map(|flags| flags.join(" ")).map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn converts_keys_to_flags() {
+        for (file, expect) in [
+            ("", ""),
+            ("# only a comment\n", ""),
+            ("---\nname: s1\nmax-pods: 50\n", "--name=s1 --max-pods=50"),
+            ("\u{feff}name: s1\r\nno-agent: yes\r\nno-anonymous: false\r\n", "--name=s1 --no-agent"),
+            ("tls-san: a", "--tls-san=a"),
+            ("tls-san:\n  - a\n  - 192.0.2.1", "--tls-san=a --tls-san=192.0.2.1"),
+            ("tls-san: []", ""),
+            ("encrypt-resources: []", "--encrypt-resources="),
+            ("seal: configmaps", "--encrypt-resources=configmaps"),
+            ("cluster-cidr: [10.1.0.0/16, 'fd00::/56']", "--cluster-cidr=10.1.0.0/16,fd00::/56"),
+            ("name: --no-agent", "--name=--no-agent"),
+            (r#"{"name": "s1"}"#, "--name=s1"),
+        ] {
+            assert_eq!(convert("skiff server", file).as_deref(), Ok(expect), "{file:?}");
+        }
+    }
+
+    #[test]
+    fn the_command_line_replaces_a_key() {
+        let flags = convert("skiff server --name s2 --tls-san c", "name: s1\ntls-san: [a, b]\npeer-port: 1");
+        assert_eq!(flags.as_deref(), Ok("--peer-port=1"));
+    }
+
+    #[test]
+    fn errors_name_the_line_and_the_fix() {
+        for (file, expect) in [
+            ("name: s1\ndata_dir: /d", "line 2: data_dir: unknown key; the nearest valid one is `data-dir`"),
+            ("tlsSan: a", "`tls-san`"),
+            ("config: other.yaml", "unknown key"),
+            ("node-name: a", "line 1: node-name: this key is for `skiff agent`"),
+            ("\r\n\r\nmax-pods: many\r\n", "line 3: max-pods: invalid value 'many'"),
+            ("overlay: gre", "possible values: auto"),
+            ("no-agent: sometimes", "expected true or false"),
+            ("name: no", "put it in quotes"),
+            ("name: 1.10", "put it in quotes"),
+            ("oidc-client-id: 123456789012345678901", "put it in quotes"),
+            ("name:", "the value is missing"),
+            ("name: [a, b]", "not a nested list or map"),
+            ("name: a\nname: b", "line 2"),
+            ("--name s1", "expected lines such as"),
+        ] {
+            let error = convert("skiff server", file).unwrap_err();
+            assert!(error.contains(expect), "{file:?}: {error}");
+        }
+        assert!(!convert("skiff server", "token: Ksecret\nname: [").unwrap_err().contains("Ksecret"));
+    }
+
+    #[test]
+    fn every_comma_list_is_a_flag() {
+        let root = crate::cli::command();
+        for id in COMMA_LISTS {
+            assert!(root.find_subcommand("server").unwrap().get_arguments().any(|arg| arg.get_id() == id), "{id}");
+        }
+    }
+}
