@@ -54,7 +54,7 @@ fn text(all: &BTreeMap<&'static str, State>) -> String {
     let times = |name: &str, help: &str, of: fn(&State) -> &Histogram| {
         let buckets = |histogram: &Histogram| metrics::Buckets {
             sum: histogram.sum_seconds,
-            counts: BOUNDS.into_iter().chain([f64::MAX]).zip(histogram.buckets).collect(),
+            counts: BOUNDS.into_iter().chain([f64::INFINITY]).zip(histogram.buckets).collect(),
         };
         metrics::histogram(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), buckets(of(state)))))
     };

@@ -16,7 +16,7 @@ pub fn labels(pairs: &[(&'static str, &str)]) -> Labels {
 #[derive(Debug)]
 pub struct Buckets {
     pub sum: f64,
-    /// Upper bounds with their counts, which are not cumulative. The last bound is `f64::MAX`.
+    /// Upper bounds with their counts, which are not cumulative. The last bound is `f64::INFINITY`.
     pub counts: Vec<(f64, u64)>,
 }
 
@@ -42,15 +42,17 @@ pub fn render(registry: &Registry) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = prometheus_text::encode(&mut text, registry);
-    text.lines().map(|line| without_zero_fraction(line) + "\n").collect()
+    text.lines().map(|line| with_plain_numbers(line) + "\n").collect()
 }
 
-/// The library writes 1 as `1.0`. Scripts compare values as integers, and `le="1.0"` would be another series.
-fn without_zero_fraction(line: &str) -> String {
-    match line.rsplit_once("le=\"") {
-        _ if line.starts_with('#') => line.to_owned(),
-        Some((series, bound)) if series.contains("_bucket{") => format!("{series}le=\"{}", bound.replace(".0\"", "\"")),
-        _ => line.strip_suffix(".0").unwrap_or(line).to_owned(),
+/// The library writes `1.0` and `1e-06` for 1 and 0.000001. Scripts compare values as integers, and another spelling of
+/// a bucket's `le` label would be another series.
+fn with_plain_numbers(line: &str) -> String {
+    let plain = |text: &str| text.parse().ok().filter(|n: &f64| n.is_finite()).map_or(text.into(), |n| n.to_string());
+    let Some((series, value)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) else { return line.into() };
+    match series.strip_suffix("\"}").and_then(|series| series.rsplit_once("le=\"")) {
+        Some((start, bound)) if start.contains("_bucket{") => format!("{start}le=\"{}\"}} {value}", plain(bound)),
+        _ => format!("{series} {}", plain(value)),
     }
 }
 
@@ -105,8 +107,13 @@ mod tests {
             "# HELP a_total A\n# TYPE a_total counter\na_total 12345678901\n"
         );
         assert!(family("b", "B", [(labels(&[("x", "\"\\\n")]), 0.5)]).ends_with("gauge\nb{x=\"\\\"\\\\\\n\"} 0.5\n"));
-        let text =
-            histogram("c", "C", [(labels(&[("x", "y")]), Buckets { sum: 3.0, counts: vec![(1.0, 2), (f64::MAX, 1)] })]);
+        let text = histogram(
+            "c",
+            "C",
+            [(labels(&[("x", "y")]), Buckets { sum: 3.0, counts: vec![(1e-6, 0), (1.0, 2), (f64::INFINITY, 1)] })],
+        );
+        assert_eq!(text.matches("c_bucket").count(), 3, "{text}");
+        assert!(text.contains("le=\"0.000001\"} 0\n"), "{text}");
         for line in ["c_bucket{x=\"y\",le=\"1\"} 2", "c_bucket{x=\"y\",le=\"+Inf\"} 3", "c_count{x=\"y\"} 3"] {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
