@@ -46,7 +46,7 @@ const ATTACKS: &[(&str, Attack)] = &[
     ("a user: resourceNames also restricts watches", users::a_watch_of_one_name),
     ("a user: a token for another audience is rejected", users::audiences),
     ("a user: writing a missing object needs create permission", users::creating),
-    ("a user: only administrators can access encryption keys", users::sealing_keys),
+    ("a user: only administrators can access encryption keys", users::encryption_keys),
     ("a user: cannot grant permissions they lack", users::granting),
     ("a user: deleting a token's Secret revokes it", users::kept_tokens),
     ("a stolen node: API requests are restricted", node::requests),

@@ -1,5 +1,4 @@
-//! Tests a compromised server: the attacker has its key and certificate. They control the cluster while it is a member,
-//! and get nothing from them once it is removed.
+//! Tests that a server's stolen key and certificate are rejected once the server is removed from the cluster.
 
 use crate::credentials::ensure_rejected;
 use crate::local::{Local, block_on, until};

@@ -112,7 +112,7 @@ pub fn granting(local: &Local) -> anyhow::Result<()> {
 }
 
 /// Only an administrator can list or rotate encryption keys, not a namespace admin or a node.
-pub fn sealing_keys(local: &Local) -> anyhow::Result<()> {
+pub fn encryption_keys(local: &Local) -> anyhow::Result<()> {
     let admin = local.cluster()?.api;
     block_on(async {
         let rules = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);

@@ -14,6 +14,7 @@ mod container;
 mod csi;
 mod csr;
 mod debug;
+mod encryption;
 mod external;
 mod fencing;
 mod first_hour;
@@ -44,7 +45,6 @@ mod python_client;
 mod real_files;
 mod registry;
 mod resize;
-mod sealing;
 mod servers;
 mod startup_errors;
 mod storage;
@@ -110,12 +110,12 @@ fn main() {
         alone("certificates_are_renewed_without_downtime", certificates::renewal),
         alone("node_pressure_evicts_the_largest_consumer", pressure::nodes).with_ignored_flag(!(busybox && kubectl)),
         alone("a_node_with_pods_and_devices_survives_failures", node::all).with_ignored_flag(!(long && busybox)),
-        alone("encryption_at_rest_is_enabled_on_upgrade", sealing::encrypted_on_upgrade),
+        alone("encryption_at_rest_is_enabled_on_upgrade", encryption::encrypted_on_upgrade),
         alone("families: dual_stack", ip_families::dual).with_ignored_flag(!(busybox && kubectl)),
         alone("overlay: encryption_expansion_partition_and_cni_plugins", overlay::all)
             .with_ignored_flag(!(busybox && overlay::is_available())),
         alone("families: ipv6_only", ip_families::ipv6).with_ignored_flag(!(busybox && kubectl)),
-        hurt("secrets_are_encrypted_at_rest_and_keys_rotate", sealing::rotation),
+        hurt("secrets_are_encrypted_at_rest_and_keys_rotate", encryption::rotation),
         alone("ca_rotates_without_downtime", ca_rotation::rotation),
         with("status_restarts_dead_processes", machine::status_restarts),
         with("builtin_cli_commands", verbs::builtin_commands),

@@ -1,5 +1,5 @@
-//! Ingress listeners: binds ports while they have routes and closes them otherwise. A port in use is reported and
-//! retried.
+//! The Ingress proxy server: binds the ports that have routes, accepts connections and drains them on shutdown. A port
+//! in use is reported and retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,5 @@
-//! Mirror pods, which represent static pods in the API. A mirror pod has a separate API UID and carries the node-local
-//! UID in an annotation.
+//! Identifies mirror pods, and maps between their UIDs and those of their static pods. A mirror pod has a separate API
+//! UID and carries the node-local UID in an annotation.
 
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest as _, Sha256};

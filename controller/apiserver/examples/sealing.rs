@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p skiff-apiserver --example sealing`
 
-use skiff_apiserver::{ObjectStore, Sealing};
-use skiff_identity::sealing::{Keyring, SealingKeys};
+use skiff_apiserver::{EncryptionAtRest, ObjectStore};
+use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_store::{KeyRange, Op, RangeRequest, Store, Txn};
 use std::time::{Duration, Instant};
 
@@ -12,15 +12,18 @@ const ROUNDS: usize = 5;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let keys = Keyring::new(SealingKeys::generate()?)?;
+    let keys = Keyring::new(EncryptionKeys::generate()?)?;
     println!("{:>8}  {:>6}  {:>12}  {:>12}  {:>6}", "bytes", "", "clear µs", "sealed µs", "ratio");
     for size in [1 << 10, 16 << 10, 256 << 10] {
         let objects = OBJECTS.min((256 << 20) / size);
         let mut best = [[Duration::MAX; 2]; 2];
         for _ in 0..ROUNDS {
             for (sealed, best) in best.iter_mut().enumerate() {
-                let sealing =
-                    if sealed == 1 { Sealing::new(keys.clone(), &["secrets".into()])? } else { Sealing::default() };
+                let sealing = if sealed == 1 {
+                    EncryptionAtRest::new(keys.clone(), &["secrets".into()])?
+                } else {
+                    EncryptionAtRest::default()
+                };
                 let took = round(&ObjectStore::new(Store::in_memory().await, sealing), objects, size).await?;
                 best[0] = best[0].min(took[0]);
                 best[1] = best[1].min(took[1]);

@@ -155,15 +155,15 @@ mod tests {
     use crate::config::Config;
     use crate::node::NoNodes;
     use crate::server::ApiServer;
-    use crate::storage::objects::{ObjectStore, Sealing};
+    use crate::storage::objects::{EncryptionAtRest, ObjectStore};
     use serde_json::json;
-    use skiff_identity::sealing::{Keyring, SealingKeys};
+    use skiff_identity::encryption::{EncryptionKeys, Keyring};
 
     /// A list response reserves memory first, so nothing may be decrypted or converted before that.
     #[tokio::test]
     async fn list_is_not_decrypted_or_converted_eagerly() {
-        let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
-        let sealing = Sealing::new(keys, &["secrets".into()]).unwrap();
+        let keys = Keyring::new(EncryptionKeys::generate().unwrap()).unwrap();
+        let sealing = EncryptionAtRest::new(keys, &["secrets".into()]).unwrap();
         let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
         config.controllers = false;
         let store = ObjectStore::new(skiff_store::Store::in_memory().await, sealing);

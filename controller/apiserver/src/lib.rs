@@ -90,6 +90,6 @@ pub use node::NodeConnector;
 pub use server::{ApiServer, GrpcService, PeerCertificate};
 pub use service_cidr::ServiceCidr;
 pub use storage::errors::store_status;
-pub use storage::objects::{ObjectStore, PlanGuard, Sealing};
+pub use storage::objects::{EncryptionAtRest, ObjectStore, PlanGuard};
 pub use verbs::delete_options::DeleteOptions;
 pub use verbs::watch::WatchStream;

@@ -1,5 +1,5 @@
-//! Per-key state machine that selects the next keys for one controller to reconcile. The `worker` plans them, and its
-//! task executes the writes.
+//! Drives one controller's work queue, so that a key is never reconciled concurrently or before the view shows its last
+//! writes. The `worker` plans them, and its task executes the writes.
 //!
 //! A key is in one state at a time:
 //!

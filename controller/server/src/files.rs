@@ -1,7 +1,7 @@
 //! A server's data directory: the CA, the token signing key, encryption keys and the store.
 
 use anyhow::Context as _;
-use skiff_identity::sealing::SealingKeys;
+use skiff_identity::encryption::EncryptionKeys;
 use skiff_identity::{Ca, CertPair};
 use skiff_runtime::data_format;
 use std::io::Write as _;
@@ -114,11 +114,11 @@ impl ServerFiles {
     }
 
     /// Returns the encryption keys, which are empty if the cluster has none yet.
-    pub fn sealing_keys(&self) -> anyhow::Result<SealingKeys> {
+    pub fn encryption_keys(&self) -> anyhow::Result<EncryptionKeys> {
         if !self.dir.join(SEALING_KEYS).exists() {
-            return Ok(SealingKeys::default());
+            return Ok(EncryptionKeys::default());
         }
-        let keys = SealingKeys::parse(&self.read(SEALING_KEYS)?);
+        let keys = EncryptionKeys::parse(&self.read(SEALING_KEYS)?);
         keys.with_context(|| {
             format!(
                 "reading {}; restore the file from another server or a backup",
@@ -127,7 +127,7 @@ impl ServerFiles {
         })
     }
 
-    pub fn save_sealing_keys(&self, keys: &SealingKeys) -> anyhow::Result<()> {
+    pub fn save_encryption_keys(&self, keys: &EncryptionKeys) -> anyhow::Result<()> {
         self.write_secret(SEALING_KEYS, &keys.text())
     }
 
@@ -143,7 +143,7 @@ impl ServerFiles {
     /// Bootstraps a cluster by generating its CA, token key and encryption key.
     pub fn bootstrap(&self) -> anyhow::Result<()> {
         let token_key = skiff_identity::request(None)?.0;
-        self.save_sealing_keys(&SealingKeys::generate()?)?;
+        self.save_encryption_keys(&EncryptionKeys::generate()?)?;
         self.save_cluster_keys(Ca::generate()?.pair(), &token_key)
     }
 

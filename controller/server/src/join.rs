@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use skiff_api::kinds;
 use skiff_apiserver::Client;
 use skiff_client::join::token_secret;
-use skiff_identity::sealing::SealingKeys;
+use skiff_identity::encryption::EncryptionKeys;
 use skiff_identity::{CertPair, Role, Token};
 use skiff_proto::fleet as pb;
 use std::net::SocketAddr;
@@ -112,7 +112,7 @@ async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Tok
     files.remember_peers(&response.peers)?;
     // An older cluster has no encryption key yet; this server gets one when the others do.
     if !response.sealing_keys.is_empty() {
-        files.save_sealing_keys(&SealingKeys::parse(&response.sealing_keys)?)?;
+        files.save_encryption_keys(&EncryptionKeys::parse(&response.sealing_keys)?)?;
     }
     files.save_cluster_keys(&ca, &response.token_key)?;
     Ok(response.peers)

@@ -15,6 +15,7 @@ mod cert_check;
 mod csr_signer;
 mod descriptors;
 mod drivers;
+pub mod encryption;
 mod failure_detector;
 mod fencing;
 mod files;
@@ -35,14 +36,13 @@ mod renew;
 mod reports;
 mod revoked;
 mod scheduling;
-pub mod sealing;
 mod shared;
 mod welcome;
 
 use anyhow::Context as _;
 use skiff_apiserver::{
-    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, ExtraMetrics, FRONT_PROXY_KEY, ObjectStore, Sealing,
-    ServiceCidr, SkiffPaths, TokenSigner, UsageSource, UserInfo, feed,
+    ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, EncryptionAtRest, ExtraMetrics, FRONT_PROXY_KEY,
+    ObjectStore, ServiceCidr, SkiffPaths, TokenSigner, UsageSource, UserInfo, feed,
 };
 use skiff_daemon::supervise;
 use skiff_fleet::{
@@ -151,9 +151,10 @@ async fn start_member(
     })
     .await?;
     let images = images::ServerImages::open(&options.data_dir.join("server/images"), &options.registries)?;
-    let keeper = sealing::KeyManager::open(&files)?;
-    let sealing =
-        Sealing::new(keeper.ring.clone(), &options.sealed).context("--encrypt-resources")?.with_prefix(ca::STEP);
+    let keeper = encryption::KeyManager::open(&files)?;
+    let sealing = EncryptionAtRest::new(keeper.ring.clone(), &options.sealed)
+        .context("--encrypt-resources")?
+        .with_prefix(ca::STEP);
     // With encryption disabled, do not require an encryption key just for this entry.
     let sealing = if options.sealed.is_empty() { sealing } else { sealing.with_prefix(FRONT_PROXY_KEY) };
     let sealing = sealing.following(keeper.following());
@@ -175,7 +176,7 @@ async fn start_member(
 /// Starts the tasks that sync encryption keys, this server's certificate and its trusted CAs.
 fn spawn_credential_tasks(shared: &Arc<ServerState>, subject: &Subject) {
     let keeping = shared.clone();
-    tokio::spawn(supervise::forever("sealing", move || sealing::run(keeping.clone())));
+    tokio::spawn(supervise::forever("sealing", move || encryption::run(keeping.clone())));
     let (renewing, of) = (shared.clone(), subject.clone());
     tokio::spawn(supervise::forever("certificate", move || renew::run(renewing.clone(), of.clone())));
     let (following, of) = (shared.clone(), subject.clone());
@@ -248,7 +249,7 @@ async fn start_api(
     config.extra_service = Some(images::registry(shared));
     config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
         let shared = state.clone();
-        Box::pin(async move { sealing::admin::handle(&shared, &method, &path).await })
+        Box::pin(async move { encryption::admin::handle(&shared, &method, &path).await })
     })));
     let api = ApiServer::new(config, shared.objects.clone(), Arc::new(nodes::AgentConnector::new(calls.clone())))?;
     let desk = ca::RotationHandler { store: shared.objects.clone(), view: view.clone(), beats: beats.clone() };

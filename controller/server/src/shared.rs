@@ -2,7 +2,7 @@
 
 use super::files::ServerFiles;
 use super::options::Options;
-use super::{ca::ClusterCa, images::ServerImages, ranges::ClusterCidrs, sealing::KeyManager};
+use super::{ca::ClusterCa, encryption::KeyManager, images::ServerImages, ranges::ClusterCidrs};
 use anyhow::Context as _;
 use skiff_apiserver::ObjectStore;
 use skiff_identity::Subject;

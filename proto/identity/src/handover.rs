@@ -7,7 +7,7 @@
 //! keys. Only servers can write these records.
 
 use crate::Error;
-use crate::sealing::{KeyId, SealingKey};
+use crate::encryption::{EncryptionKey, KeyId};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::hkdf::{HKDF_SHA256, Salt};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 const PURPOSE: &[u8] = b"skiff: a sealing key is handed over";
 
 fn failed(what: &str) -> Error {
-    Error::SealingKeys(format!("key transfer failed: {what}"))
+    Error::EncryptionKeys(format!("key transfer failed: {what}"))
 }
 
 /// The private half of a key request, valid for one response.
@@ -75,12 +75,12 @@ impl KeyRequest {
     ///
     /// # Errors
     /// The response is for another requester or was modified.
-    pub fn decrypt(self, response: &KeyResponse) -> Result<SealingKey, Error> {
+    pub fn decrypt(self, response: &KeyResponse) -> Result<EncryptionKey, Error> {
         let cipher = cipher(self.private, &response.from, &self.public, &response.from)?;
         let mut sealed = response.sealed.clone();
         let opened = cipher.open_in_place(nonce(), Aad::from(PURPOSE), &mut sealed);
         let text = opened.map_err(|_| failed("cannot decrypt the response: it is for another server, or corrupt"))?;
-        let key: SealingKey = serde_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
+        let key: EncryptionKey = serde_json::from_slice(text).map_err(|_| failed("the response contains no key"))?;
         if key.id == response.id { Ok(key) } else { Err(failed("the response contains a different key than it names")) }
     }
 }
@@ -89,7 +89,7 @@ impl KeyRequest {
 ///
 /// # Errors
 /// `to` is not a valid public key.
-pub fn respond(key: &SealingKey, to: &[u8]) -> Result<KeyResponse, Error> {
+pub fn respond(key: &EncryptionKey, to: &[u8]) -> Result<KeyResponse, Error> {
     let (private, from) = pair()?;
     let cipher = cipher(private, to, to, &from)?;
     let mut sealed = serde_json::to_vec(key).map_err(|_| failed("cannot serialize the key"))?;
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn only_the_requester_can_decrypt() {
-        let key = SealingKey::generate().unwrap();
+        let key = EncryptionKey::generate().unwrap();
         let ask = KeyRequest::new().unwrap();
         let response = respond(&key, ask.public()).unwrap();
         let text = serde_json::to_string(&response).unwrap();
@@ -112,7 +112,7 @@ mod tests {
         assert!(!text.contains(&inside));
         assert!(KeyRequest::new().unwrap().decrypt(&response).is_err(), "another key must not decrypt it");
         let mut renamed = response.clone();
-        renamed.id = SealingKey::generate().unwrap().id;
+        renamed.id = EncryptionKey::generate().unwrap().id;
         let (again, other) = (KeyRequest::new().unwrap(), KeyRequest::new().unwrap());
         assert!(again.decrypt(&renamed).is_err());
         assert_eq!(ask.decrypt(&serde_json::from_str(&text).unwrap()).unwrap(), key);

@@ -6,13 +6,13 @@
 mod ca;
 mod crypto;
 mod csr;
+pub mod encryption;
 pub mod handover;
 mod insecure;
 pub mod kubeconfig;
 pub mod openssl_style;
 mod redacted;
 mod reloadable;
-pub mod sealing;
 mod tls;
 mod token;
 mod trust;
@@ -55,5 +55,5 @@ pub enum Error {
     #[error("invalid join token: {0}. Create one with `skiff token create` on a server")]
     BadToken(String),
     #[error("Secret encryption keys: {0}")]
-    SealingKeys(String),
+    EncryptionKeys(String),
 }

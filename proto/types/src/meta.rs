@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn accessors_survive_odd_objects() {
+    fn accessors_survive_unusual_objects() {
         for odd in [json!(null), json!([1]), json!({"metadata": 3}), json!({"metadata": {"labels": "x", "name": 7}})] {
             assert_eq!(name(&odd), "");
             assert!(labels(&odd).is_none());

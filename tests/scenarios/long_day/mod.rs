@@ -1,4 +1,4 @@
-//! Scripted kubectl sessions of an administrator and a developer, checked against the output of a reference cluster.
+//! End-to-end tests that run scripted kubectl sessions and check exit codes and output.
 //!
 //! Each topic has its own script, in the format described in [`step`]. Commands that run concurrently with others are
 //! in [`live`].

@@ -1,4 +1,4 @@
-//! Image source that uses the local store, and pulls missing images from their registry.
+//! Pulls container images according to `imagePullPolicy`, with the pod's pull secrets.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

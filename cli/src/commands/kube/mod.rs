@@ -31,7 +31,7 @@ pub mod policy;
 pub mod push;
 pub mod rebalance;
 pub mod scale;
-pub mod sealing;
+pub mod secrets_encrypt;
 mod target;
 mod terminal;
 pub mod token;
@@ -62,8 +62,8 @@ pub enum Verb {
     Member(member::Options),
     Policy(policy::Options),
     Token(token::Options),
-    #[command(name = "secrets-encrypt", alias = "sealing")]
-    Sealing(sealing::Options),
+    #[command(alias = "sealing")]
+    SecretsEncrypt(secrets_encrypt::Options),
     Ca(ca::Options),
 }
 
@@ -86,7 +86,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Member(options) => member::run(options).await,
         Verb::Policy(options) => policy::run(options).await,
         Verb::Token(options) => token::run(options).await,
-        Verb::Sealing(options) => sealing::run(options).await,
+        Verb::SecretsEncrypt(options) => secrets_encrypt::run(options).await,
         Verb::Ca(options) => ca::run(options).await,
     };
     Ok(result.unwrap_or_else(|error| {

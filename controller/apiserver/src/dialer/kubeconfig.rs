@@ -81,7 +81,7 @@ mod tests {
         check(
             server("http://hook.example"),
             Value::Null,
-            Err("clusters.cluster.server: \"http://hook.example\" does not begin"),
+            Err("clusters.cluster.server: \"http://hook.example\" does not start"),
         );
         check(json!({}), Value::Null, Err("clusters.cluster.server is missing"));
         check(server("https://a"), json!({"exec": {}}), Err("users.user.exec is not supported"));

@@ -9,7 +9,7 @@ use crate::storage::keys;
 use anyhow::Context as _;
 use bytes::Bytes;
 use skiff_api::kinds;
-use skiff_identity::sealing::{DecryptError, Keyring};
+use skiff_identity::encryption::{DecryptError, Keyring};
 use skiff_store::{
     Compare, Event, KeyRange, KeyValue, Op, OpResponse, RangeRequest, RangeResponse, Revision, Store, Txn, TxnResponse,
     WatchBatch, WatchRequest,
@@ -23,7 +23,7 @@ const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else 
 
 /// The encrypted resources and their keyring. The default encrypts nothing.
 #[derive(Clone, Debug, Default)]
-pub struct Sealing {
+pub struct EncryptionAtRest {
     pub keys: Keyring,
     /// The prefixes of the kinds' keys in the store.
     prefixes: Arc<[String]>,
@@ -40,12 +40,12 @@ pub struct PlanGuard {
     pub follows: watch::Receiver<Option<Revision>>,
 }
 
-impl Sealing {
+impl EncryptionAtRest {
     /// Encrypts the kinds that are named as `resource` or `resource.group`.
     ///
     /// # Errors
     /// A name is not a stored resource.
-    pub fn new(keys: Keyring, resources: &[String]) -> anyhow::Result<Sealing> {
+    pub fn new(keys: Keyring, resources: &[String]) -> anyhow::Result<EncryptionAtRest> {
         let prefix = |name: &String| {
             let (resource, group) = name.split_once('.').unwrap_or((name, ""));
             let kind = kinds::stored(group, resource).with_context(|| {
@@ -54,19 +54,19 @@ impl Sealing {
             Ok(keys::prefix(&kind))
         };
         let prefixes = resources.iter().map(prefix).collect::<anyhow::Result<_>>()?;
-        Ok(Sealing { keys, prefixes, plan: None })
+        Ok(EncryptionAtRest { keys, prefixes, plan: None })
     }
 
     /// Guards writes with an encryption plan.
     #[must_use]
-    pub fn following(self, following: PlanGuard) -> Sealing {
-        Sealing { plan: Some(following), ..self }
+    pub fn following(self, following: PlanGuard) -> EncryptionAtRest {
+        EncryptionAtRest { plan: Some(following), ..self }
     }
 
     /// Also encrypts the values under another store prefix.
-    pub fn with_prefix(self, prefix: &str) -> Sealing {
+    pub fn with_prefix(self, prefix: &str) -> EncryptionAtRest {
         let prefixes = self.prefixes.iter().cloned().chain([prefix.to_owned()]).collect();
-        Sealing { prefixes, ..self }
+        EncryptionAtRest { prefixes, ..self }
     }
 
     /// The key prefixes whose values are encrypted.
@@ -107,7 +107,7 @@ pub enum WatchError {
 #[derive(Clone)]
 pub struct ObjectStore {
     store: Store,
-    sealing: Sealing,
+    sealing: EncryptionAtRest,
     kinds: Kinds,
     /// Its transactions are steps of a deletion, which a full store accepts.
     is_deleting: bool,
@@ -116,12 +116,12 @@ pub struct ObjectStore {
 /// No encryption.
 impl From<Store> for ObjectStore {
     fn from(store: Store) -> ObjectStore {
-        ObjectStore::new(store, Sealing::default())
+        ObjectStore::new(store, EncryptionAtRest::default())
     }
 }
 
 impl ObjectStore {
-    pub fn new(store: Store, sealing: Sealing) -> ObjectStore {
+    pub fn new(store: Store, sealing: EncryptionAtRest) -> ObjectStore {
         ObjectStore { store, sealing, kinds: Kinds::default(), is_deleting: false }
     }
 
@@ -139,7 +139,7 @@ impl ObjectStore {
         &self.store
     }
 
-    pub fn sealing(&self) -> &Sealing {
+    pub fn sealing(&self) -> &EncryptionAtRest {
         &self.sealing
     }
 
@@ -343,15 +343,15 @@ impl Watcher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skiff_identity::sealing::{SealingKeys, sealed_with};
+    use skiff_identity::encryption::{EncryptionKeys, sealed_with};
     use skiff_store::EventKind;
 
     const SECRET: &str = "/registry/core/secrets/a/b";
     const OTHER: &str = "/registry/core/configmaps/a/b";
 
     async fn objects() -> ObjectStore {
-        let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
-        ObjectStore::new(Store::in_memory().await, Sealing::new(keys, &["secrets".into()]).unwrap())
+        let keys = Keyring::new(EncryptionKeys::generate().unwrap()).unwrap();
+        ObjectStore::new(Store::in_memory().await, EncryptionAtRest::new(keys, &["secrets".into()]).unwrap())
     }
 
     fn get(key: &str) -> RangeRequest {
@@ -412,9 +412,9 @@ mod tests {
     #[tokio::test]
     async fn write_requires_current_encryption_plan() {
         const PLAN: &str = "/plan";
-        let keys = Keyring::new(SealingKeys::generate().unwrap()).unwrap();
+        let keys = Keyring::new(EncryptionKeys::generate().unwrap()).unwrap();
         let (moved, follows) = watch::channel(Some(0));
-        let sealing = Sealing::new(keys.clone(), &["secrets".into()]).unwrap();
+        let sealing = EncryptionAtRest::new(keys.clone(), &["secrets".into()]).unwrap();
         let sealing = sealing.following(PlanGuard { plan: PLAN, follows });
         let objects = ObjectStore::new(Store::in_memory().await, sealing);
         let with = async || sealed_with(&objects.store().range(get(SECRET)).await.unwrap().kvs[0].value);
@@ -432,7 +432,7 @@ mod tests {
         let writing = tokio::spawn(async move { writer.txn(late).await });
         tokio::task::yield_now().await;
         let mut newer = keys.keys();
-        let key = skiff_identity::sealing::SealingKey::generate().unwrap();
+        let key = skiff_identity::encryption::EncryptionKey::generate().unwrap();
         newer.add(key.clone());
         newer.current = Some(key.id);
         keys.replace(newer).unwrap();
@@ -448,7 +448,7 @@ mod tests {
 
     #[test]
     fn only_stored_kinds_can_be_encrypted() {
-        let ok = |name: &str| Sealing::new(Keyring::default(), &[name.to_owned()]).is_ok();
+        let ok = |name: &str| EncryptionAtRest::new(Keyring::default(), &[name.to_owned()]).is_ok();
         for (name, expect) in [
             ("secrets", true),
             ("configmaps", true),

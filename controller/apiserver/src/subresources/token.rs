@@ -45,20 +45,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
     let namespace = call.namespace().to_string();
     let account = state.must_read(&call.kind, &namespace, call.name(), Consistency::Linearizable).await?.decode();
     let (name, account_uid) = (meta::name(&account).to_string(), meta::uid(&account).to_string());
-    let given_name = meta::name(&sent);
-    if !given_name.is_empty() && given_name != name {
-        let error = FieldError::invalid("metadata.name", given_name, "must match the service account name");
-        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", &name, &[error]));
-    }
-    if ![account_uid.as_str(), ""].contains(&meta::uid(&sent)) {
-        let why = format!("metadata.uid does not match the UID of the service account ({account_uid})");
-        return Err(Status::conflict("authentication.k8s.io", "TokenRequest", &name, &why));
-    }
-    let seconds = meta::i64_at(&sent, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
-    if let Some(detail) = duration_error(seconds) {
-        let error = FieldError::invalid("spec.expirationSeconds", seconds, detail);
-        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", given_name, &[error]));
-    }
+    let seconds = validate(&sent, &name, &account_uid)?;
     let bound = sent.get("spec").and_then(|s| s.get("boundObjectRef")).filter(|b| !b.is_null()).cloned();
     let pod = pod_of_node(state, call, bound.as_ref()).await?;
     let driver_audiences = node_volumes::audiences(state, pod.as_ref().unwrap_or(&Value::Null)).await?;
@@ -93,6 +80,25 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Reply, Status> {
         meta::set(&mut value, "managedFields", managers.clone());
     }
     Ok(Reply::Value { code: 201, value })
+}
+
+/// Checks a TokenRequest against its service account, and returns the token's lifetime in seconds.
+fn validate(sent: &Value, name: &str, account_uid: &str) -> Result<i64, Status> {
+    let given_name = meta::name(sent);
+    if !given_name.is_empty() && given_name != name {
+        let error = FieldError::invalid("metadata.name", given_name, "must match the service account name");
+        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
+    }
+    if ![account_uid, ""].contains(&meta::uid(sent)) {
+        let why = format!("metadata.uid does not match the UID of the service account ({account_uid})");
+        return Err(Status::conflict("authentication.k8s.io", "TokenRequest", name, &why));
+    }
+    let seconds = meta::i64_at(sent, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
+    if let Some(detail) = duration_error(seconds) {
+        let error = FieldError::invalid("spec.expirationSeconds", seconds, detail);
+        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", given_name, &[error]));
+    }
+    Ok(seconds)
 }
 
 /// The validation error for a token lifetime, if any.

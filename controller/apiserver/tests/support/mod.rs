@@ -12,9 +12,9 @@ use base64::Engine as _;
 use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{
-    ApiLimits, ApiServer, Client, Config, NodeConnector, ObjectStore, Sealing, TokenSigner, UserInfo,
+    ApiLimits, ApiServer, Client, Config, EncryptionAtRest, NodeConnector, ObjectStore, TokenSigner, UserInfo,
 };
-use skiff_identity::sealing::{Keyring, SealingKeys};
+use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_identity::{Ca, CertPair, ReloadableCert, Subject, Trust};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -81,8 +81,9 @@ impl Cluster {
         config.endpoints = vec![SocketAddr::from(([192, 0, 2, 1], address.port()))];
         configure(&mut config, &folder)?;
         // Secrets are encrypted at rest in all tests.
-        let keys = Keyring::new(SealingKeys::generate()?)?;
-        let objects = ObjectStore::new(skiff_store::Store::in_memory().await, Sealing::new(keys, &["secrets".into()])?);
+        let keys = Keyring::new(EncryptionKeys::generate()?)?;
+        let objects =
+            ObjectStore::new(skiff_store::Store::in_memory().await, EncryptionAtRest::new(keys, &["secrets".into()])?);
         let server = ApiServer::new(config, objects, connector).inspect_err(|_| {
             // Clean up here, because no `Cluster` exists to do it on drop.
             let _ = std::fs::remove_dir_all(&folder);

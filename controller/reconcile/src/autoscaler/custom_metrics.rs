@@ -48,15 +48,15 @@ impl Measure<'_> {
         };
         let sum = samples.iter().map(|sample| sample.milli as f64).sum();
         if let Some(of) = &metric.pods {
-            return self.from_pod_values(&of.metric, &of.target, samples).map_err(unknown);
+            return self.replicas_for_pod_values(&of.metric, &of.target, samples).map_err(unknown);
         }
         let (replicas, current, name) = match (&metric.object, &metric.external) {
             (Some(of), _) => {
-                let (replicas, current) = self.from_single_value(&of.target, sum).map_err(unknown)?;
+                let (replicas, current) = self.replicas_for_single_value(&of.target, sum).map_err(unknown)?;
                 (replicas, current, format!("{} metric {}", of.described_object.kind, of.metric.name))
             }
             (_, Some(of)) => {
-                let (replicas, current) = self.from_single_value(&of.target, sum).map_err(unknown)?;
+                let (replicas, current) = self.replicas_for_single_value(&of.target, sum).map_err(unknown)?;
                 (replicas, current, format!("external metric {}", of.metric.name))
             }
             _ => return Err(unknown("the metric has no source".into())),
@@ -71,7 +71,7 @@ impl Measure<'_> {
         Ok(MetricResult { replicas, name, status })
     }
 
-    fn from_pod_values(
+    fn replicas_for_pod_values(
         &self,
         metric: &MetricIdentifier,
         goal: &MetricTarget,
@@ -93,7 +93,7 @@ impl Measure<'_> {
     }
 
     /// Evaluates a single value against a total or per-pod average target.
-    fn from_single_value(&self, goal: &MetricTarget, value: f64) -> Result<(i32, MetricValueStatus), String> {
+    fn replicas_for_single_value(&self, goal: &MetricTarget, value: f64) -> Result<(i32, MetricValueStatus), String> {
         let pods = self.target.replicas;
         let ceil = |wanted: f64| wanted.ceil().min(f64::from(i32::MAX)) as i32;
         match (&goal.value, &goal.average_value) {

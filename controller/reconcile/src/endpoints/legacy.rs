@@ -1,4 +1,4 @@
-//! The legacy Endpoints object, which holds all of a Service's addresses.
+//! Creates and updates a Service's legacy `v1` Endpoints object from its pods.
 
 use super::backends::{Backend, Ports, changed_at, created_at, families, hostname, ports_of, reference};
 use super::{HEADLESS, LEGACY_MANAGED_BY, legacy, set_trigger};

@@ -9,15 +9,15 @@
 //! The files are written first and suffice for startup: `ca.crt` has the trusted certificates, and `ca.key` the issuing
 //! key, which identifies the issuer among them. A server that crashes during a step therefore resumes it.
 
-mod ca;
+mod issuer;
 mod plan;
 mod rotation;
 
 pub use rotation::RotationHandler;
 
 use super::{ServerState, renew};
-pub use ca::{ClusterCa, STEP};
-use ca::{REPORTS, is_issuer, state_after_step};
+pub use issuer::{ClusterCa, STEP};
+use issuer::{REPORTS, is_issuer, state_after_step};
 use plan::Rotation;
 use skiff_apiserver::ObjectStore;
 use skiff_identity::Subject;

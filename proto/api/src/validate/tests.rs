@@ -141,7 +141,7 @@ fn rbac_and_config_objects() {
 }
 
 #[test]
-fn odd_objects_do_not_panic() {
+fn unusual_objects_do_not_panic() {
     for kind in kinds::builtin().served() {
         for odd in [
             json!({}),

@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicy: mutates objects with CEL expressions during admission.
+//! The MutatingAdmissionPolicy API kind: mutates objects with CEL expressions during admission.
 
 use super::policies;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicyBinding: binds a policy to resources and parameters.
+//! The MutatingAdmissionPolicyBinding API kind: binds a policy to resources and parameters.
 
 use super::policies;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! MutatingWebhookConfiguration: webhooks that mutate objects during admission.
+//! The MutatingWebhookConfiguration API kind: webhooks that mutate objects during admission.
 
 use super::webhooks;
 use crate::kinds::prelude::*;

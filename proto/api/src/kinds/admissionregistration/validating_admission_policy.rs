@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy: validates objects with CEL expressions during admission.
+//! The ValidatingAdmissionPolicy API kind: validates objects with CEL expressions during admission.
 
 use super::policies;
 use crate::kinds::prelude::*;

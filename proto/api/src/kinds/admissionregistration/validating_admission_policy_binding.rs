@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicyBinding: binds a policy to resources and parameters.
+//! The ValidatingAdmissionPolicyBinding API kind: binds a policy to resources and parameters.
 
 use super::policies;
 use crate::kinds::prelude::*;

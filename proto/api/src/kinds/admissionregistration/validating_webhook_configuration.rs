@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration: webhooks that validate objects during admission.
+//! The ValidatingWebhookConfiguration API kind: webhooks that validate objects during admission.
 
 use super::webhooks;
 use crate::kinds::prelude::*;

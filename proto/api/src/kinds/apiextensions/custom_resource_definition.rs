@@ -1,4 +1,5 @@
-//! CustomResourceDefinition: defines a custom kind. It is removed only after all its custom resources are deleted.
+//! The CustomResourceDefinition API kind: defines a custom kind. It is removed only after all its custom resources are
+//! deleted.
 //!
 //! [`crate::custom`] builds the served kinds. Source: Kubernetes API reference, "CustomResourceDefinition".
 

@@ -1,4 +1,4 @@
-//! APIService: registers the server for an API group version.
+//! The APIService API kind: registers the server for an API group version.
 //!
 //! See [`crate::aggregation`]. Source: Kubernetes API reference, "APIService".
 

@@ -1,4 +1,5 @@
-//! ControllerRevision: an immutable snapshot of a template. Source: Kubernetes API reference, "ControllerRevision".
+//! The ControllerRevision API kind: an immutable snapshot of a template. Source: Kubernetes API reference,
+//! "ControllerRevision".
 
 use crate::kinds::prelude::*;
 

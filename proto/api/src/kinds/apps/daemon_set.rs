@@ -1,4 +1,4 @@
-//! DaemonSet: runs one pod on every node. Source: Kubernetes documentation, "DaemonSet".
+//! The DaemonSet API kind: runs one pod on every node. Source: Kubernetes documentation, "DaemonSet".
 
 use crate::defaults::TEMPLATE_GENERATION;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! Deployment: replicated pods with rolling updates. Source: Kubernetes documentation, "Deployments".
+//! The Deployment API kind: replicated pods with rolling updates. Source: Kubernetes documentation, "Deployments".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::ready_of_desired;

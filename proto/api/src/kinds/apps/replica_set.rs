@@ -1,4 +1,4 @@
-//! ReplicaSet: maintains a number of identical pods. Source: Kubernetes documentation, "ReplicaSet".
+//! The ReplicaSet API kind: maintains a number of identical pods. Source: Kubernetes documentation, "ReplicaSet".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::{REPLICAS, replicas};

@@ -1,4 +1,4 @@
-//! StatefulSet: pods with stable identities. Source: Kubernetes documentation, "StatefulSets".
+//! The StatefulSet API kind: pods with stable identities. Source: Kubernetes documentation, "StatefulSets".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::ready_of_desired;

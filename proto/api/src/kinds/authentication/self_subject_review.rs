@@ -1,4 +1,4 @@
-//! SelfSubjectReview: returns the caller's identity. Not stored.
+//! The SelfSubjectReview API kind: returns the caller's identity. Not stored.
 
 use crate::kinds::prelude::*;
 

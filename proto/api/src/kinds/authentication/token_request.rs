@@ -1,4 +1,5 @@
-//! TokenRequest: the `token` subresource of a ServiceAccount. Source: Kubernetes API reference, "TokenRequest".
+//! The TokenRequest API kind: the `token` subresource of a ServiceAccount. Source: Kubernetes API reference,
+//! "TokenRequest".
 
 use crate::kinds::prelude::*;
 

@@ -1,4 +1,4 @@
-//! TokenReview: authenticates a token. Not stored.
+//! The TokenReview API kind: authenticates a token. Not stored.
 
 use crate::kinds::prelude::*;
 

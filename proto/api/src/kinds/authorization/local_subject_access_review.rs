@@ -1,4 +1,4 @@
-//! LocalSubjectAccessReview: checks a subject's access within a namespace. Not stored.
+//! The LocalSubjectAccessReview API kind: checks a subject's access within a namespace. Not stored.
 
 use crate::kinds::prelude::*;
 

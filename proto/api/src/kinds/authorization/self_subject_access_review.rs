@@ -1,4 +1,4 @@
-//! SelfSubjectAccessReview: checks the caller's access. Not stored.
+//! The SelfSubjectAccessReview API kind: checks the caller's access. Not stored.
 
 use crate::kinds::prelude::*;
 

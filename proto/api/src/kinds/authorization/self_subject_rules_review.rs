@@ -1,4 +1,4 @@
-//! SelfSubjectRulesReview: lists the caller's permissions. Not stored.
+//! The SelfSubjectRulesReview API kind: lists the caller's permissions. Not stored.
 
 use crate::kinds::prelude::*;
 

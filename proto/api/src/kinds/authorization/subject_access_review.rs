@@ -1,4 +1,4 @@
-//! SubjectAccessReview: checks a subject's access. Not stored.
+//! The SubjectAccessReview API kind: checks a subject's access. Not stored.
 
 use crate::kinds::prelude::*;
 

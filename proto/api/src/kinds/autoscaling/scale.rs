@@ -1,4 +1,4 @@
-//! Scale: the `scale` subresource of scalable kinds. Source: Kubernetes API reference, "Scale".
+//! The Scale API kind: the `scale` subresource of scalable kinds. Source: Kubernetes API reference, "Scale".
 
 use crate::kinds::prelude::*;
 

@@ -1,4 +1,4 @@
-//! CronJob: runs Jobs on a schedule. Source: Kubernetes documentation, "CronJob".
+//! The CronJob API kind: runs Jobs on a schedule. Source: Kubernetes documentation, "CronJob".
 
 use crate::kinds::prelude::*;
 

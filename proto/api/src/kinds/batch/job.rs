@@ -1,4 +1,4 @@
-//! Job: runs pods until a given number succeed. Source: Kubernetes documentation, "Jobs".
+//! The Job API kind: runs pods until a given number succeed. Source: Kubernetes documentation, "Jobs".
 
 use crate::kinds::prelude::*;
 

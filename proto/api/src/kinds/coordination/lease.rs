@@ -1,4 +1,4 @@
-//! Lease: a time-limited lock. Source: Kubernetes API reference, "Lease".
+//! The Lease API kind: a time-limited lock. Source: Kubernetes API reference, "Lease".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{NEGATIVE, Path, int};

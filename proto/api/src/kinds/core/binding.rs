@@ -1,4 +1,4 @@
-//! Binding: assigns a pod to a node. Not stored. Source: Kubernetes API reference, "Binding".
+//! The Binding API kind: assigns a pod to a node. Not stored. Source: Kubernetes API reference, "Binding".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{Path, required};

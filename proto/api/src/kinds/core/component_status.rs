@@ -1,4 +1,4 @@
-//! ComponentStatus: deprecated health report of control plane components. Not stored.
+//! The ComponentStatus API kind: deprecated health report of control plane components. Not stored.
 
 use crate::kinds::prelude::*;
 

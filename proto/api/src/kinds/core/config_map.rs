@@ -1,4 +1,4 @@
-//! ConfigMap: text or binary configuration data. Source: Kubernetes documentation, "ConfigMaps".
+//! The ConfigMap API kind: text or binary configuration data. Source: Kubernetes documentation, "ConfigMaps".
 
 use crate::kinds::prelude::*;
 

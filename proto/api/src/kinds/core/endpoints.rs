@@ -1,5 +1,5 @@
-//! Endpoints: a Service's backend addresses, superseded by EndpointSlices. Source: Kubernetes API reference,
-//! "Endpoints".
+//! The Endpoints API kind: a Service's backend addresses, superseded by EndpointSlices. Source: Kubernetes API
+//! reference, "Endpoints".
 
 use crate::defaults::{each, or};
 use crate::kinds::prelude::*;

@@ -1,5 +1,5 @@
-//! LimitRange: minimum and maximum resources for containers, pods and PVCs in a namespace. Source: Kubernetes
-//! documentation, "Limit Ranges".
+//! The LimitRange API kind: minimum and maximum resources for containers, pods and PVCs in a namespace. Source:
+//! Kubernetes documentation, "Limit Ranges".
 
 use crate::defaults::{each, empty, or, with};
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! PodTemplate: a standalone pod template. Source: Kubernetes API reference, "PodTemplate".
+//! The PodTemplate API kind: a standalone pod template. Source: Kubernetes API reference, "PodTemplate".
 
 use crate::kinds::prelude::*;
 

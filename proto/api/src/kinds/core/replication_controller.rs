@@ -1,4 +1,5 @@
-//! ReplicationController: the predecessor of ReplicaSet. Source: Kubernetes documentation, "ReplicationController".
+//! The ReplicationController API kind: the predecessor of ReplicaSet. Source: Kubernetes documentation,
+//! "ReplicationController".
 
 use crate::kinds::prelude::*;
 use crate::table::workloads::{REPLICAS, replicas};

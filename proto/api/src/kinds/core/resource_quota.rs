@@ -1,4 +1,5 @@
-//! ResourceQuota: limits a namespace's total resource usage. Source: Kubernetes documentation, "Resource Quotas".
+//! The ResourceQuota API kind: limits a namespace's total resource usage. Source: Kubernetes documentation, "Resource
+//! Quotas".
 
 use crate::kinds::prelude::*;
 

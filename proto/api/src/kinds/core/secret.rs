@@ -1,4 +1,4 @@
-//! Secret: confidential data. Source: Kubernetes documentation, "Secrets".
+//! The Secret API kind: confidential data. Source: Kubernetes documentation, "Secrets".
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! ServiceAccount: the API identity of pods. Source: Kubernetes documentation, "Service Accounts".
+//! The ServiceAccount API kind: the API identity of pods. Source: Kubernetes documentation, "Service Accounts".
 
 use crate::kinds::prelude::*;
 

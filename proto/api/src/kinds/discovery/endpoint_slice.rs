@@ -1,4 +1,5 @@
-//! EndpointSlice: a subset of a Service's backend addresses. Source: Kubernetes documentation, "EndpointSlices".
+//! The EndpointSlice API kind: a subset of a Service's backend addresses. Source: Kubernetes documentation,
+//! "EndpointSlices".
 
 use crate::defaults::{each, or};
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! FlowSchema: assigns requests to a priority level. See [`crate::fairness`].
+//! The FlowSchema API kind: assigns requests to a priority level. See [`crate::fairness`].
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;

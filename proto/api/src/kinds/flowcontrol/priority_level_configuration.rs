@@ -1,4 +1,5 @@
-//! PriorityLevelConfiguration: the concurrency limit and queuing of a priority level. See [`crate::fairness`].
+//! The PriorityLevelConfiguration API kind: the concurrency limit and queuing of a priority level. See
+//! [`crate::fairness`].
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;

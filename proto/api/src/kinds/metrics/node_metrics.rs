@@ -1,4 +1,4 @@
-//! NodeMetrics: the resource usage of a node.
+//! The NodeMetrics API kind: the resource usage of a node.
 
 use crate::kinds::prelude::*;
 use crate::table::{Column, columns_from_specs};

@@ -1,4 +1,4 @@
-//! PodMetrics: the resource usage of a pod's containers.
+//! The PodMetrics API kind: the resource usage of a pod's containers.
 
 use crate::kinds::prelude::*;
 use crate::quantity::Quantity;

@@ -1,4 +1,4 @@
-//! Ingress: routes external traffic to Services. Source: Kubernetes documentation, "Ingress".
+//! The Ingress API kind: routes external traffic to Services. Source: Kubernetes documentation, "Ingress".
 
 use crate::kinds::prelude::*;
 use crate::table::cells::balancer;

@@ -1,4 +1,4 @@
-//! IngressClass: selects an ingress controller. Source: Kubernetes documentation, "Ingress".
+//! The IngressClass API kind: selects an ingress controller. Source: Kubernetes documentation, "Ingress".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! IPAddress: an allocated address and its owner. A Service's IPAddress is created and deleted with it.
+//! The IPAddress API kind: an allocated address and its owner. A Service's IPAddress is created and deleted with it.
 //!
 //! Source: Kubernetes documentation, "Service ClusterIP allocation".
 

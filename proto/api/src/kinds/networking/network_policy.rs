@@ -1,4 +1,4 @@
-//! NetworkPolicy: ingress and egress rules for pods. Source: Kubernetes documentation, "Network Policies".
+//! The NetworkPolicy API kind: ingress and egress rules for pods. Source: Kubernetes documentation, "Network Policies".
 
 use crate::defaults::{each, or, with};
 use crate::kinds::prelude::*;

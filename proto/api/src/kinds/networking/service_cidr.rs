@@ -1,4 +1,5 @@
-//! ServiceCIDR: an IP range for Services. The server manages the one named `kubernetes`, and others extend it.
+//! The ServiceCIDR API kind: an IP range for Services. The server manages the one named `kubernetes`, and others extend
+//! it.
 //!
 //! Source: Kubernetes documentation, "Extend Service IP Ranges".
 

@@ -1,4 +1,4 @@
-//! RuntimeClass: selects a container runtime handler. Source: Kubernetes documentation, "Runtime Class".
+//! The RuntimeClass API kind: selects a container runtime handler. Source: Kubernetes documentation, "Runtime Class".
 
 use crate::handlers::HANDLERS;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! Eviction: the `eviction` subresource of a Pod, which deletes it subject to disruption budgets.
+//! The Eviction API kind: the `eviction` subresource of a Pod, which deletes it subject to disruption budgets.
 
 use crate::kinds::prelude::*;
 

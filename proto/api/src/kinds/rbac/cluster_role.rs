@@ -1,5 +1,5 @@
-//! ClusterRole: permissions that can be bound cluster-wide or in a namespace. Source: Kubernetes documentation, "Using
-//! RBAC Authorization".
+//! The ClusterRole API kind: permissions that can be bound cluster-wide or in a namespace. Source: Kubernetes
+//! documentation, "Using RBAC Authorization".
 
 use crate::kinds::prelude::*;
 

@@ -1,4 +1,5 @@
-//! ClusterRoleBinding: grants a role cluster-wide. Source: Kubernetes documentation, "Using RBAC Authorization".
+//! The ClusterRoleBinding API kind: grants a role cluster-wide. Source: Kubernetes documentation, "Using RBAC
+//! Authorization".
 
 use crate::kinds::prelude::*;
 use crate::table;

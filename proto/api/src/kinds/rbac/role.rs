@@ -1,4 +1,4 @@
-//! Role: permissions in a namespace. Source: Kubernetes documentation, "Using RBAC Authorization".
+//! The Role API kind: permissions in a namespace. Source: Kubernetes documentation, "Using RBAC Authorization".
 
 use crate::kinds::prelude::*;
 

@@ -1,4 +1,5 @@
-//! RoleBinding: grants a role in a namespace. Source: Kubernetes documentation, "Using RBAC Authorization".
+//! The RoleBinding API kind: grants a role in a namespace. Source: Kubernetes documentation, "Using RBAC
+//! Authorization".
 
 use crate::kinds::prelude::*;
 use crate::table;

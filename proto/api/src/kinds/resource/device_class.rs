@@ -1,4 +1,4 @@
-//! DeviceClass: a named category of devices that claims can request.
+//! The DeviceClass API kind: a named category of devices that claims can request.
 
 use crate::kinds::prelude::*;
 

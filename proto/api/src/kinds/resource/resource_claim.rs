@@ -1,4 +1,4 @@
-//! ResourceClaim: a request for devices.
+//! The ResourceClaim API kind: a request for devices.
 
 use crate::defaults::with;
 use crate::kinds::prelude::*;

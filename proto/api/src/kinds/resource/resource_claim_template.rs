@@ -1,4 +1,4 @@
-//! ResourceClaimTemplate: generates a ResourceClaim for each pod.
+//! The ResourceClaimTemplate API kind: generates a ResourceClaim for each pod.
 
 use crate::defaults::with;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! ResourceSlice: the devices that a driver publishes for a node.
+//! The ResourceSlice API kind: the devices that a driver publishes for a node.
 
 use crate::kinds::prelude::*;
 

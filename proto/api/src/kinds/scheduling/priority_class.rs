@@ -1,4 +1,4 @@
-//! PriorityClass: a named pod priority. Source: Kubernetes documentation, "Pod Priority and Preemption".
+//! The PriorityClass API kind: a named pod priority. Source: Kubernetes documentation, "Pod Priority and Preemption".
 
 use crate::kinds::prelude::*;
 use crate::validate::check::{IMMUTABLE, Path, int, one_of, shown, some};

@@ -1,4 +1,4 @@
-//! CSIDriver: the capabilities of a CSI driver. Source: Kubernetes API reference, "CSIDriver".
+//! The CSIDriver API kind: the capabilities of a CSI driver. Source: Kubernetes API reference, "CSIDriver".
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;

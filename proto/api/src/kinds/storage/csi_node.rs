@@ -1,4 +1,4 @@
-//! CSINode: the CSI drivers installed on a node.
+//! The CSINode API kind: the CSI drivers installed on a node.
 
 use crate::kinds::prelude::*;
 

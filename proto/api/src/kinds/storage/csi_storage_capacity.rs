@@ -1,4 +1,4 @@
-//! CSIStorageCapacity: the available capacity that a CSI driver reports.
+//! The CSIStorageCapacity API kind: the available capacity that a CSI driver reports.
 
 use crate::kinds::prelude::*;
 

@@ -1,4 +1,4 @@
-//! StorageClass: parameters for provisioning volumes. Source: Kubernetes documentation, "Storage Classes".
+//! The StorageClass API kind: parameters for provisioning volumes. Source: Kubernetes documentation, "Storage Classes".
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;

@@ -1,4 +1,4 @@
-//! VolumeAttachment: a request to attach a volume to a node.
+//! The VolumeAttachment API kind: a request to attach a volume to a node.
 
 use crate::kinds::prelude::*;
 

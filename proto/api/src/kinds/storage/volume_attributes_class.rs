@@ -1,4 +1,4 @@
-//! VolumeAttributesClass: mutable volume attributes.
+//! The VolumeAttributesClass API kind: mutable volume attributes.
 
 use crate::kinds::prelude::*;
 

@@ -57,13 +57,15 @@ impl FromStr for KeyId {
     type Err = Error;
     fn from_str(text: &str) -> Result<KeyId, Error> {
         let bytes = hex::decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(KeyId).ok_or_else(|| Error::SealingKeys(format!("{text:?} is not a key ID (16 hexadecimal digits)")))
+        bytes
+            .map(KeyId)
+            .ok_or_else(|| Error::EncryptionKeys(format!("{text:?} is not a key ID (16 hexadecimal digits)")))
     }
 }
 
 /// An encryption key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealingKey {
+pub struct EncryptionKey {
     pub id: KeyId,
     /// 64 hexadecimal digits.
     #[serde(with = "digits")]
@@ -71,64 +73,66 @@ pub struct SealingKey {
     pub made: Timestamp,
 }
 
-impl fmt::Debug for SealingKey {
+impl fmt::Debug for EncryptionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SealingKey({})", self.id)
+        write!(f, "EncryptionKey({})", self.id)
     }
 }
 
-impl SealingKey {
+impl EncryptionKey {
     /// Generates a random key.
     ///
     /// # Errors
     /// Fails if the system random number generator fails.
-    pub fn generate() -> Result<SealingKey, Error> {
+    pub fn generate() -> Result<EncryptionKey, Error> {
         let (mut id, mut key) = ([0; ID_BYTES], [0; KEY_BYTES]);
         random(&mut id)?;
         random(&mut key)?;
-        Ok(SealingKey { id: KeyId(id), key, made: Timestamp::now() })
+        Ok(EncryptionKey { id: KeyId(id), key, made: Timestamp::now() })
     }
 
     fn cipher(&self) -> Result<LessSafeKey, Error> {
         let unbound = UnboundKey::new(&AES_256_GCM, &self.key);
-        Ok(LessSafeKey::new(unbound.map_err(|_| Error::SealingKeys("invalid key length".into()))?))
+        Ok(LessSafeKey::new(unbound.map_err(|_| Error::EncryptionKeys("invalid key length".into()))?))
     }
 }
 
 fn random(into: &mut [u8]) -> Result<(), Error> {
-    SystemRandom::new().fill(into).map_err(|_| Error::SealingKeys("the system random number generator failed".into()))
+    SystemRandom::new()
+        .fill(into)
+        .map_err(|_| Error::EncryptionKeys("the system random number generator failed".into()))
 }
 
 /// A server's encryption keys, as stored in `sealing.keys`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealingKeys {
+pub struct EncryptionKeys {
     /// The key for new writes. `None` disables encryption.
     pub current: Option<KeyId>,
     /// All keys on this server, including the current one.
-    keys: Vec<SealingKey>,
+    keys: Vec<EncryptionKey>,
 }
 
-impl SealingKeys {
+impl EncryptionKeys {
     /// Generates the keys of a new cluster: a single current key.
     ///
     /// # Errors
     /// Fails if the system random number generator fails.
-    pub fn generate() -> Result<SealingKeys, Error> {
-        let key = SealingKey::generate()?;
-        Ok(SealingKeys { current: Some(key.id), keys: vec![key] })
+    pub fn generate() -> Result<EncryptionKeys, Error> {
+        let key = EncryptionKey::generate()?;
+        Ok(EncryptionKeys { current: Some(key.id), keys: vec![key] })
     }
 
     /// Parses the key file.
     ///
     /// # Errors
     /// Fails if the text is malformed or the current key is missing from it.
-    pub fn parse(text: &str) -> Result<SealingKeys, Error> {
+    pub fn parse(text: &str) -> Result<EncryptionKeys, Error> {
         // Omit the parser's message, which could quote key material.
-        let keys: SealingKeys = serde_json::from_str(text)
-            .map_err(|e| Error::SealingKeys(format!("the key file is malformed at line {}", e.line())))?;
+        let keys: EncryptionKeys = serde_json::from_str(text)
+            .map_err(|e| Error::EncryptionKeys(format!("the key file is malformed at line {}", e.line())))?;
         match keys.current {
             Some(id) if !keys.contains(id) => {
-                Err(Error::SealingKeys(format!("the current key {id} is missing from the key list")))
+                Err(Error::EncryptionKeys(format!("the current key {id} is missing from the key list")))
             }
             _ => Ok(keys),
         }
@@ -145,7 +149,7 @@ impl SealingKeys {
         self.get(id).is_some()
     }
 
-    pub fn get(&self, id: KeyId) -> Option<&SealingKey> {
+    pub fn get(&self, id: KeyId) -> Option<&EncryptionKey> {
         self.keys.iter().find(|key| key.id == id)
     }
 
@@ -155,7 +159,7 @@ impl SealingKeys {
     }
 
     /// Adds a key without changing the current one.
-    pub fn add(&mut self, key: SealingKey) {
+    pub fn add(&mut self, key: EncryptionKey) {
         if !self.contains(key.id) {
             self.keys.push(key);
         }
@@ -192,7 +196,7 @@ pub struct Keyring {
 
 #[derive(Default)]
 struct Ciphers {
-    keys: SealingKeys,
+    keys: EncryptionKeys,
     ciphers: BTreeMap<KeyId, LessSafeKey>,
 }
 
@@ -207,7 +211,7 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if a key is invalid.
-    pub fn new(keys: SealingKeys) -> Result<Keyring, Error> {
+    pub fn new(keys: EncryptionKeys) -> Result<Keyring, Error> {
         let ring = Keyring::default();
         ring.replace(keys)?;
         Ok(ring)
@@ -217,7 +221,7 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if a key is invalid, in which case the old keys remain.
-    pub fn replace(&self, keys: SealingKeys) -> Result<(), Error> {
+    pub fn replace(&self, keys: EncryptionKeys) -> Result<(), Error> {
         let ciphers = keys.keys.iter().map(|key| Ok((key.id, key.cipher()?))).collect::<Result<_, Error>>()?;
         *self.ready.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Ciphers { keys, ciphers });
         Ok(())
@@ -227,7 +231,7 @@ impl Keyring {
         self.ready.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn keys(&self) -> SealingKeys {
+    pub fn keys(&self) -> EncryptionKeys {
         self.ready().keys.clone()
     }
 
@@ -254,7 +258,7 @@ impl Keyring {
                 Aad::from(store_key),
                 sealed.get_mut(HEAD_BYTES..).unwrap_or_default(),
             )
-            .map_err(|_| Error::SealingKeys("the value is too large to encrypt".into()))?;
+            .map_err(|_| Error::EncryptionKeys("the value is too large to encrypt".into()))?;
         sealed.extend_from_slice(tag.as_ref());
         Ok(Some(sealed))
     }
@@ -316,7 +320,7 @@ mod tests {
     const PLAIN: &[u8] = br#"{"kind":"Secret"}"#;
 
     fn ring() -> Keyring {
-        Keyring::new(SealingKeys::generate().unwrap()).unwrap()
+        Keyring::new(EncryptionKeys::generate().unwrap()).unwrap()
     }
 
     #[test]
@@ -346,7 +350,7 @@ mod tests {
         let old = ring.keys().current.unwrap();
         let sealed = ring.seal(STORE_KEY, PLAIN).unwrap().unwrap();
         let mut keys = ring.keys();
-        let new = SealingKey::generate().unwrap();
+        let new = EncryptionKey::generate().unwrap();
         keys.add(new.clone());
         ring.replace(keys.clone()).unwrap();
         assert_eq!(
@@ -367,9 +371,9 @@ mod tests {
 
     #[test]
     fn key_file_round_trips_without_leaking_keys() {
-        let keys = SealingKeys::generate().unwrap();
+        let keys = EncryptionKeys::generate().unwrap();
         let text = keys.text();
-        assert_eq!(SealingKeys::parse(&text).unwrap(), keys);
+        assert_eq!(EncryptionKeys::parse(&text).unwrap(), keys);
         let secret: String = hex::encode(keys.keys[0].key);
         assert!(text.contains(&secret));
         assert!(!format!("{keys:?} {:?}", Keyring::new(keys.clone()).unwrap()).contains(&secret));
@@ -377,7 +381,7 @@ mod tests {
         let cut = &text[..text.len() - 10];
         let unknown = text.replacen(&keys.current.unwrap().to_string(), "0011223344556677", 1);
         for bad in ["", "{}x", &broken, cut, &unknown] {
-            let error = SealingKeys::parse(bad).unwrap_err().to_string();
+            let error = EncryptionKeys::parse(bad).unwrap_err().to_string();
             assert!(!error.contains(&secret[1..]), "{error}");
         }
     }

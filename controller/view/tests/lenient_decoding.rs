@@ -1,11 +1,11 @@
 //! Checks that the view (the in-memory cluster cache) decodes every object that the API server accepts, however unusual
 //! its values.
 
-mod odd;
+mod unusual;
 
-use odd::{KINDS, Odd};
 use serde_json::{Value, json};
 use skiff_view::{Key, Resource, View};
+use unusual::{KINDS, Odd};
 
 #[test]
 fn decodes_everything_the_schemas_allow() {

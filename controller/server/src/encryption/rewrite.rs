@@ -3,7 +3,7 @@
 use super::ServerState;
 use super::records::{KeyPlan, KeyRecords, PLAN};
 use anyhow::Context as _;
-use skiff_identity::sealing::{KeyId, sealed_with};
+use skiff_identity::encryption::{KeyId, sealed_with};
 use skiff_store::{Compare, KeyRange, KeyValue, Op, RangeRequest, Store, Term, Txn};
 use std::collections::BTreeMap;
 

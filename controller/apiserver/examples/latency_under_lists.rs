@@ -1,8 +1,8 @@
 //! Benchmark of GET latency while another client runs hundreds of concurrent LIST requests, over TLS and HTTP/2.
 //!
-//! Run `cargo run --release -p skiff-apiserver --example beside_lists [PODS] [AT_ONCE]` (defaults: 5,000 and 400). The
-//! clients use separate threads, so that only server and OS scheduling are measured. "lists" is the number completed
-//! during one GET, and memory is the peak of the process.
+//! Run `cargo run --release -p skiff-apiserver --example latency_under_lists [PODS] [AT_ONCE]` (defaults: 5,000 and
+//! 400). The clients use separate threads, so that only server and OS scheduling are measured. "lists" is the number
+//! completed during one GET, and memory is the peak of the process.
 
 #[path = "../tests/support/mod.rs"]
 mod support;

@@ -2,13 +2,13 @@
 //! must converge, and no server may encrypt with a key that another lacks.
 
 use super::*;
+use skiff_identity::encryption::EncryptionKey;
 use skiff_identity::handover::{KeyRequest, respond as hand};
-use skiff_identity::sealing::SealingKey;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 struct Server {
-    keys: SealingKeys,
+    keys: EncryptionKeys,
     request: Option<KeyRequest>,
     away: bool,
 }
@@ -25,9 +25,12 @@ struct World {
 impl World {
     /// Creates servers of which the first `with` have the cluster's keys and the others none.
     fn new(servers: u64, with: u64) -> World {
-        let keys = SealingKeys::generate().unwrap();
+        let keys = EncryptionKeys::generate().unwrap();
         let made = |id| {
-            (id, Server { keys: if id <= with { keys.clone() } else { SealingKeys::default() }, ..Server::default() })
+            (
+                id,
+                Server { keys: if id <= with { keys.clone() } else { EncryptionKeys::default() }, ..Server::default() },
+            )
         };
         World {
             records: KeyRecords::default(),
@@ -81,7 +84,7 @@ impl World {
                 let given = hand(server.keys.get(id).unwrap(), &to).unwrap();
                 records.given.insert((member, id), given);
             }
-            KeyAction::Generate => server.keys.add(SealingKey::generate().unwrap()),
+            KeyAction::Generate => server.keys.add(EncryptionKey::generate().unwrap()),
             KeyAction::Plan(plan) => {
                 let begins = plan.in_use && records.plan.as_ref().is_some_and(|before| !before.in_use);
                 records.plan = Some(plan.clone());
@@ -90,7 +93,7 @@ impl World {
             }
             KeyAction::Replace(plan) => {
                 assert!(!self.stored.contains(&Some(plan.key)));
-                let key = SealingKey::generate().unwrap();
+                let key = EncryptionKey::generate().unwrap();
                 server.keys.add(key.clone());
                 records.plan = Some(KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan });
             }
@@ -122,7 +125,7 @@ impl World {
     }
 
     fn rotate(&mut self, by: MemberId) -> KeyId {
-        let key = SealingKey::generate().unwrap();
+        let key = EncryptionKey::generate().unwrap();
         self.servers.get_mut(&by).unwrap().keys.add(key.clone());
         // Like the admin request, write the plan and the server's record together.
         self.records.servers.get_mut(&by).unwrap().keys.push(key.id);
@@ -232,7 +235,7 @@ fn a_key_that_no_server_has_is_replaced() {
     let lost = world.assert_done();
     world.stored = vec![None];
     for server in world.servers.values_mut() {
-        server.keys = SealingKeys::default();
+        server.keys = EncryptionKeys::default();
     }
     world.settle(0);
     assert_ne!(world.assert_done(), lost);

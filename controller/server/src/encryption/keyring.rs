@@ -1,10 +1,10 @@
 //! A server's encryption-at-rest keys, and the records in the store that track them.
 
-use super::super::ServerFiles;
 use super::records;
 use super::records::{KeyPlan, KeyRecords};
+use crate::ServerFiles;
 use skiff_apiserver::PlanGuard;
-use skiff_identity::sealing::{Keyring, SealingKeys};
+use skiff_identity::encryption::{EncryptionKeys, Keyring};
 use skiff_store::{Compare, Op, Revision, Term, Txn};
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ impl KeyManager {
     /// # Errors
     /// Fails if the key file cannot be read.
     pub fn open(files: &ServerFiles) -> anyhow::Result<KeyManager> {
-        let ring = Keyring::new(files.sealing_keys()?)?;
+        let ring = Keyring::new(files.encryption_keys()?)?;
         Ok(KeyManager { files: files.clone(), ring, follows: watch::Sender::new(None), changing: Mutex::default() })
     }
 
@@ -32,11 +32,11 @@ impl KeyManager {
         PlanGuard { plan: records::PLAN, follows: self.follows.subscribe() }
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut SealingKeys)) -> anyhow::Result<()> {
+    pub(super) fn change(&self, change: impl FnOnce(&mut EncryptionKeys)) -> anyhow::Result<()> {
         let _one = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut keys = self.ring.keys();
         change(&mut keys);
-        self.files.save_sealing_keys(&keys)?;
+        self.files.save_encryption_keys(&keys)?;
         Ok(self.ring.replace(keys)?)
     }
 }

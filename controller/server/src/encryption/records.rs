@@ -2,8 +2,8 @@
 //! transit that are encrypted for one-time use by one server (`skiff_identity::handover`).
 
 use serde::{Deserialize, Serialize};
+use skiff_identity::encryption::{EncryptionKeys, KeyId};
 use skiff_identity::handover::KeyResponse;
-use skiff_identity::sealing::{KeyId, SealingKeys};
 use skiff_store::{Error, KeyRange, MemberId, RangeRequest, Revision, Store};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ pub struct ServerKeyRecord {
 }
 
 impl ServerKeyRecord {
-    pub fn of(keys: &SealingKeys, prefixes: &[String], asks: Option<Vec<u8>>) -> ServerKeyRecord {
+    pub fn of(keys: &EncryptionKeys, prefixes: &[String], asks: Option<Vec<u8>>) -> ServerKeyRecord {
         ServerKeyRecord { keys: keys.ids().collect(), seals_with: keys.current, prefixes: prefixes.to_vec(), asks }
     }
 }

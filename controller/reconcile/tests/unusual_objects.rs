@@ -1,15 +1,15 @@
 //! Checks that no controller panics on unusual objects that the API server accepts.
 
-#[path = "../../view/tests/odd/mod.rs"]
-mod odd;
+#[path = "../../view/tests/unusual/mod.rs"]
+mod unusual;
 
 use jiff::Timestamp;
-use odd::{KINDS, Odd};
 use skiff_reconcile::{CONTROLLERS, Context, Liveness, NodeLiveness, Settings};
 use skiff_view::{Key, Resource, View};
+use unusual::{KINDS, Odd};
 
 #[test]
-fn every_controller_plans_for_odd_objects() {
+fn every_controller_plans_for_unusual_objects() {
     let settings = Settings {
         ca: "authority".into(),
         eviction_grace_ms: 1500,

@@ -6,7 +6,7 @@
 //! with it. An unavailable server blocks the rotation until it returns or is removed.
 
 use super::records::{KeyPlan, KeyRecords, ServerKeyRecord};
-use skiff_identity::sealing::{KeyId, SealingKeys};
+use skiff_identity::encryption::{EncryptionKeys, KeyId};
 use skiff_store::MemberId;
 
 /// The inputs of one server's decision.
@@ -18,7 +18,7 @@ pub struct KeySyncInput<'a> {
     pub members: &'a [MemberId],
     pub records: &'a KeyRecords,
     /// The keys that this server has.
-    pub keys: &'a SealingKeys,
+    pub keys: &'a EncryptionKeys,
     /// The public key of its pending request for a missing key.
     pub request_key: Option<&'a [u8]>,
     /// The store prefixes that this server encrypts.
@@ -63,7 +63,7 @@ pub fn next(seen: &KeySyncInput<'_>) -> Option<KeyAction> {
 
 /// Whether this server's keys satisfy the plan, which it needs before it may encrypt. Once a key is in use, nothing is
 /// written in plaintext.
-pub fn follows(plan: Option<&KeyPlan>, keys: &SealingKeys) -> bool {
+pub fn follows(plan: Option<&KeyPlan>, keys: &EncryptionKeys) -> bool {
     plan.is_none_or(|plan| {
         let current = keys.current;
         let forgotten = current.is_some_and(|id| plan.forgotten.contains(&id));

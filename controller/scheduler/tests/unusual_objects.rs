@@ -1,12 +1,12 @@
 //! Checks that the scheduler handles unusual objects that the API server accepts.
 
-#[path = "../../view/tests/odd/mod.rs"]
-mod odd;
+#[path = "../../view/tests/unusual/mod.rs"]
+mod unusual;
 
-use odd::{KINDS, Odd};
 use skiff_scheduler::{Decision, Scheduler};
 use skiff_view::{Key, Resource, View};
 use std::time::Duration;
+use unusual::{KINDS, Odd};
 
 #[test]
 fn decides_for_every_odd_pod() {

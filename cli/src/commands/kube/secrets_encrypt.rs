@@ -5,7 +5,7 @@ use super::target::ClusterArgs;
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 use skiff_client::Api;
-use skiff_server::sealing::admin::{DROP, EncryptionStatus, FORGET, PATH, ROTATE};
+use skiff_server::encryption::admin::{DROP, EncryptionStatus, FORGET, PATH, ROTATE};
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;

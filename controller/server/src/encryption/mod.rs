@@ -12,18 +12,18 @@
 
 pub mod admin;
 mod decide;
-mod keeper;
+mod keyring;
 mod records;
 mod rewrite;
 
 use super::ServerState;
 use anyhow::Context as _;
 use decide::{KeyAction, KeySyncInput};
-pub use keeper::KeyManager;
-use keeper::plan_txn;
+pub use keyring::KeyManager;
+use keyring::plan_txn;
 use records::{KeyPlan, KeyRecords, ServerKeyRecord};
+use skiff_identity::encryption::EncryptionKey;
 use skiff_identity::handover::{self, KeyRequest};
-use skiff_identity::sealing::SealingKey;
 use skiff_store::{KeyRange, MemberId, Op, Term, Txn, WatchRequest};
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,7 +157,7 @@ impl KeySyncTask {
                 tracing::info!(%id, member = format_args!("{member:x}"), "sent the key to another server");
             }
             KeyAction::Generate => {
-                let key = SealingKey::generate()?;
+                let key = EncryptionKey::generate()?;
                 manager.change(|keys| keys.add(key))?;
             }
             KeyAction::Plan(plan) => self.write(plan_txn(&plan, records, Some(term))?).await?,
@@ -181,7 +181,7 @@ impl KeySyncTask {
                 "no server has the key {lost}, with which {count} objects are encrypted; restore it from a backup into server/sealing.keys of a server and restart that server, or delete the objects (skiff secrets-encrypt drop {lost})"
             );
         }
-        let key = SealingKey::generate()?;
+        let key = EncryptionKey::generate()?;
         let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan };
         self.shared.sealing.change(|keys| keys.add(key))?;
         tracing::warn!(

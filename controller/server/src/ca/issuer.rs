@@ -1,7 +1,7 @@
 //! The cluster CA as one server holds it, with its trust bundle during a rotation.
 
-use super::super::ServerFiles;
 use super::plan::Rotation;
+use crate::ServerFiles;
 use skiff_identity::{Ca, CertPair, Trust};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use tokio::sync::watch;

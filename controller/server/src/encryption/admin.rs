@@ -6,7 +6,7 @@ use super::{ServerState, plan_txn};
 use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_apiserver::store_status;
-use skiff_identity::sealing::{KeyId, SealingKey};
+use skiff_identity::encryption::{EncryptionKey, KeyId};
 use skiff_store::Op;
 use std::collections::BTreeMap;
 
@@ -114,7 +114,7 @@ fn idle_plan<'r>(shared: &ServerState, records: &'r KeyRecords) -> Result<&'r Ke
 async fn rotate(shared: &ServerState) -> Result<(), Status> {
     let records = read(shared).await?;
     let plan = idle_plan(shared, &records)?;
-    let key = SealingKey::generate().map_err(Status::internal_error)?;
+    let key = EncryptionKey::generate().map_err(Status::internal_error)?;
     let next = KeyPlan { key: key.id, in_use: false, rewritten: Vec::new(), ..plan.clone() };
     // Persist the key before announcing it.
     shared.sealing.change(|keys| keys.add(key)).map_err(Status::internal_error)?;
