@@ -64,19 +64,17 @@ fn main() {
     let trial = |name: &str, run: fn() -> anyhow::Result<()>| Trial::test(name, move || run().map_err(failed));
     let real = |name: &str, run: fn() -> anyhow::Result<()>| trial(name, run).with_ignored_flag(missing.is_some());
     let trials = vec![
-        trial("the_checker_tells_histories_apart", linearizability::classifies_sample_histories),
-        trial("the_audit_tells_what_does_not_fit", audit::detects_inconsistent_responses),
-        real("three_members_under_everything", || random(FaultPlan { members: 3, faults: ALL_FAULTS, seconds: 12 }, 1)),
-        real("five_members_under_everything", || random(FaultPlan { members: 5, faults: ALL_FAULTS, seconds: 8 }, 2)),
-        real("one_member_becomes_many_and_few_again", || {
-            random(FaultPlan { members: 1, faults: MEMBERSHIP, seconds: 8 }, 3)
-        }),
+        trial("checker_classifies_sample_histories", linearizability::classifies_sample_histories),
+        trial("audit_detects_inconsistent_responses", audit::detects_inconsistent_responses),
+        real("three_members_under_all_faults", || random(FaultPlan { members: 3, faults: ALL_FAULTS, seconds: 12 }, 1)),
+        real("five_members_under_all_faults", || random(FaultPlan { members: 5, faults: ALL_FAULTS, seconds: 8 }, 2)),
+        real("one_member_grows_and_shrinks", || random(FaultPlan { members: 1, faults: MEMBERSHIP, seconds: 8 }, 3)),
         real("a_new_member_over_a_link_that_breaks", joining::over_a_link_that_breaks),
         real("disks_that_are_full", full_disk::full_disks),
-        real("a_frozen_leader_is_succeeded_and_says_nothing_old", leader::frozen),
-        real("a_killed_leader_is_succeeded", leader::killed),
+        real("a_frozen_leader_is_replaced_without_stale_reads", leader::frozen),
+        real("a_killed_leader_is_replaced", leader::killed),
         real("a_leader_cut_off_acknowledges_nothing", leader::cut_off),
-        real("no_election_without_need", leader_stability::no_spurious_election),
+        real("no_spurious_election", leader_stability::no_spurious_election),
     ];
     // The scenarios measure time, and each uses the entire machine.
     arguments.test_threads.get_or_insert(1);
