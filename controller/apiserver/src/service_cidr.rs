@@ -18,9 +18,12 @@ impl ServiceCidr {
         self.0.size().min(1 << 31) as u32
     }
 
-    /// The address `offset` above the base, or the last one if the range is smaller.
+    /// The address `offset` above the base, even beyond a small range: cluster DNS is always the tenth.
     pub fn nth(&self, offset: u32) -> IpAddr {
-        self.0.nth(offset.into()).unwrap_or(self.0.last())
+        match self.0.base() {
+            IpAddr::V4(base) => IpAddr::V4(base.to_bits().saturating_add(offset).into()),
+            IpAddr::V6(base) => IpAddr::V6(base.to_bits().saturating_add(offset.into()).into()),
+        }
     }
 
     /// The distance of an address from the base, or `None` if it is outside the range.
@@ -73,6 +76,7 @@ mod tests {
         assert_eq!((cidr.size(), cidr.nth(10).to_string()), (65536, "10.43.0.10".into()));
         assert_eq!(cidr.offset("10.43.1.0".parse().unwrap()), Some(256));
         assert_eq!(cidr.offset("10.44.0.0".parse().unwrap()), None);
+        assert_eq!("10.43.0.0/30".parse::<ServiceCidr>().unwrap().nth(10).to_string(), "10.43.0.10");
         let vast: ServiceCidr = "fd43::/64".parse().unwrap();
         assert_eq!((vast.size(), vast.nth(10).to_string()), (1 << 31, "fd43::a".into()));
         assert_eq!(["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| vast.offset(ip.parse().unwrap())), [Some(1 << 32), None]);

@@ -25,6 +25,9 @@ impl JsonPath {
         if !text.is_empty() && !text.starts_with(['.', '[']) {
             return Err(format!("a dot is missing before {text:?}").into());
         }
+        if text.split("[?(").skip(1).any(|filter| !filter.trim_start().starts_with('@')) {
+            return Err(format!("a filter in {text:?} does not start with @").into());
+        }
         let steps = parse_path(text)?;
         if !is_simple(&steps) {
             return Err(format!("{text:?} may only have fields, indexes, slices, * and filters").into());
@@ -253,9 +256,6 @@ fn bracket(text: &str) -> Result<Step, InvalidJsonPath> {
 }
 
 fn parse_filter(text: &str) -> Result<Step, InvalidJsonPath> {
-    if !text.trim_start().starts_with(['@', '$', '.']) {
-        return Err(format!("the filter {text:?} must start with @").into());
-    }
     let Some((left, operator, right)) = comparison(text) else {
         return Ok(Step::Filter(parse_path(text.trim())?, None));
     };
@@ -407,6 +407,7 @@ mod tests {
         check("{.items[0].status.conditions[?(@.type==\"Ready\")].status}", "True");
         check("{.items[0].metadata.labels.app\\.kubernetes\\.io/name}", "x");
         check("{.items[0].metadata.labels['app.kubernetes.io/name']}", "x");
+        check("{.items[?(status.n>=3)].metadata.name}", "c");
         check("{..name}", "a b c");
         check("{.items[?(@.metadata.labels)].metadata.name}", "a");
         check("{range .items[:2]}{$.kind}/{@.metadata.name} {end}", "List/a List/b ");
