@@ -1,6 +1,7 @@
 //! Node enrollment. The join token pins the cluster CA; the node sends a CSR and receives a certificate. Its key is its
 //! permanent identity.
 
+use super::Options;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use skiff_client::grpc;
@@ -26,12 +27,13 @@ struct KnownServers {
     servers: Vec<String>,
 }
 
-/// Loads the node's identity from `dir`, or joins with `token`.
-pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) -> anyhow::Result<Enrolled> {
+/// Loads the node's identity from `dir`, or joins with the token.
+pub async fn enrol(dir: &Path, options: &Options) -> anyhow::Result<Enrolled> {
+    let Options { node, server, token, taints, .. } = options;
     let (ca, certificate, key, known) =
         (dir.join("ca.crt"), dir.join("node.crt"), dir.join("node.key"), dir.join("servers.json"));
     let given = grpc::server_address(server).context("--server");
-    let token: Option<Token> = token.map(str::parse).transpose()?;
+    let token: Option<Token> = token.as_deref().map(str::parse).transpose()?;
     if let Some(own) = grpc::read_pair(&certificate, &key)? {
         let ca = std::fs::read_to_string(&ca).with_context(|| format!("reading {}", ca.display()))?;
         if let Some(token) = &token
@@ -63,9 +65,7 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
     let (key_pem, signing_request) = skiff_identity::request(old_key.as_deref())?;
     // Store the key first, because losing it would lose the node name claimed with it.
     write(&key, &key_pem)?;
-    let request =
-        pb::JoinRequest { token: token.to_string(), name: node.to_owned(), signing_request, ..Default::default() };
-    let response = join(server, &token, request).await?;
+    let response = join(server, &token, join_request(node, taints, &token, signing_request)).await?;
     write(&ca, &response.ca)?;
     write(&certificate, &response.certificate)?;
     let mut servers = response.servers;
@@ -74,6 +74,11 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
     }
     remember_servers(dir, &servers)?;
     Ok(Enrolled { ca: response.ca, own: CertPair { certificate: response.certificate, key: key_pem }, servers, given })
+}
+
+fn join_request(node: &str, taints: &[String], token: &Token, signing_request: String) -> pb::JoinRequest {
+    let (token, name, taints) = (token.to_string(), node.to_owned(), taints.to_vec());
+    pb::JoinRequest { token, name, taints, signing_request, ..Default::default() }
 }
 
 /// Renews the node certificate. The server requires only proof of the key recorded on the Node, so an expired
@@ -117,13 +122,11 @@ pub fn trust(dir: &Path, trust: &Trust, bundle: &str) -> anyhow::Result<()> {
 }
 
 /// Rejoins with the existing key after the Node was deleted, which restores the certificate's validity.
-pub async fn rejoin(dir: &Path, node: &str, server: &str, token: &Token) -> anyhow::Result<()> {
+pub async fn rejoin(dir: &Path, node: &str, taints: &[String], server: &str, token: &Token) -> anyhow::Result<()> {
     let path = dir.join("node.key");
     let key = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let (_, signing_request) = skiff_identity::request(Some(&key))?;
-    let request =
-        pb::JoinRequest { token: token.to_string(), name: node.to_owned(), signing_request, ..Default::default() };
-    let response = join(server, token, request).await?;
+    let response = join(server, token, join_request(node, taints, token, signing_request)).await?;
     write(&dir.join("node.crt"), &response.certificate)
 }
 

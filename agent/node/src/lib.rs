@@ -12,6 +12,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+pub mod admin;
 mod cni;
 pub mod dataplane;
 mod derived;
@@ -20,6 +21,7 @@ pub mod diagnostics;
 mod dns;
 mod encryption;
 mod enrol;
+mod flags_check;
 mod images;
 mod isolation;
 mod kubelet;
@@ -91,11 +93,12 @@ fn serve_kubelet_api(
     let (silenced, counted) = (link.clone(), dataplane.clone());
     let silencing = Arc::new(move |how_long| silenced.disconnect_for(how_long));
     let counting = Arc::new(move || counted.clone().responses().boxed());
+    let admin = admin::routes(&options.data_dir, about.0.clone(), dataplane.clone());
     let about = (about.0, about.1, Some(mounts.clone()));
     let kubelet_api = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (kubelet_api.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
-    tokio::spawn(streams::serve(link.clone(), kubelet_api, mounts));
+    tokio::spawn(streams::serve(link.clone(), kubelet_api, mounts, admin));
 }
 
 fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
@@ -123,7 +126,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     skiff_runtime::private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     tokio::spawn(skiff_daemon::process::reap_inherited_children()?);
     let _only_one = machine::lock(&dir)?;
-    let enrolled = enrol::enrol(&dir, &options.node, &options.server, options.token.as_deref()).await?;
+    let enrolled = enrol::enrol(&dir, &options).await?;
     let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
     let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
     let runtime = open_runtime(&options, &dir)?;
@@ -131,6 +134,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
+    tokio::spawn(flags_check::run(options.clone(), link.clone()));
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
     let dataplane = DataPlane::start(&options, &welcome, &runtime, &link)?;
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;

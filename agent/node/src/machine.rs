@@ -8,6 +8,7 @@ use skiff_api::ingress::PORTS;
 use skiff_daemon::address::address_towards;
 use skiff_pods::{NodeCapacity, Pressure};
 use skiff_types::fencing::{FENCES, LEASES};
+use skiff_types::node_labels::is_restricted;
 use skiff_types::quantity::{Format, Quantity};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +20,9 @@ use std::path::Path;
 pub struct Machine {
     node: String,
     addresses: Vec<IpAddr>,
+    /// Without restricted labels, for which a server would reject the registration.
     labels: Vec<(String, String)>,
+    taints: Vec<String>,
     /// Comma-separated Ingress ports.
     ingress_ports: String,
     cpu_millis: i64,
@@ -117,7 +120,8 @@ impl Machine {
             max_pods: options.settings.max_pods,
             node: node.to_owned(),
             addresses: addresses.to_vec(),
-            labels: labels.clone(),
+            labels: labels.iter().filter(|(key, _)| !is_restricted(key)).cloned().collect(),
+            taints: options.taints.clone(),
             ingress_ports: [ingress.http, ingress.https]
                 .iter()
                 .flatten()
@@ -147,6 +151,11 @@ impl Machine {
     /// The node's name.
     pub fn name(&self) -> &str {
         &self.node
+    }
+
+    /// The taints to join with.
+    pub fn taints(&self) -> &[String] {
+        &self.taints
     }
 
     /// The Node object.

@@ -17,6 +17,8 @@ pub struct Options {
     pub network: crate::network_args::NetworkArgs,
     /// Labels `key=value` for the node.
     pub labels: Vec<(String, String)>,
+    /// Taints `key[=value]:Effect` that the node gets when it joins.
+    pub taints: Vec<String>,
     /// The cgroup name component. Two agents on one host need different values.
     pub cgroup: String,
     pub registries: PullArgs,

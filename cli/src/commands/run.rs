@@ -8,6 +8,7 @@ use skiff_ingress::Ports;
 use skiff_node::network_args::NetworkArgs;
 use skiff_node::pressure_args::PressureArgs;
 use skiff_server::HostNetwork;
+use skiff_types::taints;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -110,6 +111,8 @@ pub struct ServerArgs {
     /// server
     #[arg(long, help_heading = "Images")]
     registry_name: Vec<String>,
+    #[command(flatten, next_help_heading = "Scheduled backups")]
+    backup: crate::commands::backup::ScheduleArgs,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -122,6 +125,9 @@ struct NodeArgs {
     /// Label of this node, as key=value; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     node_label: Vec<(String, String)>,
+    /// Taint that this node gets when it joins, such as gpu=true:NoSchedule; repeatable
+    #[arg(long, value_name = "KEY[=VALUE]:EFFECT", value_delimiter = ',', value_parser = taint)]
+    node_taint: Vec<String>,
     /// Maximum number of processes and threads in a pod; 0 for no limit
     #[arg(long, default_value_t = 4096)]
     pod_pids_limit: u64,
@@ -201,8 +207,14 @@ pub struct AgentArgs {
     node: NodeArgs,
 }
 
-fn label(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected key=value")
+fn label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected key=value")?;
+    taints::validate_pair(key, value)?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+fn taint(text: &str) -> Result<String, String> {
+    taints::parse(text).map(|taint| taints::format(&taint))
 }
 
 fn host_name() -> anyhow::Result<String> {
@@ -224,6 +236,10 @@ impl ServerArgs {
             listen.set_ip(IpAddr::from([0u16; 8]));
         }
         self.node.pressure.config()?;
+        taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
+        if self.no_agent && !(self.node.node_taint.is_empty() && self.node.node_label.is_empty()) {
+            tracing::warn!("--node-taint and --node-label have no effect with --no-agent, because there is no Node");
+        }
         let mut agent_flags = NodeArgs::typed(matches);
         if self.node.network.node_ip.is_empty() {
             agent_flags.push(format!("--node-ip={advertise}").into());
@@ -232,6 +248,7 @@ impl ServerArgs {
             (!self.node.network.no_firewall_rules).then_some(skiff_network::firewall::start_for_server as _);
         Ok(skiff_server::Options {
             name: self.name.map_or_else(host_name, Ok)?,
+            backup: self.backup.schedule(&self.data_dir)?,
             data_dir: self.data_dir,
             listen,
             advertise,
@@ -270,6 +287,7 @@ impl ServerArgs {
 
 impl AgentArgs {
     pub fn options(self) -> anyhow::Result<skiff_node::Options> {
+        taints::parse_all(&self.node.node_taint).map_err(anyhow::Error::msg).context("--node-taint")?;
         Ok(skiff_node::Options {
             node: self.node_name.map_or_else(host_name, Ok)?,
             server: self.server,
@@ -277,6 +295,7 @@ impl AgentArgs {
             data_dir: self.data_dir,
             network: self.node.network,
             labels: self.node.node_label,
+            taints: self.node.node_taint,
             cgroup: self.cgroup,
             registries: self.node.registries,
             pod_pids_limit: self.node.pod_pids_limit,
@@ -301,7 +320,8 @@ mod tests {
     #[test]
     fn a_server_forwards_its_node_flags_to_its_agent() {
         let typed = "--name m --advertise 192.0.2.1 --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 \
-            --node-label a=b --pod-pids-limit 77 --seccomp-default --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn \
+            --node-label a=b --node-taint a:NoSchedule,b=c:NoExecute \
+            --pod-pids-limit 77 --seccomp-default --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn \
             --insecure-registry a:1 --insecure-registry b:2 --ingress-http-port 8080 --ingress-https-port 0 \
             --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
             --eviction-hard= --system-reserved cpu=250m,memory=1Gi --eviction-pressure-transition-period 7s";

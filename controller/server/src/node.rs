@@ -1,10 +1,14 @@
-//! The server's embedded agent, run as a child process and restarted when it exits.
+//! The server's embedded agent, run as a child process and restarted when it exits, and the role label of its Node.
 
 use super::{Options, ServerState, join};
 use anyhow::Context as _;
 use jiff::SignedDuration;
-use skiff_apiserver::Client;
+use serde_json::{Value, json};
+use skiff_api::{kinds, meta};
+use skiff_apiserver::{Client, Event, PatchType, Select, next_event};
 use skiff_identity::{Role, Token};
+use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::node_labels::CONTROL_PLANE;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
@@ -19,6 +23,8 @@ pub type ReadyApi = tokio::sync::watch::Receiver<Option<Client>>;
 
 /// Supervises the agent until `stop`, then sends it SIGTERM. Its pods keep running either way.
 pub async fn run(shared: Arc<ServerState>, api: ReadyApi, stop: CancellationToken) {
+    let (state, ready) = (shared.clone(), api.clone());
+    tokio::spawn(skiff_daemon::supervise::forever("role", move || keep_role(state.clone(), ready.clone())));
     loop {
         match start(&shared, api.clone()).await {
             Ok(mut agent) => tokio::select! {
@@ -42,6 +48,37 @@ pub async fn run(shared: Arc<ServerState>, api: ReadyApi, stop: CancellationToke
             () = stop.cancelled() => return,
         }
     }
+}
+
+/// Keeps the control-plane role on this machine's Node, for the life of the process.
+async fn keep_role(shared: Arc<ServerState>, mut api: ReadyApi) {
+    let Ok(Some(client)) = api.wait_for(Option::is_some).await.map(|client| client.clone()) else { return };
+    loop {
+        if let Err(error) = watch_role(&shared.options, &client).await {
+            tracing::debug!("labelling this machine's Node, retrying: {error:#}");
+        }
+        tokio::time::sleep(RESTART_AFTER).await;
+    }
+}
+
+async fn watch_role(options: &Options, client: &Client) -> anyhow::Result<()> {
+    let nodes = kinds::by_resource("", "v1", "nodes").context("nodes are not served")?;
+    let mut watch = client.watch(&nodes, &Select::fields(&format!("metadata.name={}", options.name)), 0).await?;
+    while let Some(event) = next_event(&mut watch).await {
+        let (Event::Added(node) | Event::Modified(node)) = event else { continue };
+        if meta::label(&node, CONTROL_PLANE).is_none() && is_own(options, &node)? {
+            let patch = json!({"metadata": {"uid": meta::uid(&node), "labels": {CONTROL_PLANE: ""}}});
+            client.patch(&nodes, "", &options.name, "", PatchType::Merge, &patch).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether this machine's agent has claimed the Node. The name proves nothing, since any agent can choose it.
+fn is_own(options: &Options, node: &Value) -> anyhow::Result<bool> {
+    let key = std::fs::read_to_string(options.data_dir.join("agent/node.key"))?;
+    let hash = skiff_identity::request_key_hash(&skiff_identity::request(Some(&key))?.1)?;
+    Ok(meta::annotation(node, NODE_KEY_HASH) == Some(&hash))
 }
 
 /// Completes when the host's address has changed and the server must restart. The agent inherits the new address.

@@ -16,7 +16,7 @@ use skiff_fleet::{NodeApi, NodeApiError};
 use skiff_identity::{Role, Subject, Token};
 use skiff_manager::write_event;
 use skiff_proto::fleet as pb;
-use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::keys::{JOIN_TAINTS, NODE_KEY_HASH};
 use skiff_types::read::Decode as _;
 use skiff_view::Key;
 use std::future::Future;
@@ -183,13 +183,19 @@ impl NodeClients {
         }
     }
 
-    /// A node name belongs to the first key that claims it, until the Node is deleted.
+    /// A node name belongs to the first key that claims it, until the Node is deleted. The claim also applies the
+    /// node's taints, because a node may not change them afterwards.
     async fn claim_name(&self, request: &pb::JoinRequest) -> Result<(), NodeApiError> {
         let rejected = |e: &dyn std::fmt::Display| NodeApiError::Rejected(e.to_string());
         let hash = skiff_identity::request_key_hash(&request.signing_request).map_err(|e| rejected(&e))?;
         let nodes = kind("nodes")?;
-        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": request.name,
-            "annotations": {NODE_KEY_HASH: hash}, "labels": {"kubernetes.io/hostname": request.name}}});
+        let taints = skiff_types::taints::parse_all(&request.taints).map_err(|e| rejected(&e))?;
+        let mut annotations = json!({NODE_KEY_HASH: hash});
+        if !taints.is_empty() {
+            annotations[JOIN_TAINTS] = request.taints.join(",").into();
+        }
+        let node = json!({"apiVersion": "v1", "kind": "Node", "spec": {"taints": taints}, "metadata": {
+            "name": request.name, "annotations": annotations, "labels": {"kubernetes.io/hostname": request.name}}});
         match self.registrar().create(&nodes, "", node).await {
             Ok(_) => return Ok(()),
             Err(status) if status.reason == "AlreadyExists" => {}
@@ -203,7 +209,15 @@ impl NodeClients {
             ))),
             Some(_) => Ok(()),
             None => {
-                let patch = json!({"metadata": {"annotations": {NODE_KEY_HASH: hash}}});
+                // An administrator created this Node, and its taints take precedence.
+                let mut all = skiff_api::meta::list_at(&existing, &["spec", "taints"]).to_vec();
+                for taint in taints {
+                    if !all.iter().any(|other| other["key"] == taint.key && other["effect"] == taint.effect) {
+                        all.push(json!(taint));
+                    }
+                }
+                let version = &existing["metadata"]["resourceVersion"];
+                let patch = json!({"metadata": {"annotations": annotations, "resourceVersion": version}, "spec": {"taints": all}});
                 self.registrar()
                     .patch(&nodes, "", &request.name, "", PatchType::Merge, &patch)
                     .await

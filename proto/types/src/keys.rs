@@ -2,6 +2,8 @@
 
 /// Node annotation with the hash of the key that registered the node's name. Only servers write it.
 pub const NODE_KEY_HASH: &str = "skiff.dev/node-key-hash";
+/// Node annotation with the comma-separated `--node-taint` values that were applied when the node joined.
+pub const JOIN_TAINTS: &str = "skiff.dev/join-taints";
 /// Node annotation with the node's WireGuard public key.
 pub const WIREGUARD_KEY: &str = "skiff.dev/wireguard-key";
 

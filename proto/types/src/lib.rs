@@ -14,6 +14,7 @@ pub mod jsonpath;
 pub mod keys;
 pub mod local_volumes;
 pub mod meta;
+pub mod node_labels;
 pub mod quantity;
 pub mod read;
 pub mod taints;

@@ -1,6 +1,48 @@
-//! Taint and toleration matching, shared by scheduling and eviction.
+//! The text form of taints, and toleration matching for scheduling and eviction.
 
+use crate::meta::names;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+
+/// Parses and validates `key[=value]:Effect`, the syntax of `kubectl taint`.
+pub fn parse(text: &str) -> Result<Taint, String> {
+    const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+    let (pair, effect) = text
+        .rsplit_once(':')
+        .filter(|(_, effect)| EFFECTS.contains(effect))
+        .ok_or("expected key[=value]:Effect, with the effect NoSchedule, PreferNoSchedule or NoExecute")?;
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    validate_pair(key, value)?;
+    let value = Some(value.to_owned()).filter(|value| !value.is_empty());
+    Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
+}
+
+/// Parses the taints of one node, which must differ in key or effect.
+pub fn parse_all(texts: &[String]) -> Result<Vec<Taint>, String> {
+    let mut all: Vec<Taint> = Vec::new();
+    for text in texts {
+        let taint = parse(text).map_err(|problem| format!("{text:?}: {problem}"))?;
+        if all.iter().any(|other| other.key == taint.key && other.effect == taint.effect) {
+            return Err(format!("the key {} has the effect {} twice; remove one", taint.key, taint.effect));
+        }
+        all.push(taint);
+    }
+    Ok(all)
+}
+
+/// Validates the key and value of a taint or a label.
+pub fn validate_pair(key: &str, value: &str) -> Result<(), String> {
+    let key = names::qualified_name(key).into_iter().map(|problem| format!("invalid key: {problem}"));
+    let value = names::label_value(value).into_iter().map(|problem| format!("invalid value: {problem}"));
+    key.chain(value).next().map_or(Ok(()), Err)
+}
+
+/// The inverse of [`parse`].
+pub fn format(taint: &Taint) -> String {
+    match taint.value.as_deref().unwrap_or_default() {
+        "" => format!("{}:{}", taint.key, taint.effect),
+        value => format!("{}={value}:{}", taint.key, taint.effect),
+    }
+}
 
 /// Whether a toleration matches a taint (Kubernetes API reference, `Toleration`). An empty effect matches all effects,
 /// and an empty key with `Exists` all keys.
@@ -22,6 +64,24 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parses_kubectl_syntax() {
+        for text in ["gpu:NoSchedule", "example.com/pool=db:NoExecute", "a=b:PreferNoSchedule"] {
+            assert_eq!(format(&parse(text).unwrap()), text);
+        }
+        assert_eq!(parse("a=:NoSchedule"), parse("a:NoSchedule"));
+        for (text, expect) in [
+            ("gpu", "expected key"),
+            ("gpu=1:noschedule", "expected key"),
+            ("gpu:NoSchedule-", "expected key"),
+            (":NoSchedule", "invalid key"),
+            ("a b:NoSchedule", "invalid key"),
+            ("a=b=c:NoSchedule", "invalid value"),
+        ] {
+            assert!(parse(text).unwrap_err().starts_with(expect), "{text}");
+        }
+    }
 
     #[test]
     fn matches_tolerations_to_taints() {

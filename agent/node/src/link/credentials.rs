@@ -56,7 +56,8 @@ impl Link {
             RemovalAction::Nothing => {}
             RemovalAction::Report => tracing::error!("{error:#}"),
             RemovalAction::Join(token) => {
-                match enrol::rejoin(&self.inner.dir, self.inner.machine.name(), addr, &token).await {
+                let machine = &self.inner.machine;
+                match enrol::rejoin(&self.inner.dir, machine.name(), machine.taints(), addr, &token).await {
                     Ok(()) => {
                         tracing::info!("this node was removed from the cluster, and has joined again with its token")
                     }

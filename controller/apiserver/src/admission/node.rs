@@ -11,10 +11,8 @@ use serde_json::{Map, Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
 use skiff_types::keys::NODE_KEY_HASH;
+use skiff_types::node_labels::is_restricted;
 use std::collections::BTreeSet;
-
-/// The label prefix reserved for workload isolation.
-const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
@@ -31,34 +29,6 @@ pub fn taint_until_ready(node: &mut Value) {
         node["spec"] = json!({});
     }
     node["spec"]["taints"] = Value::Array(taints);
-}
-
-/// Labels that a node may set on itself, in addition to those under the kubelet and node prefixes.
-const OWN_LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-];
-
-fn is_below(namespace: &str, parent: &str) -> bool {
-    namespace.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-}
-
-/// Whether a node must not set this label on itself, because it could attract workloads that the node should not run.
-fn is_restricted(label: &str) -> bool {
-    let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
-    let kubernetes = is_below(namespace, "kubernetes.io") || is_below(namespace, "k8s.io");
-    let own = OWN_LABELS.contains(&label)
-        || is_below(namespace, "kubelet.kubernetes.io")
-        || is_below(namespace, "node.kubernetes.io");
-    is_below(namespace, RESTRICTED) || kubernetes && !own
 }
 
 /// The restricted labels that differ, in order.
