@@ -22,6 +22,7 @@
 //! | [`fairness`] | API Priority and Fairness |
 //! | [`selector`], [`quantity`], [`cron`], [`expand`], [`meta`] | parsers and accessors for values in objects |
 //! | [`read`] | lenient deserialization into typed objects |
+//! | [`manifest`] | YAML and JSON files, with the lines of their fields |
 //! | [`devices`] | ResourceClaim allocations and device selectors |
 //! | [`reads`] | the objects that a pod references |
 //! | [`ingress`] | the Ingresses and ports that nodes serve |
@@ -60,6 +61,7 @@ pub mod handlers;
 pub mod hpa_queries;
 pub mod ingress;
 pub mod kinds;
+pub mod manifest;
 pub mod network_policy;
 pub mod object;
 pub mod openapi;

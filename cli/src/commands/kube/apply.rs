@@ -4,13 +4,13 @@
 //! validated with a server dry run. Only then are the objects written, in file order.
 
 use super::discovery::{Discovery, Resource};
-use super::documents::{self, Document};
+use super::documents;
 use super::is_missing;
-use super::locate::field_errors;
 use super::output::print_text;
 use super::target::{ClusterArgs, flag, query};
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::Value;
+use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};
 use std::path::PathBuf;
 use std::process::ExitCode;

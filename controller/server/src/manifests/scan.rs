@@ -1,0 +1,39 @@
+//! Lists the manifest files of a directory tree, with stamps that reveal changes.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// A file's inode, size and change time, or why it cannot be listed. Unlike the modification time, the change time
+/// cannot be preserved by a copy.
+pub type Stamp = Result<(u64, u64, i64, i64), String>;
+
+/// Follows symbolic links, and skips hidden entries and other extensions, which covers editors' temporary files.
+pub fn scan(root: &Path) -> BTreeMap<PathBuf, Stamp> {
+    let (mut found, mut visited, mut directories) = (BTreeMap::new(), Vec::new(), vec![root.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        // A link can lead back to a parent.
+        let Some(real) = directory.canonicalize().ok().filter(|real| !visited.contains(real)) else { continue };
+        visited.push(real);
+        let entries = std::fs::read_dir(&directory).map_err(|e| found.insert(directory, Err(e.to_string())));
+        for entry in entries.into_iter().flatten().flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            let path = entry.path();
+            let extension = path.extension().unwrap_or_default();
+            let stamp = match std::fs::metadata(&path) {
+                Ok(meta) if meta.is_dir() => {
+                    directories.push(path);
+                    continue;
+                }
+                _ if !["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)) => continue,
+                Ok(meta) if meta.is_file() => Ok((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec())),
+                Ok(_) => Err("not a regular file".into()),
+                Err(error) => Err(error.to_string()),
+            };
+            found.insert(path, stamp);
+        }
+    }
+    found
+}

@@ -1,0 +1,199 @@
+//! Parses manifests into documents that record their file and line for error messages.
+
+mod locate;
+
+pub use locate::field_errors;
+use locate::line_of;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// One object of a manifest file.
+#[derive(Clone, Debug)]
+pub struct Document {
+    /// The file's path; `stdin` for `-`.
+    pub file: String,
+    /// The 1-based line of the file at which `text` starts.
+    line: usize,
+    /// The YAML document, which the items of a list share.
+    text: Arc<str>,
+    /// The object's index, if the document is a list.
+    item: Option<usize>,
+    pub value: Value,
+}
+
+impl Document {
+    /// `file:line` of a field (`spec.template.spec.containers[0].image`), or of the document when the field is not in
+    /// it.
+    pub fn location(&self, field: &str) -> String {
+        let path = self.item.map_or_else(|| field.to_owned(), |index| format!("items[{index}].{field}"));
+        let offset = line_of(&self.text, &path).unwrap_or_else(|| first_line(&self.text));
+        format!("{}:{}", self.file, self.line + offset)
+    }
+}
+
+/// Returns the 0-based index of the first line that is neither blank nor a comment.
+fn first_line(text: &str) -> usize {
+    text.lines().position(|l| !l.trim().is_empty() && !l.trim_start().starts_with('#')).unwrap_or(0)
+}
+
+/// Parses YAML or JSON into documents, expanding lists and skipping empty documents. An invalid document yields a
+/// message that starts with `file:line`, and does not affect the others.
+pub fn parse(file: &str, text: &str) -> Vec<Result<Document, String>> {
+    let mut found = Vec::new();
+    for (line, text) in split(text.trim_start_matches('\u{feff}')).into_iter().flat_map(split_json) {
+        if text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
+            continue;
+        }
+        let options = serde_yaml::options! { legacy_octal_numbers: true, with_snippet: false };
+        match serde_yaml::from_str_with_options::<Value>(&text, options) {
+            Ok(Value::Null) => {}
+            Ok(value) if value.is_object() => {
+                let document = Document { file: file.into(), line, text: text.into(), item: None, value };
+                found.extend(expand(document).into_iter().map(Ok));
+            }
+            Ok(_) => {
+                let line = line + first_line(&text);
+                found.push(Err(format!("{file}:{line}: an object was expected, with apiVersion and kind")));
+            }
+            Err(error) => {
+                let at = error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
+                // The parser's message can quote the text.
+                let message = match text.contains("Secret") {
+                    true => "invalid YAML (no details, because the document may hold a Secret)".into(),
+                    false => strip_location(&error.to_string()),
+                };
+                found.push(Err(format!("{file}:{}: {message}", line + at)));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the items of a `List` or of a typed list such as `PodList`, or else the document itself.
+fn expand(mut list: Document) -> Vec<Document> {
+    let kind = list.value["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
+    // A custom resource can be called `AllowList` and have `items`, but a list has no name.
+    let kind = kind.filter(|kind| kind.is_empty() || list.value["metadata"]["name"].is_null());
+    let Some(kind) = kind.filter(|_| list.value["items"].is_array()) else { return vec![list] };
+    let mut value = list.value.take();
+    let items = value["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
+    let document = |(index, mut item): (usize, Value)| {
+        if let Some(fields) = item.as_object_mut().filter(|_| !kind.is_empty()) {
+            fields.entry("kind").or_insert_with(|| kind.as_str().into());
+            fields.entry("apiVersion").or_insert_with(|| value["apiVersion"].clone());
+        }
+        Document { item: Some(index), value: item, ..list.clone() }
+    };
+    items.into_iter().enumerate().map(document).collect()
+}
+
+/// Splits a sequence of JSON objects, which is not valid YAML. Returns any other text as it is.
+fn split_json((mut line, text): (usize, String)) -> Vec<(usize, String)> {
+    let (mut parts, mut rest) = (Vec::new(), text.as_str());
+    while rest.trim_start().starts_with('{') {
+        let mut objects = serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
+        let Some(Ok(_)) = objects.next() else { break };
+        let (object, after) = rest.split_at(objects.byte_offset());
+        parts.push((line, object.to_owned()));
+        (line, rest) = (line + object.matches('\n').count(), after);
+    }
+    parts.push((line, rest.to_owned()));
+    parts
+}
+
+/// Splits at `---` lines, returning each part with its 1-based start line.
+fn split(text: &str) -> Vec<(usize, String)> {
+    let mut parts = vec![(1, String::new())];
+    for (index, line) in text.lines().enumerate() {
+        if let Some(rest) = line.strip_prefix("---").filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t'])) {
+            parts.push((index + 1, format!("{}\n", rest.trim_start())));
+        } else if let Some((_, part)) = parts.last_mut() {
+            part.push_str(line);
+            part.push('\n');
+        }
+    }
+    parts
+}
+
+/// Strips the parser's line numbers, which are relative to the document instead of the file.
+fn strip_location(message: &str) -> String {
+    let first = message.lines().next().unwrap_or_default();
+    let cut = first.find(" at line ").unwrap_or(first.len());
+    let text = first[..cut].trim_end_matches(':');
+    match text.strip_prefix("error: ").unwrap_or(text).split_once(": ") {
+        Some((location, rest)) if location.starts_with("line ") => rest.to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn documents(text: &str) -> Vec<Document> {
+        parse("f.yaml", text).into_iter().map(Result::unwrap).collect()
+    }
+
+    fn errors(text: &str) -> Vec<String> {
+        parse("f.yaml", text).into_iter().filter_map(Result::err).collect()
+    }
+
+    #[test]
+    fn accepts_files_as_editors_and_tools_write_them() {
+        let check = |text: &str, expect: &[&str]| {
+            let found = documents(text);
+            let found = found.iter().map(|d| format!("{} {}", d.value["kind"].as_str().unwrap(), d.location("")));
+            assert_eq!(found.collect::<Vec<_>>(), expect, "{text}");
+        };
+        check("\u{feff}---\r\nkind: A\r\n--- # next\r\nkind: B\r\n", &["A f.yaml:2", "B f.yaml:4"]);
+        check("--- {kind: A}\n", &["A f.yaml:1"]);
+        check("{\n\t\"kind\": \"A\"\n}\n{\"kind\": \"B\"}\n", &["A f.yaml:1", "B f.yaml:4"]);
+        check("kind: PodList\nitems:\n- {}\n- {}\n", &["Pod f.yaml:3", "Pod f.yaml:4"]);
+        check("kind: AllowList\nmetadata: {name: a}\nitems: []\n", &["AllowList f.yaml:1"]);
+    }
+
+    #[test]
+    fn errors_do_not_quote_secrets() {
+        let errors = errors("kind: Secret\nstringData:\n  hunter2: a\n  hunter2: b\n");
+        assert!(errors[0].starts_with("f.yaml:4: ") && !errors[0].contains("hunter2"), "{errors:?}");
+    }
+
+    #[test]
+    fn documents_record_their_lines() {
+        let text = "# first\napiVersion: v1\nkind: ConfigMap\n---\n# nothing\n---\nkind: List\nitems:\n- kind: A\n- kind: B\n---\n\nkind: C\nspec:\n  x: 1\n";
+        let found = documents(text);
+        let kinds: Vec<_> = found.iter().map(|d| d.value["kind"].as_str().unwrap()).collect();
+        assert_eq!(kinds, ["ConfigMap", "A", "B", "C"]);
+        assert_eq!(found[0].location(""), "f.yaml:2");
+        assert_eq!(found[3].location(""), "f.yaml:13");
+        assert_eq!(found[3].location("spec.x"), "f.yaml:15");
+    }
+
+    /// An untrusted file may expand exponentially through aliases ("billion laughs").
+    #[test]
+    fn rejects_alias_expansion_bomb() {
+        let mut laughs = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_string();
+        for n in 1..12 {
+            laughs.push_str(&format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 10].join(",")));
+        }
+        for text in [laughs, "[".repeat(500_000), "- ".repeat(500_000)] {
+            // Unbounded expansion would exhaust memory.
+            assert!(!errors(&text).is_empty(), "{}", &text[..40]);
+        }
+    }
+
+    #[test]
+    fn errors_include_line_numbers() {
+        let check = |text: &str, expect: &[&str]| {
+            let errors = errors(text);
+            assert_eq!(errors.len(), expect.len(), "{errors:?}");
+            for (error, start) in errors.iter().zip(expect) {
+                assert!(error.starts_with(start), "{error} does not start with {start}");
+            }
+        };
+        check("kind: A\n---\nkind: B\nkind: C\n", &["f.yaml:4: "]);
+        check("just words\n", &["f.yaml:1: an object was expected"]);
+        check("a: [1\n---\nb: {\n", &["f.yaml:", "f.yaml:"]);
+        check("a: 1\n b: 2\n", &["f.yaml:2: "]);
+    }
+}
