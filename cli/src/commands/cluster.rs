@@ -331,10 +331,12 @@ fn spawn(host: &Host, dir: &Path, name: &str, argv: Vec<String>, secret: (&str, 
 
 /// Writes the admin kubeconfig, using the CA in the first server's folder.
 fn write_kubeconfig(host: &Host, dir: &Path) -> anyhow::Result<()> {
-    let pair = ServerFiles::new(dir.join("s1"))?.ca()?;
+    let files = ServerFiles::new(dir.join("s1"))?;
+    let pair = files.ca()?;
     let (bundle, ca) = (pair.certificate.clone(), Ca::load(pair)?);
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
-    let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &ca.issue(&admin)?);
+    let own = ca.issue_for(&admin, &files.admin_key()?)?;
+    let config = kubeconfig(&format!("https://127.0.0.1:{}", host.port()), &bundle, &own);
     write_private(&dir.join("kubeconfig"), &config)
 }
 

@@ -17,6 +17,15 @@ const SEALING_KEYS: &str = "sealing.keys";
 /// This server's private key. Format 1 had none.
 const SERVER_KEY: &str = "server.key";
 
+/// The key that signs service account tokens.
+const TOKEN_KEY: &str = "token.key";
+/// All keys whose tokens are valid, as a JSON array. It exists from the first rotation on.
+const TOKEN_KEYS: &str = "token.keys";
+/// The private key of the admin kubeconfig.
+const ADMIN_KEY: &str = "admin.key";
+/// The operator's manifests, which the server applies.
+const MANIFESTS: &str = "manifests";
+
 /// Hashes of the cluster's former CAs, one per line.
 const FORMER_CA_FILE: &str = "ca.former";
 
@@ -42,6 +51,10 @@ fn restrict_permissions(dir: &Path, depth: u32) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let (path, meta) = (entry.path(), entry.metadata()?);
+        // These files are the operator's and may be read-only. The private parent directory protects them.
+        if depth == 0 && entry.file_name() == MANIFESTS {
+            continue;
+        }
         if meta.is_dir() && depth < DEPTH_MAX {
             restrict_permissions(&path, depth + 1)?;
         } else if meta.is_file() && meta.mode() & 0o077 != 0 {
@@ -110,7 +123,40 @@ impl ServerFiles {
 
     /// The key that signs service account tokens (PKCS#8 PEM).
     pub fn token_key(&self) -> anyhow::Result<String> {
-        self.read("token.key")
+        self.read(TOKEN_KEY)
+    }
+
+    /// The keys whose service account tokens are valid, starting with the one that signs.
+    pub fn token_keys(&self) -> anyhow::Result<Vec<String>> {
+        let (signing, path) = (self.token_key()?, self.dir.join(TOKEN_KEYS));
+        let mut keys: Vec<String> = match path.exists() {
+            true => serde_json::from_str(&self.read(TOKEN_KEYS)?)
+                .with_context(|| format!("reading {}; delete it, and the store restores it", path.display()))?,
+            false => Vec::new(),
+        };
+        keys.retain(|key| *key != signing);
+        keys.insert(0, signing);
+        Ok(keys)
+    }
+
+    /// Stores [`ServerFiles::token_keys`]. The list is written first, so that a crash loses no key.
+    pub fn save_token_keys(&self, keys: &[String]) -> anyhow::Result<()> {
+        let signing = keys.first().context("there is no signing key")?;
+        self.write_secret(TOKEN_KEYS, &serde_json::to_string(keys)?)?;
+        self.write_secret(TOKEN_KEY, signing)
+    }
+
+    /// Returns the key of the admin kubeconfig. It is stored because an RSA key is too slow to generate at every start,
+    /// and replaced together with the CA key.
+    pub fn admin_key(&self) -> anyhow::Result<String> {
+        if !self.dir.join(ADMIN_KEY).exists() {
+            self.write_secret(ADMIN_KEY, &skiff_identity::user::generate_key()?)?;
+        }
+        self.read(ADMIN_KEY)
+    }
+
+    pub fn manifests(&self) -> PathBuf {
+        self.dir.join(MANIFESTS)
     }
 
     /// Returns the encryption keys, which are empty if the cluster has none yet.
@@ -149,7 +195,7 @@ impl ServerFiles {
 
     /// Stores a cluster's keys. The CA key is written last, because it marks the set as complete.
     pub fn save_cluster_keys(&self, ca: &CertPair, token_key: &str) -> anyhow::Result<()> {
-        self.write_secret("token.key", token_key)?;
+        self.write_secret(TOKEN_KEY, token_key)?;
         self.write_secret("ca.crt", &ca.certificate)?;
         self.write_secret("ca.key", &ca.key)
     }
@@ -160,6 +206,10 @@ impl ServerFiles {
         let go: Vec<_> = hashes(&self.ca()?.certificate)?.into_iter().filter(|h| !now.contains(h)).collect();
         former.extend(go.into_iter().filter(|h| !former.contains(h)).collect::<Vec<_>>());
         self.write_secret(FORMER_CA_FILE, &former.join("\n"))?;
+        let admin_key = self.dir.join(ADMIN_KEY);
+        if self.ca()?.key != pair.key && admin_key.exists() {
+            std::fs::remove_file(&admin_key).with_context(|| format!("removing {}", admin_key.display()))?;
+        }
         self.write_secret("ca.crt", &pair.certificate)?;
         self.write_secret("ca.key", &pair.key)
     }

@@ -16,6 +16,7 @@ mod reloadable;
 mod tls;
 mod token;
 mod trust;
+pub mod user;
 
 pub use ca::{
     Ca, CertPair, LEAF_LIFE, SERVER_NAME, Subject, certificate_key_hash, common_name, hash, issuer_hash, organization,
@@ -54,6 +55,8 @@ pub enum Error {
     Verifier(String),
     #[error("invalid join token: {0}. Create one with `skiff token create` on a server")]
     BadToken(String),
+    #[error("generating an RSA key: {0}")]
+    UserKey(String),
     #[error("Secret encryption keys: {0}")]
     EncryptionKeys(String),
 }

@@ -91,7 +91,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 }
 
 /// An address at which another machine reaches a server. On a server, the kubeconfig has a loopback address.
-async fn join_address(api: &Api) -> String {
+pub(super) async fn join_address(api: &Api) -> String {
     if !api.host().parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
         return api.host().to_owned();
     }
