@@ -66,7 +66,7 @@ pub struct Config {
     /// Handles paths under `/skiff/`, authorized by RBAC `nonResourceURLs`.
     pub skiff_paths: Option<SkiffPaths>,
     /// An additional service on the API port: the image registry.
-    pub extra_service: Option<Service>,
+    pub extra_services: Vec<Service>,
     /// Resource limits for clients.
     pub limits: ApiLimits,
     /// Clock and random number source.
@@ -153,7 +153,7 @@ impl Config {
             extra_metrics: None,
             usage: None,
             skiff_paths: None,
-            extra_service: None,
+            extra_services: Vec::new(),
             limits: ApiLimits::default(),
             outside: Environment::default(),
         }

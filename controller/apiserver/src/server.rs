@@ -151,6 +151,11 @@ impl ApiServer {
         subresources::token::issue_for_secret(&self.state, secret, account, account_uid)
     }
 
+    /// The signer of service account tokens.
+    pub fn token_signer(&self) -> &crate::auth::jwt::TokenSigner {
+        &self.state.config.tokens
+    }
+
     /// Current resource usage of nodes and pods, as reported to this server.
     pub fn usage(&self) -> skiff_api::usage::ClusterUsage {
         self.state.usage()
@@ -265,7 +270,7 @@ impl ApiServer {
             return grpc(request).await;
         }
         if let Some(service) =
-            self.state.config.extra_service.as_ref().filter(|service| service.0.handles(request.uri().path()))
+            self.state.config.extra_services.iter().find(|service| service.0.handles(request.uri().path()))
         {
             return self.handle_extra_service(&*service.0, request, certificate).await;
         }

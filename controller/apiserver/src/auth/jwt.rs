@@ -2,6 +2,7 @@
 //!
 //! The key id is the hash of the public key (RFC 7638), so that several servers with the same key agree on it.
 
+use arc_swap::ArcSwap;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use p256::ecdsa::signature::{Signer as _, Verifier as _};
@@ -25,42 +26,74 @@ pub enum TokenError {
 /// Signs and checks the tokens of one issuer.
 pub struct TokenSigner {
     issuer: String,
-    key: SigningKey,
-    public: VerifyingKey,
-    key_id: String,
+    /// The valid keys; never empty. The first one signs.
+    keys: ArcSwap<Vec<Key>>,
+}
+
+struct Key {
+    private: SigningKey,
+    id: String,
+}
+
+impl Key {
+    fn new(private: SigningKey) -> Key {
+        let (x, y) = coordinates(private.verifying_key());
+        let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
+        Key { private, id: B64.encode(Sha256::digest(canonical.as_bytes())) }
+    }
+
+    fn from_pem(pem: &str) -> anyhow::Result<Key> {
+        use p256::pkcs8::DecodePrivateKey;
+        SigningKey::from_pkcs8_pem(pem)
+            .map(Key::new)
+            .map_err(|e| anyhow::anyhow!("reading the service account key: {e}; it must be a P-256 key in PKCS#8 PEM"))
+    }
+
+    fn all_from_pem(pems: &[String]) -> anyhow::Result<Vec<Key>> {
+        anyhow::ensure!(!pems.is_empty(), "there is no service account key");
+        pems.iter().map(|pem| Key::from_pem(pem)).collect()
+    }
 }
 
 impl std::fmt::Debug for TokenSigner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "TokenSigner({} {})", self.issuer, self.key_id)
+        write!(f, "TokenSigner({} {})", self.issuer, self.keys.load()[0].id)
     }
 }
 
 impl TokenSigner {
     /// `pem` is a PKCS#8 P-256 private key.
     pub fn from_pem(issuer: &str, pem: &str) -> anyhow::Result<Self> {
-        use p256::pkcs8::DecodePrivateKey;
-        let key = SigningKey::from_pkcs8_pem(pem).map_err(|e| {
-            anyhow::anyhow!("reading the service account key: {e}; it must be a P-256 key in PKCS#8 PEM")
-        })?;
-        Ok(Self::new(issuer, key))
+        Ok(Self::new(issuer, vec![Key::from_pem(pem)?]))
+    }
+
+    /// A signer that accepts the tokens of all these PKCS#8 P-256 private keys, and signs with the first.
+    pub fn from_keys(issuer: &str, pems: &[String]) -> anyhow::Result<Self> {
+        Ok(Self::new(issuer, Key::all_from_pem(pems)?))
     }
 
     /// A signer with an ephemeral key, for tests.
     pub fn generate(issuer: &str) -> Self {
         loop {
             if let Ok(key) = SigningKey::from_slice(&rand::random::<[u8; 32]>()) {
-                return Self::new(issuer, key);
+                return Self::new(issuer, vec![Key::new(key)]);
             }
         }
     }
 
-    fn new(issuer: &str, key: SigningKey) -> Self {
-        let public = *key.verifying_key();
-        let (x, y) = coordinates(&public);
-        let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
-        let key_id = B64.encode(Sha256::digest(canonical.as_bytes()));
-        TokenSigner { issuer: issuer.to_string(), key, public, key_id }
+    fn new(issuer: &str, keys: Vec<Key>) -> Self {
+        TokenSigner { issuer: issuer.to_string(), keys: ArcSwap::from_pointee(keys) }
+    }
+
+    /// Replaces the keys, given as for [`TokenSigner::from_keys`].
+    pub fn replace_keys(&self, pems: &[String]) -> anyhow::Result<()> {
+        self.keys.store(Key::all_from_pem(pems)?.into());
+        Ok(())
+    }
+
+    /// The `kid` of the tokens that a private key signs.
+    pub fn key_id(pem: &str) -> anyhow::Result<String> {
+        Ok(Key::from_pem(pem)?.id)
     }
 
     pub fn issuer(&self) -> &str {
@@ -68,9 +101,10 @@ impl TokenSigner {
     }
 
     pub fn sign(&self, claims: &Value) -> String {
-        let header = json!({"alg": "ES256", "kid": self.key_id});
+        let keys = self.keys.load();
+        let header = json!({"alg": "ES256", "kid": keys[0].id});
         let text = format!("{}.{}", B64.encode(header.to_string()), B64.encode(claims.to_string()));
-        let signature: Signature = self.key.sign(text.as_bytes());
+        let signature: Signature = keys[0].private.sign(text.as_bytes());
         format!("{text}.{}", B64.encode(signature.to_bytes()))
     }
 
@@ -95,7 +129,9 @@ impl TokenSigner {
         }
         let signature = B64.decode(signature).map_err(|_| TokenError::Malformed)?;
         let signature = Signature::from_slice(&signature).map_err(|_| TokenError::Signature)?;
-        self.public.verify(text.as_bytes(), &signature).map_err(|_| TokenError::Signature)?;
+        let keys = self.keys.load();
+        let key = keys.iter().find(|key| header["kid"] == key.id.as_str()).unwrap_or(&keys[0]);
+        key.private.verifying_key().verify(text.as_bytes(), &signature).map_err(|_| TokenError::Signature)?;
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err(TokenError::Claim("issuer"));
         }
@@ -110,10 +146,13 @@ impl TokenSigner {
         Ok(claims)
     }
 
-    /// The public key as a JSON Web Key Set.
+    /// The public keys as a JSON Web Key Set.
     pub fn key_set(&self) -> Value {
-        let (x, y) = coordinates(&self.public);
-        json!({"keys": [{"use": "sig", "kty": "EC", "kid": self.key_id, "crv": "P-256", "alg": "ES256", "x": x, "y": y}]})
+        let public = |key: &Key| {
+            let (x, y) = coordinates(key.private.verifying_key());
+            json!({"use": "sig", "kty": "EC", "kid": key.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y})
+        };
+        json!({"keys": self.keys.load().iter().map(public).collect::<Vec<_>>()})
     }
 }
 
