@@ -71,10 +71,12 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("agent/network/src/cni/", &[]),
     // JWT claims.
     ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
+    ("controller/apiserver/src/auth/jwt.rs", &["kid"]),
     ("controller/apiserver/src/auth/oidc/", &[]),
     ("controller/apiserver/src/dialer/kubeconfig.rs", &[]),
     ("controller/apiserver/src/subresources/token.rs", &["warnafter", "node", "node.uid"]),
     ("proto/identity/src/kubeconfig.rs", &[]),
+    ("cli/src/commands/kube/kubeconfig.rs", &["users", "contexts", "current-context"]),
     ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
     ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),

@@ -108,7 +108,9 @@ fn is_key(line: &str, key: &str) -> bool {
 pub fn field_errors(status: &serde_json::Value) -> Vec<(String, String)> {
     let message = status["message"].as_str().unwrap_or_default();
     let undeclared = |line: &str| {
-        let field = line.trim().strip_suffix(": field not declared in schema")?.trim_start_matches('.');
+        let field = line.trim().strip_suffix(": field not declared in schema")?;
+        // A single error is on the line of the message's introduction.
+        let field = field.split_once("): .").map_or(field, |(_, field)| field).trim_start_matches('.');
         Some((field.to_owned(), format!("unknown field {field:?}")))
     };
     let fields: Vec<_> = message.lines().filter_map(undeclared).collect();
@@ -168,6 +170,10 @@ mod tests {
             ],
         );
         check(json!({"message": "unknown field \"spec.x\""}), &[("spec.x", "unknown field \"spec.x\"")]);
+        check(
+            json!({"message": "failed (/a; /v1, Kind=ConfigMap): .dta: field not declared in schema"}),
+            &[("dta", "unknown field \"dta\"")],
+        );
         check(json!({"message": "no"}), &[("", "no")]);
     }
 }
