@@ -1,6 +1,7 @@
 //! The inputs and outputs of a reconcile: `Context`, `Plan` and `Action`.
 
-use jiff::Timestamp;
+use crate::clock::after;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 use serde_json::Value;
@@ -184,6 +185,10 @@ pub enum NodeLiveness {
     },
 }
 
+/// How long nodes may take to reconnect after a partition. They return one by one, as their retries and TCP's
+/// retransmissions come due.
+const RECONNECT_TIME: SignedDuration = SignedDuration::from_secs(10);
+
 /// The leader's view of node heartbeats. An unlisted node has sent no heartbeat to this leader.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Liveness(pub BTreeMap<String, NodeLiveness>);
@@ -204,7 +209,8 @@ impl Liveness {
     /// Computes the next state from the current `observed` states, in which lost nodes are lost since now.
     ///
     /// A lost node retains the time at which it was first detected. When a partition ends, nodes that are still lost
-    /// restart their grace period, because the fault was probably elsewhere.
+    /// restart their grace period, because the fault was probably elsewhere. If it ends because a lost node has
+    /// returned, the others first get [`RECONNECT_TIME`].
     pub fn next(&self, observed: impl IntoIterator<Item = (String, NodeLiveness)>, now: Timestamp) -> Liveness {
         let state = |(name, state): (String, NodeLiveness)| {
             let state = match (state, self.0.get(&name)) {
@@ -217,9 +223,11 @@ impl Liveness {
         };
         let mut next = Liveness(observed.into_iter().map(state).collect());
         if self.is_partitioned() && !next.is_partitioned() {
+            let has_returned = |name: &String| self.lost_since(name).is_some() && next.lost_since(name).is_none();
+            let restart = if next.0.keys().any(has_returned) { after(now, RECONNECT_TIME) } else { now };
             for state in next.0.values_mut() {
                 if let NodeLiveness::Lost { since, .. } = state {
-                    *since = now;
+                    *since = restart.max(*since);
                 }
             }
         }
@@ -267,7 +275,9 @@ mod tests {
         assert!(two.is_partitioned());
         assert_eq!((since(&two, 0), since(&two, 1)), (Some(10), Some(12)));
         let over = step(&two, "x..", 50);
-        assert_eq!((since(&over, 0), since(&over, 1)), (Some(50), None));
+        assert_eq!((since(&over, 0), since(&over, 1)), (Some(60), None));
+        assert_eq!(since(&step(&step(&over, "x~.", 51), "x..", 52), 0), Some(60));
+        assert_eq!(since(&step(&step(&one, "x~.", 11), "x..", 12), 0), Some(12), "a late heartbeat is no partition");
         assert_eq!(since(&step(&over, "...", 51), 0), None);
         let long = step(&one, "X..", 16);
         assert_eq!((since(&long, 0), long.has_lapsed("n0"), one.has_lapsed("n0")), (Some(10), true, false));
