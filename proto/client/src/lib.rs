@@ -8,4 +8,4 @@ pub mod registries;
 mod rest;
 pub mod transfer;
 
-pub use rest::{Api, ApiConnection, ApiError, LOCAL_CLUSTER_DIR, Socket, kubeconfig};
+pub use rest::{Api, ApiConnection, ApiError, LOCAL_CLUSTER_DIR, Socket, kubeconfig, response_value};

@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use serde_json::{Value, json};
 use skiff_identity::CertPair;
 use skiff_identity::kubeconfig::Kubeconfig;
@@ -14,6 +14,8 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{handshake::client::generate_key, protocol::Role};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Default directory of the cluster that `skiff up` starts.
 pub const LOCAL_CLUSTER_DIR: &str = "/var/lib/skiff/local";
@@ -116,6 +118,15 @@ impl Api {
 
     /// Uploads an image archive (`docker save` or OCI) to the cluster. Returns one record per image name, at least one.
     pub async fn put_image(&self, archive: &Path) -> anyhow::Result<Vec<fleet::ImageRecord>> {
+        self.put_image_with_progress(archive, |_| {}).await
+    }
+
+    /// Like [`Api::put_image`]. `on_bytes` receives the size of each chunk that is sent.
+    pub async fn put_image_with_progress(
+        &self,
+        archive: &Path,
+        on_bytes: impl Fn(u64) + Send + 'static,
+    ) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         use tokio::io::AsyncReadExt as _;
         let mut file = tokio::fs::File::open(archive)
             .await
@@ -132,17 +143,19 @@ impl Api {
                 }
             }
         });
-        let response_value = self.put_chunks(chunks).await;
+        let response_value = self.put_chunks(chunks, on_bytes).await;
         read.await?.with_context(|| format!("reading the archive {}", archive.display()))?;
         response_value
     }
 
-    /// Uploads an image archive from a stream of chunks.
+    /// Uploads an image archive from a stream of chunks. `on_bytes` receives the size of each.
     pub async fn put_chunks(
         &self,
         chunks: tokio::sync::mpsc::Receiver<fleet::ImageChunk>,
+        on_bytes: impl Fn(u64) + Send + 'static,
     ) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         let stream = tokio_stream::wrappers::ReceiverStream::new(chunks);
+        let stream = futures_util::StreamExt::inspect(stream, move |chunk| on_bytes(chunk.data.len() as u64));
         let response_value = crate::grpc::client(self.grpc()?).put_image(stream).await;
         Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().images)
     }
@@ -214,7 +227,10 @@ impl Api {
         Ok(ApiConnection { api: self.clone(), sender: self.connect().await? })
     }
 
-    async fn connect(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>> {
+    async fn connect<B>(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<B>>
+    where
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
         let tcp =
             TcpStream::connect(&self.host).await.with_context(|| format!("connecting to the API at {}", self.host))?;
         tcp.set_nodelay(true)?;
@@ -265,6 +281,15 @@ impl Api {
             request = request.header("content-type", media);
         }
         let request = request.body(Full::new(body))?;
+        Ok(self.connect().await?.send_request(request).await?)
+    }
+
+    /// Posts a streamed body and returns the raw response.
+    pub async fn upload<B>(&self, path: &str, body: B) -> anyhow::Result<http::Response<Incoming>>
+    where
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let request = self.request("POST", path, "application/json").body(body)?;
         Ok(self.connect().await?.send_request(request).await?)
     }
 
@@ -366,7 +391,7 @@ impl ApiConnection {
 }
 
 /// Parses a response into a document or an error.
-async fn response_value(response: http::Response<Incoming>) -> anyhow::Result<Value> {
+pub async fn response_value(response: http::Response<Incoming>) -> anyhow::Result<Value> {
     if !response.status().is_success() {
         return Err(response_error(response).await?);
     }

@@ -1,5 +1,5 @@
 //! Infrastructure that the server and the agent share as long-running processes: start-up and restart, task
-//! supervision, connection limits and metrics.
+//! supervision, connection limits, metrics and upgrades.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
@@ -8,3 +8,4 @@ pub mod limiter;
 pub mod metrics;
 pub mod process;
 pub mod supervise;
+pub mod upgrade;

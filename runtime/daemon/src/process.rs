@@ -125,12 +125,23 @@ pub fn request_restart() {
     IS_RESTART_REQUESTED.store(true, Ordering::Relaxed);
 }
 
+static NEXT_BINARY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Stops the server or agent gracefully, and re-executes the process with another binary.
+pub(crate) fn restart_as(binary: PathBuf) {
+    let _ = NEXT_BINARY.set(binary);
+    request_restart();
+    let _ = nix::sys::signal::kill(nix::unistd::getpid(), nix::sys::signal::Signal::SIGTERM);
+}
+
 /// Re-executes the process if [`request_restart`] was called, and then returns only on failure.
 pub fn restart_if_requested() -> std::io::Result<()> {
-    match IS_RESTART_REQUESTED.load(Ordering::Relaxed) {
-        true => Err(self_command().args(std::env::args_os().skip(1)).exec()),
-        false => Ok(()),
+    if !IS_RESTART_REQUESTED.load(Ordering::Relaxed) {
+        return Ok(());
     }
+    let mut command = NEXT_BINARY.get().map_or_else(self_command, std::process::Command::new);
+    let mut arguments = std::env::args_os();
+    Err(command.arg0(arguments.next().unwrap_or_else(|| "skiff".into())).args(arguments).exec())
 }
 
 /// Returns a task that reaps children inherited across a restart. Call it before starting any child.

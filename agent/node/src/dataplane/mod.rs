@@ -117,6 +117,15 @@ impl DataPlane {
         self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
     }
 
+    /// Returns what is missing until a process of this binary serves the cluster's state.
+    pub(super) fn startup_problem(&self) -> Option<&'static str> {
+        if self.0.wanted.borrow().1.is_none() {
+            return Some("its agent has not received the cluster's state");
+        }
+        let is_current = self.0.status.borrow().as_ref().is_some_and(|status| status.config == self.0.config);
+        (!is_current).then_some("its data plane process (DNS and Ingress) has not started")
+    }
+
     /// Returns cluster DNS problems: failing upstream resolvers, or no listener.
     pub(super) fn dns_problems(&self) -> Vec<String> {
         let absent =

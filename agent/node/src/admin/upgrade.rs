@@ -1,0 +1,24 @@
+//! Serves a node's part of `skiff upgrade`, and adds the agent's health to the machine's status.
+
+use crate::dataplane::DataPlane;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::{Json, Router};
+use http::StatusCode;
+use skiff_daemon::upgrade::{self, MachineStatus};
+
+/// The routes under `/upgrade`.
+pub(crate) fn router(dataplane: DataPlane) -> Router {
+    Router::new().route("/upgrade/{*action}", axum::routing::post(handle)).with_state(dataplane)
+}
+
+async fn handle(
+    State(dataplane): State<DataPlane>,
+    Path(action): Path<String>,
+    body: Body,
+) -> Result<Json<MachineStatus>, (StatusCode, String)> {
+    let status = upgrade::handle(&action, body.into_data_stream()).await;
+    let status = status.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")))?;
+    // These routes exist only once the agent has adopted its pods and set up the network.
+    Ok(Json(MachineStatus { problem: dataplane.startup_problem().map(String::from), ..status }))
+}

@@ -1,0 +1,96 @@
+//! The Lease that keeps two upgrades from running at once.
+//!
+//! As in Kubernetes leader election, a Lease has expired when it is seen unchanged for its duration, so the clocks of
+//! two administrators need not agree.
+
+use crate::progress::ProgressArgs;
+use anyhow::{Context as _, bail};
+use serde_json::{Value, json};
+use skiff_client::{Api, ApiError};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+const NAME: &str = "skiff-upgrade";
+const DURATION: Duration = Duration::from_secs(15);
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long [`UpgradeLock::check`] waits for the API.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+pub struct UpgradeLock {
+    api: Api,
+    holder: String,
+}
+
+fn code(error: &anyhow::Error) -> Option<u16> {
+    error.downcast_ref::<ApiError>().map(|error| error.code)
+}
+
+fn path() -> String {
+    format!("{LEASES}/{NAME}")
+}
+
+fn now() -> String {
+    format!("{:.6}", jiff::Timestamp::now())
+}
+
+impl UpgradeLock {
+    pub async fn acquire(api: &Api, progress: ProgressArgs) -> anyhow::Result<UpgradeLock> {
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let holder = format!("{}_{}_{:08x}", host.to_string_lossy(), std::process::id(), rand::random::<u32>());
+        let mut lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": NAME},
+            "spec": {"holderIdentity": holder, "leaseDurationSeconds": DURATION.as_secs(), "renewTime": now()}});
+        let lock = UpgradeLock { api: api.clone(), holder };
+        match api.post(LEASES, &lease).await {
+            Err(error) if code(&error) == Some(409) => {}
+            created => return created.map(|_| lock).context("taking the upgrade lock"),
+        }
+        let seen = api.get(&path()).await.context("reading the upgrade lock")?;
+        let (other, started) = (seen["spec"]["holderIdentity"].as_str().unwrap_or_default(), Instant::now());
+        let _step = progress.step(format!("waiting for the upgrade lock of {other} to expire"));
+        while started.elapsed() < DURATION && api.get(&path()).await.is_ok_and(|current| current == seen) {
+            sleep(RENEW_INTERVAL / 2).await;
+        }
+        // The precondition fails if the Lease was renewed. A failed read must not shorten the wait.
+        lease["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
+        if started.elapsed() < DURATION || api.put(&path(), &lease).await.is_err() {
+            bail!("another upgrade is running ({other}); try again when it has ended");
+        }
+        Ok(lock)
+    }
+
+    async fn renew(&self) -> anyhow::Result<Value> {
+        let patch = json!([{"op": "test", "path": "/spec/holderIdentity", "value": self.holder},
+            {"op": "add", "path": "/spec/renewTime", "value": now()}]);
+        timeout(REQUEST_TIMEOUT, self.api.patch(&path(), "application/json-patch+json", &patch)).await?
+    }
+
+    pub async fn renew_forever(&self) -> std::convert::Infallible {
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            let _ = self.renew().await;
+        }
+    }
+
+    /// Fails unless this process still holds the lock. Call it before each change.
+    pub async fn check(&self) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            match self.renew().await {
+                Ok(_) => return Ok(()),
+                Err(error) if matches!(code(&error), Some(400 | 404 | 422)) => bail!("another upgrade has taken over"),
+                Err(error) if started.elapsed() > OUTAGE_MAX => return Err(error.context("renewing the upgrade lock")),
+                Err(_) => sleep(RENEW_INTERVAL / 4).await,
+            }
+        }
+    }
+
+    /// Deletes the Lease if the API responds. Otherwise it expires.
+    pub async fn release(self) {
+        if let Ok(lease) = self.renew().await {
+            let options = json!({"preconditions": {"resourceVersion": lease["metadata"]["resourceVersion"]}});
+            let _ = timeout(REQUEST_TIMEOUT, self.api.delete(&path(), &options)).await;
+        }
+    }
+}
