@@ -1,17 +1,21 @@
 //! `skiff build`: builds an image from a Dockerfile and stores it locally, exports it or pushes it.
 
-use super::kube::{image, push};
+use super::kube::image::{self, PullStep};
+use super::kube::push;
+use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
 use skiff_build::{BuildEvent, BuildOptions, Builder, ImageSource, sanitize};
 use skiff_client::Api;
 use skiff_client::registries::RegistryArgs;
 use skiff_client::{grpc, transfer};
 use skiff_proto::fleet as pb;
+use skiff_runtime::image::ProgressMeter;
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -77,20 +81,24 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     // File modes in the image must not depend on the caller's umask.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     let options = args.options()?;
-    let (quiet, output, push) = (args.quiet, args.output.clone(), args.push.clone());
-    ensure!(push.as_deref() != Some("") || !args.tag.is_empty(), "--push to the cluster needs a name: -t NAME:TAG");
+    let quiet = args.quiet;
+    ensure!(
+        args.push.as_deref() != Some("") || !args.tag.is_empty(),
+        "--push to the cluster needs a name: -t NAME:TAG"
+    );
     crate::data_dir::open_images(&args.data_dir)?;
     let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
     args.registries.apply(builder.images())?;
     let (own, names) = (builder.clone(), options.names.clone());
     // Run in a separate task, because copying blocks its thread and signals must still be handled.
     let mut build = tokio::spawn(async move {
+        let pull = Mutex::new(None);
         let tell = |event: BuildEvent<'_>| {
             if !quiet {
-                show(event);
+                show(event, &mut pull.lock().unwrap_or_else(PoisonError::into_inner));
             }
         };
-        skiff_build::build(&own, &options, &ClusterImageSource, &tell).await
+        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }), &tell).await
     });
     let record = tokio::select! {
         built = &mut build => built.context("the build task terminated unexpectedly")??,
@@ -110,29 +118,37 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
         let name = names.first().map_or("an image without a name", String::as_str);
         tell!("built {name} {} {}", record.id, image::size(record.size_bytes));
     }
-    if let Some(path) = output {
-        let file = std::fs::File::create(&path).with_context(|| format!("creating {}", path.display()))?;
-        builder.images().export(record.id.as_str(), std::io::BufWriter::new(file))?;
-    }
-    match push.as_deref() {
-        None => {}
-        Some("") => {
-            for stored in upload_to_cluster(builder.images(), &record, &names).await? {
-                eprintln!("pushed {}", image::describe(&stored));
-            }
-        }
-        Some(to) => {
-            push::send(builder.images(), &record.manifest, to, &push::read_docker_config(None)?).await?;
-            eprintln!("pushed {to} ({})", record.manifest);
-        }
-    }
+    deliver(&args, builder.images(), &record).await?;
     // Clean up last, because this removes untagged images.
     builder.prune()?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// Exports and pushes the image as the flags request.
+async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> anyhow::Result<()> {
+    let progress = ProgressArgs { quiet: args.quiet };
+    if let Some(path) = &args.output {
+        let file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
+        let step = progress.step(format!("writing {}", path.display()));
+        store.export(record.id.as_str(), std::io::BufWriter::new(step.bytes().wrap_write(file)))?;
+    }
+    match args.push.as_deref() {
+        None => {}
+        Some("") => {
+            for stored in upload_to_cluster(store, record, &args.tag, progress).await? {
+                eprintln!("pushed {}", image::describe(&stored));
+            }
+        }
+        Some(to) => {
+            push::send(store, &record.manifest, to, &push::read_docker_config(None)?, progress).await?;
+            eprintln!("pushed {to} ({})", record.manifest);
+        }
+    }
+    Ok(())
+}
+
 /// Completes on SIGINT or SIGTERM.
-fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
+pub(super) fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
     let (mut sigint, mut sigterm) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     Ok(async move {
         tokio::select! {
@@ -147,15 +163,17 @@ async fn upload_to_cluster(
     store: &ImageStore,
     record: &ImageRecord,
     names: &[String],
+    progress: ProgressArgs,
 ) -> anyhow::Result<Vec<pb::ImageRecord>> {
     let full = names.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
     let full = full.collect::<anyhow::Result<Vec<_>>>()?;
     let chunks = transfer::send_as(store, record.id.to_string(), full);
-    Api::from_environment()?.put_chunks(chunks).await.context("uploading the image to the cluster")
+    let (api, step) = (Api::from_environment()?, progress.step("pushing to the cluster"));
+    api.put_chunks(chunks, push::counter(&step)).await.context("uploading the image to the cluster")
 }
 
 /// Provides the cluster's images as base images.
-struct ClusterImageSource;
+struct ClusterImageSource(ProgressArgs);
 
 impl ImageSource for ClusterImageSource {
     async fn fetch(&self, store: &ImageStore, name: &str) -> bool {
@@ -167,7 +185,8 @@ impl ImageSource for ClusterImageSource {
             let stored =
                 tokio::time::timeout(CLUSTER_LOOKUP_TIMEOUT, client.images(request)).await??.into_inner().images;
             let Some(stored) = stored.first() else { return anyhow::Ok(false) };
-            transfer::fetch(store, channel, stored).await?;
+            let pull = PullStep::start(self.0, &format!("{name} from the cluster"));
+            transfer::fetch(store, channel, stored, &ProgressMeter::new(&|progress| pull.update(progress))).await?;
             Ok(true)
         };
         // Without a cluster, fall back to the registry.
@@ -176,8 +195,8 @@ impl ImageSource for ClusterImageSource {
 }
 
 /// Fetches an image from the cluster of the current kubeconfig. Returns false if it is unavailable.
-pub async fn from_cluster(store: &ImageStore, name: &str) -> bool {
-    ClusterImageSource.fetch(store, name).await
+pub async fn from_cluster(store: &ImageStore, name: &str, progress: ProgressArgs) -> bool {
+    ClusterImageSource(progress).fetch(store, name).await
 }
 
 impl BuildArgs {
@@ -237,9 +256,9 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     Ok((id.to_owned(), content))
 }
 
-/// Prints progress to stderr, leaving stdout for the result.
-fn show(event: BuildEvent<'_>) {
-    let mut out = std::io::stderr().lock();
+/// Prints progress to stderr, leaving stdout for the result. `pull` is the pull in progress.
+fn show(event: BuildEvent<'_>, pull: &mut Option<PullStep>) {
+    let mut out = std::io::stderr();
     // The build continues if stderr is closed.
     let _ = match event {
         BuildEvent::Step { stage, number, of, text } => {
@@ -247,7 +266,9 @@ fn show(event: BuildEvent<'_>) {
             let stage = stage.map(|stage| format!("{stage} ")).unwrap_or_default();
             writeln!(out, "[{stage}{number}/{of}] {text}")
         }
-        BuildEvent::Pulling { image } => writeln!(out, "pulling {image}"),
+        BuildEvent::Pulling { image } => return *pull = Some(PullStep::start(ProgressArgs::default(), image)),
+        BuildEvent::PullProgress(progress) => return pull.iter().for_each(|pull| pull.update(progress)),
+        BuildEvent::PullEnded => return *pull = None,
         BuildEvent::Cached => writeln!(out, "  CACHED"),
         BuildEvent::Output(line) => out.write_all(&[b"  ", line, b"\n"].concat()),
         BuildEvent::Done { ms } => writeln!(out, "  DONE {:.1}s", ms as f64 / 1000.0),

@@ -61,11 +61,16 @@ pub async fn read_archive<T: Send + 'static>(
 }
 
 /// Copies the image that `record` describes from the server behind `channel` into `store`, packed and unpacked.
-pub async fn fetch(store: &ImageStore, channel: Channel, record: &pb::ImageRecord) -> anyhow::Result<Vec<ImageRecord>> {
+pub async fn fetch(
+    store: &ImageStore,
+    channel: Channel,
+    record: &pb::ImageRecord,
+    meter: &ProgressMeter<'_>,
+) -> anyhow::Result<Vec<ImageRecord>> {
     // Existing blobs must not be collected while the rest is downloaded.
     let _writing = store.writing();
     let request = request(record, store.architecture(), |blob| store.blob_bytes(blob).is_none());
-    receive(store, channel, request, None, |store, archive| store.import(archive)).await
+    receive(store, channel, request, Some(meter), |store, archive| store.import(archive)).await
 }
 
 /// Copies the packed blobs of all platforms of an image, to serve them to others.
@@ -73,10 +78,11 @@ pub async fn fetch_packed(
     store: &ImageStore,
     channel: Channel,
     record: &pb::ImageRecord,
+    meter: Option<&ProgressMeter<'_>>,
 ) -> anyhow::Result<Vec<NamedManifest>> {
     let _writing = store.writing();
     let request = request(record, "", |blob| store.blob_bytes(blob).is_none());
-    receive(store, channel, request, None, |store, archive| store.import_blobs(archive)).await
+    receive(store, channel, request, meter, |store, archive| store.import_blobs(archive)).await
 }
 
 /// Fetches an image for a node: the manifest from the server, layers from peers where possible, and the rest from the

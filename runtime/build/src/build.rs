@@ -367,7 +367,10 @@ impl<O: ImageSource> Build<'_, O> {
                 let parsed = ImageName::parse(name)?;
                 self.progress.report(BuildEvent::Pulling { image: name });
                 let credentials = Credentials::from_user_config(&self.options.docker_config, &parsed);
-                store.pull(name, credentials.as_ref()).await?
+                let report = |progress| self.progress.report(BuildEvent::PullProgress(progress));
+                let pulled = store.pull_with_progress(name, credentials.as_ref(), &report).await;
+                self.progress.report(BuildEvent::PullEnded);
+                pulled?
             }
         };
         let configuration = serde_json::from_value(store.configuration(&record.id)?);

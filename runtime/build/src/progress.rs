@@ -7,6 +7,10 @@ pub enum BuildEvent<'a> {
     Step { stage: Option<&'a str>, number: usize, of: usize, text: &'a str },
     /// An image is being pulled from its registry.
     Pulling { image: &'a str },
+    /// The pull has advanced.
+    PullProgress(skiff_runtime::image::PullProgress),
+    /// The pull has ended, successfully or not.
+    PullEnded,
     /// The current step was a cache hit.
     Cached,
     /// A line of the step's output, without its newline.

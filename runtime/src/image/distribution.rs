@@ -192,10 +192,17 @@ impl Repository {
         }
     }
 
-    /// Sends a blob of `length` bytes, in one part.
-    pub async fn push_blob(&self, digest: &str, length: u64, file: std::fs::File) -> Result<(), RegistryError> {
+    /// Sends a blob of `length` bytes, in one part. `on_bytes` receives the size of each piece.
+    pub async fn push_blob(
+        &self,
+        digest: &str,
+        length: u64,
+        file: std::fs::File,
+        on_bytes: impl Fn(u64) + Send + Sync + 'static,
+    ) -> Result<(), RegistryError> {
         let progress = self.progress.clone();
         let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES);
+        let pieces = pieces.inspect_ok(move |piece| on_bytes(piece.len() as u64));
         let pieces = pieces.inspect_ok(move |_| progress.notify_one()).map_ok(Frame::data);
         let body = reqwest::Body::wrap(StreamBody::new(pieces));
         let started = self.call(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;

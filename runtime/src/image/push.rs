@@ -9,8 +9,15 @@ use super::store::ImageStore;
 use crate::error::{Error, Result};
 
 impl ImageStore {
-    /// Pushes a manifest or index and everything it references under the name `to`.
-    pub async fn push(&self, root: &Digest, to: &ImageName, credentials: Option<&Credentials>) -> Result<()> {
+    /// Pushes a manifest or index and everything it references under the name `to`. `on_bytes` receives the size of
+    /// each piece of a blob that is sent.
+    pub async fn push(
+        &self,
+        root: &Digest,
+        to: &ImageName,
+        credentials: Option<&Credentials>,
+        on_bytes: impl Fn(u64) + Clone + Send + Sync + 'static,
+    ) -> Result<()> {
         let _writing = self.writing();
         let origin = self.hosts().origin(to)?;
         let attempt = Attempt { registry: &to.registry, with_password: credentials.is_some(), pushing: true };
@@ -33,7 +40,7 @@ impl ImageStore {
         for manifest in order.iter().rev() {
             let content = self.content(manifest)?;
             for blob in &content.blobs {
-                self.push_blob(&repository, blob).await?.map_err(fault)?;
+                self.push_blob(&repository, blob, on_bytes.clone()).await?.map_err(fault)?;
             }
             let reference = match &to.tag {
                 Some(tag) if manifest == root => tag.clone(),
@@ -49,6 +56,7 @@ impl ImageStore {
         &self,
         repository: &Repository,
         blob: &Digest,
+        on_bytes: impl Fn(u64) + Send + Sync + 'static,
     ) -> Result<std::result::Result<(), RegistryError>> {
         match repository.has_blob(blob.as_str()).await {
             Ok(false) => {}
@@ -56,6 +64,6 @@ impl ImageStore {
         }
         let file = self.open_blob(blob)?;
         let length = self.blob_bytes(blob).unwrap_or(0);
-        Ok(repository.push_blob(blob.as_str(), length, file).await)
+        Ok(repository.push_blob(blob.as_str(), length, file, on_bytes).await)
     }
 }

@@ -1,6 +1,7 @@
-//! `skiff container ps`: a table with the applicable columns of `docker ps`.
+//! `skiff container ps`: a table with the applicable columns of `docker ps`, or JSON.
 
 use super::host::{CREATED_MS, IMAGE, LocalContainer, PORTS};
+use serde_json::{Value, json};
 use skiff_runtime::{ContainerState, Phase};
 
 /// Maximum number of characters of a command to display.
@@ -47,6 +48,18 @@ pub fn table(containers: &[&LocalContainer], now_ms: u64) -> String {
         ]
     }));
     lines(&rows)
+}
+
+pub fn json(containers: &[&LocalContainer]) -> Vec<Value> {
+    let entry = |one: &&LocalContainer| {
+        let exit_code = one.state().filter(|state| state.phase == Phase::Exited).map(|state| state.exit_code);
+        let state = if one.is_running() { "running" } else { exit_code.map_or("dead", |_| "exited") };
+        let created = one.label(CREATED_MS).parse().ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        let ports: Vec<_> = one.label(PORTS).split_terminator(", ").collect();
+        json!({"name": one.name(), "image": one.label(IMAGE), "command": one.spec.as_ref().map(|spec| &spec.args),
+            "created": created.map(|time| time.to_string()), "state": state, "exitCode": exit_code, "ports": ports})
+    };
+    containers.iter().map(entry).collect()
 }
 
 fn lines(rows: &[[String; 6]]) -> String {

@@ -92,8 +92,10 @@ pub struct PsArgs {
     #[arg(short, long)]
     all: bool,
     /// Print only names
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "output")]
     quiet: bool,
+    #[command(flatten)]
+    output: super::kube::JsonArgs,
 }
 
 #[derive(clap::Args, Debug)]
@@ -153,12 +155,12 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,
-        Verb::Ps(PsArgs { all, quiet }) => {
+        Verb::Ps(PsArgs { all, quiet, output }) => {
             let found = remove::prune_and_list(&place()?).await?;
             let shown: Vec<_> = found.iter().filter(|one| all || one.is_running()).collect();
             match quiet {
                 true => shown.iter().for_each(|one| tell!("{}", one.name())),
-                false => tell!("{}", list::table(&shown, host::now_ms())),
+                false => output.print(&list::json(&shown), || list::table(&shown, host::now_ms()) + "\n")?,
             }
         }
         Verb::Logs { follow, tail, timestamps, name } => {

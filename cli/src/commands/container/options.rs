@@ -68,6 +68,8 @@ pub struct RunArgs {
     pub cap_drop: Vec<String>,
     #[command(flatten)]
     pub registries: RegistryArgs,
+    #[command(flatten)]
+    pub progress: crate::progress::ProgressArgs,
     pub image: String,
     /// Command and arguments, overriding the image's
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -6,7 +6,9 @@ use super::host::{
 use super::options::RunArgs;
 use super::ports::{self, PublishedPort};
 use super::{network, remove, streams};
-use crate::commands::{build, kube::push};
+use crate::commands::build;
+use crate::commands::kube::{image::PullStep, push};
+use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use skiff_pods::ResolvConf;
 use skiff_runtime::image::{Credentials, ImageName};
@@ -26,7 +28,7 @@ pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
     if existing.iter().any(|one| one.name() == name) {
         bail!("there is a container {name} already: `skiff container rm {name}` first, or use another name");
     }
-    let image = image(&host, &args.image).await?;
+    let image = image(&host, &args.image, args.progress).await?;
     let spec = args.container(&image.config, &host.dir.join("volumes"))?;
     for volume in spec.mounts.iter().filter(|mount| !mount.source.exists()) {
         std::fs::create_dir_all(&volume.source).with_context(|| format!("creating {}", volume.source.display()))?;
@@ -42,14 +44,12 @@ pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Resolves an image from the local store, then the cluster, then its registry.
-async fn image(host: &ContainerHost, name: &str) -> anyhow::Result<ImageRecord> {
+async fn image(host: &ContainerHost, name: &str, progress: ProgressArgs) -> anyhow::Result<ImageRecord> {
     let images = host.runtime.images();
-    if images.resolve(name).is_none() {
-        eprintln!("pulling {name}");
-        if !build::from_cluster(images, name).await {
-            let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
-            return Ok(images.pull(name, credentials.as_ref()).await?);
-        }
+    if images.resolve(name).is_none() && !build::from_cluster(images, name, progress).await {
+        let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
+        let pull = PullStep::start(progress, name);
+        return Ok(images.pull_with_progress(name, credentials.as_ref(), &|progress| pull.update(progress)).await?);
     }
     images.resolve(name).with_context(|| format!("the image {name} was removed"))
 }

@@ -1,6 +1,6 @@
 //! `skiff ca`: rotation of the cluster CA.
 
-use super::output::print_text;
+use super::output::{JsonArgs, print_text};
 use super::target::ClusterArgs;
 use anyhow::{bail, ensure};
 use skiff_identity::{issuer_hash, split_certificates};
@@ -36,13 +36,19 @@ enum Verb {
     /// Show the status of a CA rotation
     Status {
         #[command(flatten)]
+        output: JsonArgs,
+        #[command(flatten)]
         cluster: ClusterArgs,
     },
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
-        Verb::Status { cluster } => print_text(&describe(&cluster.api()?.rotation("").await?))?,
+        Verb::Status { output, cluster } => {
+            let now = cluster.api()?.rotation("").await?;
+            let data = serde_json::json!({"step": now.step, "old": now.old, "new": now.new, "waiting": now.waiting});
+            output.print(&data, || describe(&now))?;
+        }
         Verb::Rotate { issue, finish, timeout, cluster } => {
             let step = if issue {
                 "issue"

@@ -1,10 +1,12 @@
 //! `skiff image`: manages images in the cluster registry, which nodes can run without an external registry.
 
-use super::output::print_text;
+use super::output::{JsonArgs, print_text};
 use super::push::{self, read_docker_config};
 use super::target::ClusterArgs;
+use crate::progress::{ProgressArgs, Step};
+use serde_json::json;
 use skiff_proto::fleet as pb;
-use std::io::{IsTerminal as _, Write as _};
+use skiff_runtime::image::PullProgress;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -22,6 +24,8 @@ enum Verb {
         /// Path to the archive
         file: PathBuf,
         #[command(flatten)]
+        progress: ProgressArgs,
+        #[command(flatten)]
         cluster: ClusterArgs,
     },
     /// Pull an image from its registry into the cluster
@@ -33,6 +37,8 @@ enum Verb {
         #[arg(long)]
         docker_config: Option<PathBuf>,
         #[command(flatten)]
+        progress: ProgressArgs,
+        #[command(flatten)]
         cluster: ClusterArgs,
     },
     /// Push an image from `skiff build` on this machine, or else from the cluster, to a registry
@@ -40,6 +46,8 @@ enum Verb {
     /// List images in the cluster registry
     #[command(visible_alias = "list")]
     Ls {
+        #[command(flatten)]
+        output: JsonArgs,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -55,26 +63,36 @@ enum Verb {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
-        Verb::Import { file, cluster } => {
-            for record in cluster.api()?.put_image(&file).await? {
+        Verb::Import { file, progress, cluster } => {
+            let (api, step) = (cluster.api()?, progress.step(format!("importing {}", file.display())));
+            if let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.is_file()) {
+                step.bytes().set_length(metadata.len());
+            }
+            let records = api.put_image_with_progress(&file, push::counter(&step)).await?;
+            drop(step);
+            for record in records {
                 print_text(&format!("imported {}\n", describe(&record)))?;
             }
         }
-        Verb::Pull { name, docker_config, cluster } => {
+        Verb::Pull { name, docker_config, progress, cluster } => {
             // Credential helpers run here, and the server gets only the one registry's credentials.
             let image = skiff_runtime::image::ImageName::parse(&name)?;
             let credentials =
                 skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
             let docker_config = credentials.map(|found| found.to_docker_config(&image)).unwrap_or_default();
-            let mut meter = ProgressDisplay { terminal: std::io::stderr().is_terminal(), shown: None };
-            let show = |text: &str| drop(std::io::stderr().write_all(text.as_bytes()));
-            let record = cluster.api()?.pull_image(&name, docker_config, |progress| show(&meter.step(progress))).await;
-            show(meter.end());
-            let record = record?;
+            let (api, pull) = (cluster.api()?, PullStep::start(progress, &name));
+            let show = |&pb::PullProgress { layers, layers_total, bytes, bytes_total, .. }: &_| {
+                pull.update(PullProgress { layers, layers_total, bytes, bytes_total, ..PullProgress::default() });
+            };
+            let record = api.pull_image(&name, docker_config, show).await?;
+            drop(pull);
             print_text(&format!("pulled {}\n", describe(&record)))?;
         }
         Verb::Push(args) => print_text(&push::run(args).await?)?,
-        Verb::Ls { cluster } => print_text(&table(&cluster.api()?.images().await?))?,
+        Verb::Ls { output, cluster } => {
+            let images = cluster.api()?.images().await?;
+            output.print(&images.iter().map(entry).collect::<Vec<_>>(), || table(&images))?;
+        }
         Verb::Rm { names, cluster } => {
             let api = cluster.api()?;
             for name in &names {
@@ -86,36 +104,40 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Pull progress display: one updating line on a terminal, otherwise a line per layer and per 10%.
-struct ProgressDisplay {
-    terminal: bool,
-    /// The layer count and tenths of progress last shown.
-    shown: Option<(u64, u64)>,
+/// Shows the progress of a pull until it is dropped.
+pub struct PullStep {
+    name: String,
+    step: Step,
 }
 
-impl ProgressDisplay {
-    /// Returns the text to print for an update.
-    fn step(&mut self, progress: &pb::PullProgress) -> String {
-        let &pb::PullProgress { layers, layers_total, bytes, bytes_total, .. } = progress;
-        let Some(percent) = bytes.saturating_mul(100).checked_div(bytes_total) else { return String::new() };
-        let line =
-            format!("{percent:>3}%  {} of {}, {layers} of {layers_total} layers", size(bytes), size(bytes_total));
-        let before = self.shown.replace((layers, percent / 10));
-        match self.terminal {
-            true => format!("\r{line}\x1b[K"),
-            false if before == self.shown => String::new(),
-            false => line + "\n",
-        }
+impl PullStep {
+    pub fn start(progress: ProgressArgs, name: &str) -> PullStep {
+        PullStep { name: name.into(), step: progress.step(format!("pulling {name}")) }
     }
 
-    fn end(&self) -> &'static str {
-        if self.terminal && self.shown.is_some() { "\n" } else { "" }
+    pub fn update(&self, progress: PullProgress) {
+        self.step.bytes().set_position(progress.bytes);
+        if let Some(share) = share(progress) {
+            self.step.bytes().set_length(progress.bytes_total);
+            self.step.set_message(format!("pulling {} ({share})", self.name));
+        }
     }
+}
+
+/// Describes the completed part in steps of 10%, because each change is a line when there is no terminal.
+fn share(PullProgress { layers, layers_total, bytes, bytes_total, .. }: PullProgress) -> Option<String> {
+    let tenths = bytes.saturating_mul(10).checked_div(bytes_total)?;
+    Some(format!("{}%, {layers} of {layers_total} layers", tenths * 10))
 }
 
 /// Formats an image record as one line.
 pub fn describe(record: &pb::ImageRecord) -> String {
     format!("{} ({}, {} bytes)", record.reference, record.digest, record.size)
+}
+
+/// An image in the output of `-o json`.
+fn entry(pb::ImageRecord { reference, digest, manifest, created, size, .. }: &pb::ImageRecord) -> serde_json::Value {
+    json!({"name": reference, "id": digest, "manifest": manifest, "created": created, "sizeBytes": size})
 }
 
 /// Formats images with the columns of `docker image ls`.
@@ -162,17 +184,14 @@ mod tests {
 
     #[test]
     fn formats_pull_progress() {
-        let check = |terminal: bool, bytes_total: u64, steps: &[(u64, u64)], expect: &str| {
-            let mut meter = ProgressDisplay { terminal, shown: None };
-            let step = |&(layers, bytes)| {
-                meter.step(&pb::PullProgress { layers, layers_total: 2, bytes, bytes_total, image: None })
-            };
-            assert_eq!(steps.iter().map(step).collect::<String>() + meter.end(), expect);
+        let check = |layers, bytes, bytes_total, expect: Option<&str>| {
+            let progress = PullProgress { layers, layers_total: 2, bytes, bytes_total, ..PullProgress::default() };
+            assert_eq!(share(progress).as_deref(), expect);
         };
-        check(true, 0, &[(0, 0)], "");
-        check(true, 200, &[(1, 100)], "\r 50%  100 B of 200 B, 1 of 2 layers\x1b[K\n");
-        let lines = "  1%  2 B of 200 B, 0 of 2 layers\n100%  200 B of 200 B, 2 of 2 layers\n";
-        check(false, 200, &[(0, 2), (0, 9), (2, 200), (2, 200)], lines);
+        check(0, 0, 0, None);
+        check(0, 9, 200, Some("0%, 0 of 2 layers"));
+        check(1, 119, 200, Some("50%, 1 of 2 layers"));
+        check(2, 200, 200, Some("100%, 2 of 2 layers"));
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! `skiff member`: lists the cluster's servers and removes permanently lost ones.
 
-use super::output::print_text;
+use super::output::{JsonArgs, print_text};
 use super::target::ClusterArgs;
+use serde_json::json;
 use skiff_proto::fleet as pb;
 use std::process::ExitCode;
 
@@ -18,6 +19,8 @@ enum Verb {
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
+        output: JsonArgs,
+        #[command(flatten)]
         cluster: ClusterArgs,
     },
     /// Permanently remove a server; its certificate is rejected from then on
@@ -32,7 +35,14 @@ enum Verb {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     match options.verb {
-        Verb::Ls { cluster } => print_text(&table(&cluster.api()?.members().await?))?,
+        Verb::Ls { output, cluster } => {
+            let members = cluster.api()?.members().await?;
+            let entry = |pb::Member { name, role, id, api_addr, status }: &_| {
+                let status = if status.is_empty() { "unknown" } else { status };
+                json!({"name": name, "role": role, "id": format!("{id:x}"), "api": api_addr, "status": status})
+            };
+            output.print(&members.iter().map(entry).collect::<Vec<_>>(), || table(&members))?;
+        }
         Verb::Rm { name, cluster } => {
             cluster.api()?.remove_member(&name).await?;
             print_text(&format!("removed {name}\n"))?;

@@ -32,6 +32,21 @@ impl FromStr for OutputFormat {
     }
 }
 
+/// The flag `-o json` of commands that list things other than API objects.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct JsonArgs {
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    output: Option<String>,
+}
+
+impl JsonArgs {
+    /// Prints `data` as JSON if the flag was given, and otherwise the text.
+    pub fn print(&self, data: &impl serde::Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
+        print_text(&if self.output.is_some() { format!("{:#}\n", json!(data)) } else { text() })
+    }
+}
+
 /// Writes to stdout and flushes.
 pub fn print_text(text: &str) -> anyhow::Result<()> {
     print_bytes(text.as_bytes())

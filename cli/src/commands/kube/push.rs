@@ -1,12 +1,13 @@
 //! Pushes an image from this machine to a registry, for `skiff image push` and `skiff build --push=TO`.
 
 use super::target::ClusterArgs;
+use crate::progress::{ProgressArgs, Step};
 use anyhow::Context as _;
 use skiff_client::registries::RegistryArgs;
 use skiff_client::transfer;
 use skiff_proto::fleet as pb;
 use skiff_runtime::ImageStore;
-use skiff_runtime::image::{Credentials, Digest, ImageName};
+use skiff_runtime::image::{Credentials, Digest, ImageName, ProgressMeter, PullProgress};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
@@ -25,6 +26,8 @@ pub struct PushArgs {
     #[arg(long, default_value = "/var/lib/skiff/build")]
     data_dir: PathBuf,
     #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
     cluster: ClusterArgs,
 }
 
@@ -37,7 +40,7 @@ pub async fn run(args: PushArgs) -> anyhow::Result<String> {
     }
     let own = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
     if let Some((store, image)) = own.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
-        send(&store, &image.manifest, &args.to, &docker_config).await?;
+        send(&store, &image.manifest, &args.to, &docker_config, args.progress).await?;
         return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
     }
     let scratch = std::env::temp_dir().join(format!("skiff-push-{}", std::process::id()));
@@ -64,17 +67,33 @@ async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> 
         format!("there is no image {}: it was not built on this machine, and the cluster does not have it", args.name)
     })?;
     let store = open(scratch, args)?;
-    transfer::fetch_packed(&store, channel, &record).await?;
+    let step = args.progress.step(format!("fetching {} from the cluster", args.name));
+    let show = |progress: PullProgress| step.bytes().set_position(progress.bytes);
+    transfer::fetch_packed(&store, channel, &record, Some(&ProgressMeter::new(&show))).await?;
+    drop(step);
     let manifest = Digest::parse(&record.manifest)?;
-    send(&store, &manifest, &args.to, docker_config).await?;
+    send(&store, &manifest, &args.to, docker_config, args.progress).await?;
     Ok(manifest)
 }
 
 /// Pushes a manifest and its blobs, using credentials from a Docker config.
-pub async fn send(store: &ImageStore, manifest: &Digest, to: &str, docker_config: &[u8]) -> anyhow::Result<()> {
+pub async fn send(
+    store: &ImageStore,
+    manifest: &Digest,
+    to: &str,
+    docker_config: &[u8],
+    progress: ProgressArgs,
+) -> anyhow::Result<()> {
     let to = ImageName::parse(to)?;
     let credentials = Credentials::from_user_config(docker_config, &to);
-    Ok(store.push(manifest, &to, credentials.as_ref()).await?)
+    let step = progress.step(format!("pushing {to}"));
+    Ok(store.push(manifest, &to, credentials.as_ref(), counter(&step)).await?)
+}
+
+/// Returns a callback that adds to the bytes of a step.
+pub fn counter(step: &Step) -> impl Fn(u64) + Clone + Send + Sync + use<> {
+    let bytes = step.bytes().clone();
+    move |count| bytes.inc(count)
 }
 
 /// Reads the Docker config. An explicit path must exist; the default may be absent.

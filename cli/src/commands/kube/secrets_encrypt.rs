@@ -1,6 +1,6 @@
 //! `skiff secrets-encrypt`: manages the keys that encrypt Secrets at rest.
 
-use super::output::print_text;
+use super::output::{JsonArgs, print_text};
 use super::target::ClusterArgs;
 use anyhow::{Context as _, ensure};
 use serde_json::json;
@@ -24,6 +24,8 @@ pub struct Options {
 enum Verb {
     /// Show each server's keys and the number of objects encrypted with each key
     Status {
+        #[command(flatten)]
+        output: JsonArgs,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -59,7 +61,10 @@ enum Verb {
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let report = match options.verb {
-        Verb::Status { cluster } => fetch_report(&cluster.api()?).await?,
+        Verb::Status { output, cluster } => {
+            let report = fetch_report(&cluster.api()?).await?;
+            return output.print(&report, || format_report(&report)).map(|()| ExitCode::SUCCESS);
+        }
         Verb::Rotate { no_wait, cluster } => {
             let api = cluster.api()?;
             let begun = read(api.post(ROTATE, &json!({})).await?)?;

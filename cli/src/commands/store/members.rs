@@ -2,6 +2,7 @@
 
 use super::member::MemberArgs;
 use anyhow::bail;
+use serde_json::json;
 use skiff_proto::etcd::etcdserverpb as pb;
 use skiff_proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use skiff_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -21,6 +22,8 @@ pub struct MembersArgs {
     /// Exact set of voters; in one step, listed learners are promoted and unlisted voters are removed
     #[arg(long, value_name = "NAME_OR_ID,...", value_delimiter = ',')]
     vote: Vec<String>,
+    #[command(flatten)]
+    output: crate::commands::kube::JsonArgs,
 }
 
 pub async fn run(args: MembersArgs) -> anyhow::Result<()> {
@@ -60,7 +63,8 @@ async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) ->
     let status = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
     let status = status.map_err(|e| args.member.failed("requesting the status of", &e))?.into_inner();
     let width = members.iter().map(|m| m.name.len()).max().unwrap_or(0).max(4);
-    println!("{:<16}  {:<width$}  ROLE      PEER                   CLIENT", "ID", "NAME");
+    let mut table = format!("{:<16}  {:<width$}  ROLE      PEER                   CLIENT\n", "ID", "NAME");
+    let mut entries = Vec::new();
     for m in members {
         let role = match m.is_learner {
             true => "learner",
@@ -69,9 +73,13 @@ async fn show(args: &MembersArgs, channel: Channel, members: Vec<pb::Member>) ->
         };
         let first = |urls: &[String]| urls.first().cloned().unwrap_or_else(|| "-".into());
         let (peer, client) = (first(&m.peer_urls), first(&m.client_urls));
-        println!("{:<16}  {:<width$}  {role:<8}  {peer:<21}  {client}", format!("{:x}", m.id), m.name);
+        let id = format!("{:x}", m.id);
+        table += &format!("{id:<16}  {:<width$}  {role:<8}  {peer:<21}  {client}\n", m.name);
+        entries.push(
+            json!({"id": id, "name": m.name, "role": role, "peerUrls": m.peer_urls, "clientUrls": m.client_urls}),
+        );
     }
-    Ok(())
+    args.output.print(&entries, || table)
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ async fn fetch(shared: &Arc<ServerState>, record: &pb::ImageRecord) {
         if remote.manifest != record.manifest {
             continue;
         }
-        match transfer::fetch_packed(&shared.images.store, channel, &remote).await {
+        match transfer::fetch_packed(&shared.images.store, channel, &remote, None).await {
             Ok(_) => return,
             Err(e) => tracing::warn!(server, "fetching the image {} from another server: {e:#}", record.reference),
         }

@@ -130,7 +130,10 @@ pub async fn build_in(builder: &Builder, options: &BuildOptions) -> BuildOutput 
             BuildEvent::Cached => events.0.iter_mut().next_back().into_iter().for_each(|step| step.push_str(" CACHED")),
             BuildEvent::Output(line) => events.1.push(String::from_utf8_lossy(line).into_owned()),
             BuildEvent::Warning(text) => events.2.push(text),
-            BuildEvent::Pulling { .. } | BuildEvent::Done { .. } => {}
+            BuildEvent::Pulling { .. }
+            | BuildEvent::PullProgress(_)
+            | BuildEvent::PullEnded
+            | BuildEvent::Done { .. } => {}
         }
     };
     let result = build(builder, options, &(), &on_event).await;
