@@ -8,7 +8,7 @@ use crate::{ServerState, node_admin};
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, Request};
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use skiff_api::status::Status;
 use skiff_client::Api;
 use skiff_daemon::upgrade::{self, MachineStatus};
@@ -21,13 +21,21 @@ use tokio_util::io::ReaderStream;
 pub const PATH: &str = "/skiff/admin/upgrade";
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The response to `GET` [`PATH`].
+#[derive(Serialize, Deserialize)]
+pub struct ServerList {
+    /// The server that responded.
+    pub server: String,
+    pub servers: Vec<String>,
+}
+
 pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
     match (head.method, &path.splitn(4, '/').collect::<Vec<_>>()[..]) {
         (Method::GET, [""]) => {
             let servers: Vec<_> = shared.store.members().into_iter().map(|member| member.name).collect();
-            Ok(axum::Json(json!({"server": shared.options.name, "servers": servers})).into_response())
+            Ok(axum::Json(ServerList { server: shared.options.name.clone(), servers }).into_response())
         }
         (Method::POST, ["", kind @ ("servers" | "nodes"), name, action]) => {
             let (action, body) = match action.strip_prefix("copy/") {

@@ -17,6 +17,7 @@ use lock::UpgradeLock;
 use machine::{Machine, Trial};
 use skiff_client::{Api, ApiError};
 use skiff_daemon::upgrade::MachineStatus;
+use skiff_server::upgrade::{PATH, ServerList};
 use skiff_types::meta;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,14 +108,13 @@ async fn upgrade(options: Options) -> anyhow::Result<String> {
 
 /// Returns the name of the server behind `api`, and all servers.
 async fn list_servers(api: &Api) -> anyhow::Result<(String, Vec<Machine>)> {
-    let list = api.get(skiff_server::upgrade::PATH).await.map_err(|error| match error.downcast_ref() {
+    let list = api.get(PATH).await.map_err(|error| match error.downcast_ref() {
         Some(ApiError { code: 403, .. }) => error.context("only a cluster administrator can upgrade the cluster"),
         Some(ApiError { code: 404, .. }) => anyhow!("the server at {}: {}", api.host(), machine::UNSUPPORTED),
         _ => error,
     })?;
-    let names = meta::list_at(&list, &["servers"]).iter().filter_map(|name| name.as_str());
-    let servers = names.map(|name| Machine { api: api.clone(), name: name.into(), is_server: true });
-    Ok((meta::str_at(&list, &["server"]).into(), servers.collect()))
+    let ServerList { server, servers } = serde_json::from_value(list)?;
+    Ok((server, servers.into_iter().map(|name| Machine { api: api.clone(), name, is_server: true }).collect()))
 }
 
 async fn wait_healthy(machines: Vec<Machine>, limit: Duration) -> anyhow::Result<Vec<(Machine, MachineStatus)>> {
