@@ -11,7 +11,7 @@ use skiff_netlink::octets;
 
 use crate::config::Protocol;
 
-const TABLE: &str = "skiff-dns";
+pub(crate) const TABLE: &str = "skiff-dns";
 const DNS_PORT: u16 = 53;
 /// Runs after the table `skiff`, which must drop forged sources before a translation terminates the NAT hook.
 const PRIORITY: i32 = -99;

@@ -15,6 +15,7 @@
 //! - `saved` copies the tables to disk, for a restart without a server.
 //! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside
 //!   a temporary pod.
+//! - [`remove_node`] deletes all of it when Skiff is uninstalled.
 //! - [`ipam`] allocates pod addresses; [`peers`] computes routes. Pure.
 //!
 //! Packet path: a pod has one /32 (or /128) address and a default route to a link-local gateway, which is only a static
@@ -26,6 +27,7 @@
 
 mod announce;
 pub mod change;
+mod cleanup;
 pub mod cni;
 mod config;
 pub mod dns_redirect;
@@ -56,6 +58,7 @@ mod stale_flows;
 mod sysctl;
 
 pub use announce::ANNOUNCE_INTERVAL;
+pub use cleanup::remove_node;
 pub use config::{Config, HostPort, Overlay, Peer, PodNetworkOptions, Protocol, Ranges};
 pub use network::{AttachedPod, Network};
 pub use ranges::{check_ranges, has_other_network};

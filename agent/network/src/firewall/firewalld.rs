@@ -5,6 +5,7 @@
 //! permanent and need a reload.
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 
 use anyhow::Result;
 use skiff_netlink::Cidr;
@@ -12,6 +13,9 @@ use skiff_netlink::nft::Table;
 
 use super::tool;
 use crate::observed::Repairs;
+
+/// Lists every source that a node or server has added, for `skiff uninstall`. Like them, it does not survive a reboot.
+const RECORD: &str = "/run/skiff-firewalld-sources";
 
 pub fn is_firewalld_table(table: &Table) -> bool {
     table.name == "firewalld"
@@ -31,9 +35,9 @@ impl TrustedZone {
         self.verified = None;
     }
 
-    pub fn reconcile(&mut self, wanted: BTreeSet<Cidr>, repairs: &mut Repairs) {
+    pub fn reconcile(&mut self, wanted: BTreeSet<Cidr>, is_recorded: bool, repairs: &mut Repairs) {
         if self.verified.as_ref() != Some(&wanted) {
-            let outcome = self.apply(&wanted);
+            let outcome = self.apply(&wanted, is_recorded);
             self.verified = outcome.is_ok().then_some(wanted);
             outcome
                 .transpose()
@@ -43,11 +47,14 @@ impl TrustedZone {
     }
 
     /// None if nothing had to change.
-    fn apply(&mut self, wanted: &BTreeSet<Cidr>) -> Result<Option<()>> {
+    fn apply(&mut self, wanted: &BTreeSet<Cidr>, is_recorded: bool) -> Result<Option<()>> {
         let listed = tool::run("firewall-cmd", &["--zone=trusted", "--list-sources"])?;
         let parse = |source: &str| source.parse().ok().or_else(|| source.parse().ok().map(Cidr::host));
         let present: BTreeSet<Cidr> = listed.split_whitespace().filter_map(parse).collect();
         let (missing, stale) = (wanted - &present, &(&self.added - wanted) & &present);
+        if is_recorded && !missing.is_empty() {
+            record(&missing).unwrap_or_else(|error| tracing::warn!("cannot write {RECORD}: {error}"));
+        }
         for (option, sources) in [("--add-source", &missing), ("--remove-source", &stale)] {
             let options: Vec<_> = sources.iter().map(|source| format!("{option}={source}")).collect();
             if !options.is_empty() {
@@ -59,4 +66,20 @@ impl TrustedZone {
         self.added = &(&self.added | &missing) & wanted;
         Ok((!missing.is_empty() || !stale.is_empty()).then_some(()))
     }
+}
+
+fn record(sources: &BTreeSet<Cidr>) -> std::io::Result<()> {
+    let lines: String = sources.iter().map(|source| format!("{source}\n")).collect();
+    std::fs::File::options().create(true).append(true).open(RECORD)?.write_all(lines.as_bytes())
+}
+
+/// Removes the sources that earlier processes added.
+pub fn remove_recorded() -> Result<()> {
+    let Ok(record) = std::fs::read_to_string(RECORD) else { return Ok(()) };
+    // A firewalld that has stopped has lost them already.
+    if tool::run("firewall-cmd", &["--state"]).is_ok() {
+        let added = record.lines().flat_map(str::parse).collect();
+        TrustedZone { verified: None, added }.apply(&BTreeSet::new(), false)?;
+    }
+    Ok(std::fs::remove_file(RECORD)?)
 }

@@ -42,31 +42,58 @@ pub fn fingerprints() -> [Option<Info>; 2] {
 }
 
 pub fn reconcile(family: Family, hook: Hook, repairs: &mut Repairs) {
-    let base = if family == Family::Ipv4 { "iptables" } else { "ip6tables" };
-    if let Some(outcome) = place(base, hook.chain()).transpose() {
-        repairs.note(format!("chain {} of {base}-legacy", hook.chain()), outcome);
+    if let Some(outcome) = place(base(family), hook.chain()).transpose() {
+        repairs.note(format!("chain {} of {}-legacy", hook.chain(), base(family)), outcome);
     }
+}
+
+/// Deletes the accept rules. A host without the program never got any.
+pub fn remove() -> Result<()> {
+    let loaded = [Family::Ipv4, Family::Ipv6].into_iter().filter(|family| is_loaded(*family));
+    for program in loaded.flat_map(|family| program(base(family))) {
+        for chain in [Hook::Input.chain(), Hook::Forward.chain()] {
+            delete(&program, chain, &roles(&program, chain)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn base(family: Family) -> &'static str {
+    if family == Family::Ipv4 { "iptables" } else { "ip6tables" }
+}
+
+fn program(base: &str) -> Result<String> {
+    let program = format!("{base}-legacy");
+    let Err(error) = tool::run(&program, &["--version"]) else { return Ok(program) };
+    // A distribution that has only the legacy variant installs it under the plain name.
+    ensure!(tool::run(base, &["--version"]).is_ok_and(|version| !version.contains("nf_tables")), error);
+    Ok(base.to_owned())
 }
 
 /// None if the rule is in place.
 fn place(base: &str, chain: &str) -> Result<Option<()>> {
-    let mut program = format!("{base}-legacy");
-    if let Err(error) = tool::run(&program, &["--version"]) {
-        // A distribution that has only the legacy variant installs it under the plain name.
-        ensure!(tool::run(base, &["--version"]).is_ok_and(|version| !version.contains("nf_tables")), error);
-        program = base.to_owned();
-    }
-    let run = |arguments: &[&str]| tool::run(&program, &[&["-w", "2"], arguments].concat());
-    let roles: Vec<_> = run(&["-S", chain])?.lines().filter(|line| line.starts_with("-A ")).map(role).collect();
+    let program = program(base)?;
+    let roles = roles(&program, chain)?;
     let Some(plan) = placement::plan(&roles) else { return Ok(None) };
+    delete(&program, chain, &roles)?;
+    let others = roles[..plan.before.unwrap_or(roles.len())].iter().filter(|role| **role != Role::Ours).count();
+    change(&program, &["-I", chain, &(others + 1).to_string()]).map(Some)
+}
+
+fn roles(program: &str, chain: &str) -> Result<Vec<Role>> {
+    let rules = tool::run(program, &["-w", "2", "-S", chain])?;
+    Ok(rules.lines().filter(|line| line.starts_with("-A ")).map(role).collect())
+}
+
+fn delete(program: &str, chain: &str, roles: &[Role]) -> Result<()> {
+    roles.iter().filter(|role| **role == Role::Ours).try_for_each(|_| change(program, &["-D", chain]))
+}
+
+/// Inserts or deletes the accept rule.
+fn change(program: &str, action: &[&str]) -> Result<()> {
     let mark = format!("{MARK:#x}/{MARK:#x}");
     let rule = ["-m", "mark", "--mark", &mark, "-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
-    for _ in roles.iter().filter(|role| **role == Role::Ours) {
-        run(&[&["-D", chain], &rule[..]].concat())?;
-    }
-    let others = roles[..plan.before.unwrap_or(roles.len())].iter().filter(|role| **role != Role::Ours).count();
-    run(&[&["-I", chain, &(others + 1).to_string()], &rule[..]].concat())?;
-    Ok(Some(()))
+    tool::run(program, &[&["-w", "2"], action, &rule].concat()).map(drop)
 }
 
 /// `line` is one rule of `iptables -S`.

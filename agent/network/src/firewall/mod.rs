@@ -105,6 +105,17 @@ pub fn withdraw() -> Result<()> {
     [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))
 }
 
+/// Removes all that nodes and servers added to the host's firewall. The accept rules stay while a local cluster runs.
+pub(crate) fn remove() -> Result<()> {
+    let Some(mut nft) = Nft::open_if_supported()? else { return Ok(()) };
+    withdraw()?;
+    if !nft.filter_chains()?.iter().any(|chain| chain.table.name.starts_with(NODE_TABLE)) {
+        nftables::remove(&mut nft)?;
+        legacy::remove()?;
+    }
+    firewalld::remove_recorded()
+}
+
 fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
     let (nft, mut monitor) = match Nft::open_if_supported().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
@@ -181,7 +192,7 @@ impl Firewall<'_> {
             self.marked = Some(marked);
         }
         if found.is_firewalld_locked {
-            self.trusted.reconcile(traffic.sources(), repairs);
+            self.trusted.reconcile(traffic.sources(), !traffic.is_temporary, repairs);
         }
         Ok(())
     }

@@ -51,6 +51,18 @@ pub fn reconcile(
     Ok(())
 }
 
+/// Deletes the accept rule from every chain.
+pub fn remove(nft: &mut Nft) -> Result<()> {
+    for FilterChain { table, name, .. } in nft.filter_chains()? {
+        for rule in nft.rules(&table, &name)?.iter().filter(|rule| role(rule) == Role::Ours) {
+            let mut batch = Batch::new(table.family, &table.name);
+            batch.delete_rule(&name, rule.handle);
+            nft.commit("delete an accept rule", batch)?;
+        }
+    }
+    Ok(())
+}
+
 fn role(rule: &Rule) -> Role {
     match &rule.unconditional {
         _ if rule.has_comment(COMMENT) => Role::Ours,

@@ -15,6 +15,7 @@ mod streams;
 
 use anyhow::Context as _;
 use host::{CONTAINER, ContainerHost};
+pub(crate) use network::ranges as network_ranges;
 use skiff_pods::LogRange;
 use skiff_runtime::{ExecSpec, Phase};
 use std::net::IpAddr;

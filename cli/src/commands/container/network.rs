@@ -9,19 +9,20 @@ use skiff_network::{Cidr, Config, Network, Overlay, PodNetworkOptions, Ranges};
 use skiff_runtime::{Pod, owned, private};
 use std::net::IpAddr;
 
+/// The range of container addresses, and the Service range, which is unused.
+pub fn ranges() -> [Cidr; 2] {
+    [Cidr::around([10, 46, 0, 0], 16), Cidr::around([10, 47, 0, 0], 24)]
+}
+
 fn config(host: &ContainerHost) -> anyhow::Result<Config> {
-    let range = |address: [u8; 4], prefix: u8| Cidr::around(IpAddr::from(address), prefix);
+    let [cluster, services] = ranges();
     let dir = host.dir.join("network");
     private::dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     // Containers reach the host at this address.
     let node_ip = skiff_daemon::address::default_address();
     Ok(Config {
         node: "containers".into(),
-        ranges: vec![Ranges {
-            pods: range([10, 46, 0, 0], 24),
-            cluster: range([10, 46, 0, 0], 16),
-            services: range([10, 47, 0, 0], 24),
-        }],
+        ranges: vec![Ranges { pods: Cidr::around(cluster.base(), 24), cluster, services }],
         node_ips: vec![node_ip.context("this machine has no default route; use --network host, or none")?],
         mtu: None,
         dns_ip: None,

@@ -1,0 +1,51 @@
+//! Removes a stopped node's network from the kernel, for `skiff uninstall`.
+//!
+//! Everything is found by its mark (route protocol, device alias, table name), so the data directory may be gone.
+
+use anyhow::Result;
+use skiff_netlink::Cidr;
+use skiff_netlink::nft::{Family, Nft};
+use skiff_netlink::route::Rt;
+
+use crate::{dns_redirect, encrypted, firewall, layout, loopback, peers, pods, policies};
+
+/// Removes the node's devices, addresses, routes, tables and firewall rules from the calling thread's namespace.
+///
+/// `own` lists the node's ranges, if they are known. `other` lists those of standalone containers, whose network has
+/// the same marks and is kept.
+///
+/// # Errors
+/// The kernel or the host's firewall rejects a change. The call can be repeated.
+pub fn remove_node(own: &[Cidr], other: &[Cidr]) -> Result<()> {
+    let overlaps = |ranges: &[Cidr], range: Cidr| ranges.iter().any(|one| one.overlaps(&range));
+    let is_other = |range: Cidr| overlaps(other, range) && !overlaps(own, range);
+    let mut rt = Rt::open()?;
+    let marked = rt.routes()?.into_iter().filter(|route| route.protocol == pods::PROTOCOL);
+    let (kept, routes): (Vec<_>, Vec<_>) = marked.partition(|route| is_other(route.to));
+
+    // The routes go last, because they identify the addresses and the tables' owner if this is interrupted.
+    let ranges: Vec<_> = routes.iter().map(|route| route.to).chain(own.iter().copied()).collect();
+    let lo = rt.link("lo")?.map(|link| link.index);
+    for address in rt.addresses()? {
+        let host = Cidr::host(address.ip);
+        if Some(address.index) == lo && address.prefix == host.prefix() && overlaps(&ranges, host) {
+            rt.delete_address(address)?;
+        }
+    }
+    let has_network = kept.is_empty() || !routes.is_empty();
+    for link in rt.links()? {
+        let is_pod = pods::parse_label(&link).is_some_and(|(_, ips)| !is_other(Cidr::host(ips[0])));
+        let is_tunnel = [peers::DEVICE, encrypted::DEVICE].contains(&link.name.as_str());
+        if is_pod || is_tunnel {
+            rt.delete_link(link.index)?;
+        }
+    }
+    if let Some(mut nft) = Nft::open_if_supported()?.filter(|_| has_network) {
+        let tables = [layout::TABLE, loopback::TABLE, policies::TABLE, dns_redirect::TABLE, encrypted::GUARD_TABLE];
+        for table in tables {
+            [Family::Ipv4, Family::Ipv6].into_iter().try_for_each(|family| nft.drop_table(family, table))?;
+        }
+    }
+    routes.iter().try_for_each(|route| rt.delete_route(route))?;
+    firewall::remove()
+}
