@@ -8,12 +8,16 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::{Map, Value};
-use std::ffi::OsString;
+use std::any::TypeId;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-const DEFAULT_PATH: &str = "/etc/skiff/config.yaml";
+pub const DEFAULT_PATH: &str = "/etc/skiff/config.yaml";
 /// The commands that read a configuration file.
 const COMMANDS: [&str; 2] = ["server", "agent"];
+
+/// Values by the long name of their flag.
+pub type Keys = Map<String, Value>;
 
 #[derive(clap::Args, Debug)]
 pub struct ConfigArgs {
@@ -25,6 +29,9 @@ pub struct ConfigArgs {
 
 /// Returns the command line with the configuration file's values appended, if its command reads such a file.
 pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    if arguments.get(1).is_some_and(|name| name == "node-shutdown") {
+        arguments.extend(shutdown_data_dir(&arguments));
+    }
     if !arguments.get(1).is_some_and(|name| COMMANDS.iter().any(|command| name == command)) {
         return Ok(arguments);
     }
@@ -48,14 +55,71 @@ pub fn complete(root: &Command, mut arguments: Vec<OsString>) -> anyhow::Result<
     Ok(arguments)
 }
 
-/// Converts a file to flags of the command `name`, without those that `given` already has.
-fn flags(root: &Command, name: &str, file: &[u8], given: &ArgMatches) -> anyhow::Result<Vec<String>> {
+/// The file's `--data-dir` for `skiff node-shutdown`, so that its unit needs no setting of its own.
+fn shutdown_data_dir(arguments: &[OsString]) -> Option<OsString> {
+    if arguments.iter().any(|argument| argument.as_encoded_bytes().starts_with(b"--data-dir")) {
+        return None;
+    }
+    let keys = parse(&std::fs::read(DEFAULT_PATH).ok()?).ok()?.1;
+    Some(format!("--data-dir={}", keys.get("data-dir")?.as_str()?).into())
+}
+
+/// Returns a file's text and its keys, which are not checked.
+pub fn parse(file: &[u8]) -> anyhow::Result<(&str, Keys)> {
     let text = std::str::from_utf8(file).ok().context("the file is not UTF-8; save it in that encoding")?;
     let text = text.trim_start_matches('\u{feff}');
-    let keys: Option<Map<String, Value>> = serde_yaml::from_str(text)
+    let keys: Option<Keys> = serde_yaml::from_str(text)
         .map_err(|error| anyhow::anyhow!("expected lines such as `data-dir: /srv/skiff`: {}", first_line(&error)))?;
+    Ok((text, keys.unwrap_or_default()))
+}
+
+/// Converts the flags of `command` that were typed or set by a variable to keys. Paths become absolute.
+pub fn keys(command: &Command, matches: &ArgMatches) -> anyhow::Result<Keys> {
+    let mut keys = Keys::new();
+    for arg in command.get_arguments() {
+        let (id, key) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
+        if matches.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue) {
+            continue;
+        }
+        let values = matches.get_raw(id).into_iter().flatten().map(|value| portable(arg, value).map(Value::String));
+        let mut values = values.collect::<anyhow::Result<Vec<_>>>().with_context(|| format!("--{key}"))?;
+        let value = match arg.get_action() {
+            ArgAction::Append => values.into(),
+            action if action.takes_values() => values.pop().unwrap_or_default(),
+            _ => true.into(),
+        };
+        keys.insert(key.into(), value);
+    }
+    Ok(keys)
+}
+
+/// A flag's value that means the same in any working directory.
+fn portable(arg: &Arg, value: &OsStr) -> anyhow::Result<String> {
+    let utf8 = |text: &OsStr| text.to_str().map(String::from).context("the value is not UTF-8");
+    let (value, parsed) = (utf8(value)?, arg.get_value_parser().type_id());
+    let absolute = |path: &str| utf8(std::path::absolute(path)?.as_os_str());
+    match value.split_once('=') {
+        // `-` is standard output.
+        _ if parsed == TypeId::of::<PathBuf>() && value != "-" => absolute(&value),
+        Some((name, path)) if parsed == TypeId::of::<(String, PathBuf)>() => Ok(format!("{name}={}", absolute(path)?)),
+        _ => Ok(value),
+    }
+}
+
+/// A key's values as on the command line.
+pub fn texts(value: &Value) -> Vec<String> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(texts).collect(),
+        Value::String(text) => vec![text.clone()],
+        other => vec![other.to_string()],
+    }
+}
+
+/// Converts a file to flags of the command `name`, without those that `given` already has.
+pub fn flags(root: &Command, name: &str, file: &[u8], given: &ArgMatches) -> anyhow::Result<Vec<String>> {
+    let (text, keys) = parse(file)?;
     let mut flags = Vec::new();
-    for (key, value) in keys.iter().flatten() {
+    for (key, value) in &keys {
         let converted = find(root, name, key).and_then(|arg| {
             ensure!(has_exact_numbers(value, text), "YAML reads this value as the number {value}; put it in quotes");
             Ok((arg, convert(root, name, arg, value)?))
@@ -145,14 +209,14 @@ fn has_exact_numbers(value: &Value, text: &str) -> bool {
 }
 
 /// The number of the line that starts with a key. `None` in a file that is written as one flow mapping.
-fn line_of(text: &str, key: &str) -> Option<usize> {
+pub fn line_of(text: &str, key: &str) -> Option<usize> {
     let has_key =
         |line: &str| line.split_once(':').is_some_and(|(first, _)| first.trim().trim_matches(['"', '\'']) == key);
     text.lines().position(has_key).map(|index| index + 1)
 }
 
 /// A YAML error without the excerpt of the file that follows it, which could show a token.
-fn first_line(error: &impl ToString) -> String {
+pub fn first_line(error: &impl ToString) -> String {
     error.to_string().split(['\n', ';']).next().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 

@@ -1,7 +1,7 @@
 //! Moves tokens from process arguments, which any user can read with `ps`, to the environment.
 //!
-//! A server or agent started with a token on its command line re-executes itself, with the same PID and the token in
-//! its environment. The variable is removed after parsing so that children do not inherit it.
+//! A server, an agent or `skiff install` with a token on its command line re-executes itself, with the same PID and the
+//! token in its environment. The variable is removed after parsing so that children do not inherit it.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -33,7 +33,7 @@ type SplitArgs = (Vec<OsString>, Vec<(&'static str, OsString)>);
 /// Returns the arguments without secrets and the secrets by variable, or `None` if there are no secrets.
 fn split_secrets(arguments: impl Iterator<Item = OsString>) -> Option<SplitArgs> {
     let mut arguments = arguments.peekable();
-    if !arguments.peek().is_some_and(|verb| verb == "server" || verb == "agent") {
+    if !arguments.peek().is_some_and(|verb| verb == "server" || verb == "agent" || verb == "install") {
         return None;
     }
     let (mut rest, mut secrets) = (Vec::new(), Vec::<(&'static str, OsString)>::new());
@@ -88,6 +88,7 @@ mod tests {
             Some(("server", "SKIFF_BOOTSTRAP_TOKENS:a,b SKIFF_TOKEN:c")),
         );
         check("server --token-auth-file f", None);
+        check("install agent --token Kx", Some(("install agent", "SKIFF_TOKEN:Kx")));
         check("agent --token", None);
         check("get --token x", None);
     }

@@ -149,6 +149,8 @@ def _cgroup_mounts():
 
 
 class Machine:
+    _launcher = ()
+
     def __init__(self, bench, name, octet):
         self.bench, self.name, self.octet = bench, name, octet
         self.address = f"{SUBNET}.{octet}"
@@ -168,20 +170,8 @@ class Machine:
         for cgroup in self._cgroups:
             cgroup.mkdir()
         (self.dir / "boot_id").write_text(Path("/proc/sys/kernel/random/uuid").read_text())
-        script = [
-            f"hostname {self.name}; ip link set lo up",
-            "mount -t proc proc /proc; mount -t tmpfs run /run; mount -t sysfs sysfs /sys",
-            "" if mounts[0][0] == "/sys/fs/cgroup" else "mount -t tmpfs cgroup /sys/fs/cgroup",
-            *(f"mkdir -p {point}; mount -t {kind} -o {options} cgroup {point}" for point, kind, options, _ in mounts),
-            # With cgroup v2, a cgroup that has processes cannot enable controllers for its children.
-            "[ ! -e /sys/fs/cgroup/cgroup.procs ] || { mkdir /sys/fs/cgroup/init; echo 0 >/sys/fs/cgroup/init/cgroup.procs; }",
-            f"mount --bind {self.var_lib} /var/lib; mount --bind {self.resolv_conf} /etc/resolv.conf",
-            f"mount --bind {self.dir}/boot_id /proc/sys/kernel/random/boot_id",
-            # The shell reaps orphans. The machine ends with its standard input, so it cannot outlive the tests.
-            "echo up; read -r _",
-        ]
         unshare = "unshare --net --uts --ipc --mount --cgroup --pid --kill-child".split()
-        command = self._in_cgroups(self._cgroups, *unshare, "bash", "-ec", "\n".join(script))
+        command = self._in_cgroups(self._cgroups, *self._launcher, *unshare, "bash", "-ec", self._boot_script(mounts))
         self._init = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENVIRONMENT)
         assert self._init.stdout.readline() == b"up\n", f"{self.name} did not boot"
         self.pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
@@ -194,6 +184,21 @@ class Machine:
         )
         self.sh(f"ip address add {self.address}/24 dev eth0; ip link set eth0 up; ip route add default via {GATEWAY}")
         return self
+
+    def _boot_script(self, mounts):
+        script = [
+            f"hostname {self.name}; ip link set lo up",
+            "mount -t proc proc /proc; mount -t tmpfs run /run; mount -t sysfs sysfs /sys",
+            "" if mounts[0][0] == "/sys/fs/cgroup" else "mount -t tmpfs cgroup /sys/fs/cgroup",
+            *(f"mkdir -p {point}; mount -t {kind} -o {options} cgroup {point}" for point, kind, options, _ in mounts),
+            # With cgroup v2, a cgroup that has processes cannot enable controllers for its children.
+            "[ ! -e /sys/fs/cgroup/cgroup.procs ] || { mkdir /sys/fs/cgroup/init; echo 0 >/sys/fs/cgroup/init/cgroup.procs; }",
+            f"mount --bind {self.var_lib} /var/lib; mount --bind {self.resolv_conf} /etc/resolv.conf",
+            f"mount --bind {self.dir}/boot_id /proc/sys/kernel/random/boot_id",
+            # The shell reaps orphans. The machine ends with its standard input, so it cannot outlive the tests.
+            "echo up; read -r _",
+        ]
+        return "\n".join(script)
 
     @staticmethod
     def _in_cgroups(cgroups, *command):
@@ -328,8 +333,8 @@ class Bench:
     def sh(self, script, **options):
         return self.run("sh", "-ec", script, **options)
 
-    def boot(self, name):
-        self.machines[name] = Machine(self, name, 11 + len(self.machines))
+    def boot(self, name, kind=Machine):
+        self.machines[name] = kind(self, name, 11 + len(self.machines))
         return self.machines[name].boot()
 
     def image(self):

@@ -39,10 +39,17 @@ fn socket(dir: &File) -> String {
     format!("/proc/self/fd/{}/shutdown", dir.as_raw_fd())
 }
 
+fn connect(data_dir: &Path) -> std::io::Result<std::os::unix::net::UnixStream> {
+    std::os::unix::net::UnixStream::connect(socket(&File::open(data_dir.join("agent"))?))
+}
+
+/// Whether an agent runs in this data directory and has started. A connection without a request has no effect.
+pub fn is_agent_running(data_dir: &Path) -> bool {
+    connect(data_dir).is_ok()
+}
+
 pub fn request(args: &ShutdownArgs) -> anyhow::Result<()> {
-    let agent =
-        File::open(args.data_dir.join("agent")).and_then(|dir| std::os::unix::net::UnixStream::connect(socket(&dir)));
-    let mut agent = agent.with_context(|| {
+    let mut agent = connect(&args.data_dir).with_context(|| {
         format!(
             "connecting to the agent of {} (it must be running, and this command needs root)",
             args.data_dir.display()

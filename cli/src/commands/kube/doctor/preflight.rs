@@ -9,12 +9,14 @@ use skiff_network::Cidr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub const LAYER_PORT: u16 = 6445;
+pub const VXLAN_PORT: u16 = 4789;
 /// Protocol, default port, and the advice if it is in use.
 const PORTS: [(&str, u16, &str); 4] = [
     ("tcp", 6443, "use another --listen on the server"),
     ("tcp", 2380, "use another --peer-port on the server"),
-    ("tcp", 6445, "use another --layer-port on all nodes"),
-    ("udp", 4789, "VXLAN needs it; use --overlay wireguard instead"),
+    ("tcp", LAYER_PORT, "use another --layer-port on all nodes"),
+    ("udp", VXLAN_PORT, "VXLAN needs it; use --overlay wireguard instead"),
 ];
 
 #[derive(clap::Args, Debug)]
@@ -23,17 +25,29 @@ const PORTS: [(&str, u16, &str); 4] = [
 pub struct Options {
     /// Data directory that Skiff will use
     #[arg(long, default_value = "/var/lib/skiff")]
-    data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// Pod CIDRs that the cluster will use
     #[arg(long, default_value = "10.42.0.0/16", value_delimiter = ',')]
-    cluster_cidr: Vec<Cidr>,
+    pub cluster_cidr: Vec<Cidr>,
     /// Service CIDRs that the cluster will use
     #[arg(long, default_value = "10.43.0.0/16", value_delimiter = ',')]
-    service_cidr: Vec<Cidr>,
+    pub service_cidr: Vec<Cidr>,
 }
 
-/// Returns a summary of the checks that ran.
+/// What a server or an agent needs of the host.
+pub struct Needs {
+    pub runs_pods: bool,
+    /// The ports of the API, the store, layer sharing and VXLAN; `None` for one that is not used.
+    pub ports: [Option<u16>; 4],
+}
+
+/// Checks the host for a server with default flags. Returns a summary of the checks that ran.
 pub fn run(options: &Options, report: &mut DoctorReport) -> String {
+    check(options, &Needs { runs_pods: true, ports: PORTS.map(|(_, port, _)| Some(port)) }, report);
+    "preflight check of this host".into()
+}
+
+pub fn check(options: &Options, needs: &Needs, report: &mut DoctorReport) {
     let dir = options.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let is_root = nix::unistd::geteuid().is_root();
     let mut check = |what: &str, faults: Vec<String>| match faults.is_empty() {
@@ -41,7 +55,9 @@ pub fn run(options: &Options, report: &mut DoctorReport) -> String {
         false => report.faults.extend(faults.into_iter().map(|fault| format!("this host: {fault}"))),
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
-    check("cgroup controllers, disk space and inodes", skiff_node::diagnostics::host_faults(dir));
+    if needs.runs_pods {
+        check("cgroup controllers, disk space and inodes", skiff_node::diagnostics::host_faults(dir));
+    }
     if is_root {
         check("running as root", Vec::new());
         let pairs = options
@@ -50,17 +66,17 @@ pub fn run(options: &Options, report: &mut DoctorReport) -> String {
             .flat_map(|pods| options.service_cidr.iter().map(move |services| (*pods, *services)));
         let conflict = pairs.into_iter().try_for_each(|(pods, services)| skiff_network::check_ranges(pods, services));
         check("the pod and Service ranges conflict with no route", failure(conflict));
-        check(&format!("overlayfs on {}", dir.display()), failure(overlay(dir)));
-        check("network namespaces, veth, nftables and VXLAN", failure(skiff_network::preflight::kernel_support()));
-        check(
-            "no other program uses the ports 6443, 2380, 6445 and 4789/udp",
-            PORTS.into_iter().filter_map(taken).collect(),
-        );
+        if needs.runs_pods {
+            check(&format!("overlayfs on {}", dir.display()), failure(overlay(dir)));
+            check("network namespaces, veth, nftables and VXLAN", failure(skiff_network::preflight::kernel_support()));
+        }
+        let ports = PORTS.into_iter().zip(needs.ports);
+        let faults = ports.filter_map(|((protocol, _, advice), port)| taken((protocol, port?, advice)));
+        check("no other program uses the ports 6443, 2380, 6445 and 4789/udp", faults.collect());
     } else {
         check("running as root", vec!["Skiff needs root: run this command with sudo".into()]);
         report.untested.push("ranges, overlayfs, nftables and ports: these checks need root".into());
     }
-    "preflight check of this host".into()
 }
 
 /// Mounts an overlay on the filesystem of `dir`, in a private mount namespace.

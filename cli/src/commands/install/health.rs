@@ -1,0 +1,77 @@
+//! Queries the cluster with this machine's own credentials: a server's admin kubeconfig, or an agent's certificate.
+
+use super::settings::{Role, Settings};
+use crate::commands::cluster::is_ready;
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+use skiff_client::{Api, grpc, kubeconfig};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Longer than an election, and than a server waits for a quorum before it lists the members.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub async fn in_time<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.ok().context("no response within 5 s")?
+}
+
+/// A client of this machine's server.
+pub fn server_api(settings: &Settings) -> anyhow::Result<Api> {
+    let path = settings.data_dir().join("server/admin.kubeconfig");
+    ensure!(path.exists(), "the server has not joined or created a cluster yet");
+    let api = Api::from_kubeconfig(&path)?;
+    let listen = settings.get("listen").and_then(|address| address.parse::<SocketAddr>().ok());
+    Ok(listen
+        .filter(|address| !address.ip().is_unspecified())
+        .map_or(api.clone(), |address| api.at(address.to_string())))
+}
+
+/// One client for each server that an agent knows. The last one has the address of `--server`, if no server
+/// advertises it.
+pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
+    let dir = settings.data_dir().join("agent");
+    let own = grpc::read_pair(&dir.join("node.crt"), &dir.join("node.key"))?.context("the agent has not joined yet")?;
+    let ca = std::fs::read_to_string(dir.join("ca.crt")).context("reading the agent's ca.crt")?;
+    let api = Api::from_text(&kubeconfig("https://", &ca, &own), &dir)?;
+    let known: Value =
+        serde_json::from_slice(&std::fs::read(dir.join("servers.json")).unwrap_or_default()).unwrap_or_default();
+    let mut servers: Vec<String> = serde_json::from_value(known["servers"].clone()).unwrap_or_default();
+    let given = settings.get("server").and_then(|server| grpc::server_address(&server).ok());
+    servers.extend(given.filter(|given| !servers.contains(given)));
+    ensure!(!servers.is_empty(), "the agent knows no server");
+    Ok(servers.into_iter().map(|server| api.at(server)).collect())
+}
+
+/// Reads this machine's Node from the first server that has it.
+pub async fn node(apis: &[Api], name: &str) -> anyhow::Result<Value> {
+    let path = format!("/api/v1/nodes/{name}");
+    let requests = apis.iter().map(|api| Box::pin(in_time(api.get(&path))));
+    Ok(futures_util::future::select_ok(requests).await?.0)
+}
+
+/// Fails with the reason if a Node is not Ready.
+pub fn check_node(node: &Value) -> anyhow::Result<()> {
+    if is_ready(node) {
+        return Ok(());
+    }
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let message = conditions.find(|condition| condition["type"] == "Ready").and_then(|ready| ready["message"].as_str());
+    bail!("the node is not Ready: {}", message.unwrap_or("it has not reported its status"))
+}
+
+/// Fails with the reason unless the server is a voter with a quorum, and the node is Ready.
+pub async fn check(settings: &Settings) -> anyhow::Result<()> {
+    let apis = if settings.role == Role::Server { vec![server_api(settings)?] } else { agent_apis(settings)? };
+    if settings.role == Role::Server {
+        in_time(apis[0].get("/api/v1/namespaces/default")).await.context("the API does not serve yet")?;
+        let (members, name) = (in_time(apis[0].members()).await?, settings.name());
+        let is_learner = members.iter().any(|member| member.name == name && member.role == "learner");
+        ensure!(!is_learner, "the server is still catching up with the others");
+    }
+    if settings.runs_pods() {
+        // The Node may be Ready from before a restart.
+        ensure!(skiff_node::shutdown::is_agent_running(&settings.data_dir()), "the agent is not running yet");
+        check_node(&node(&apis, &settings.name()).await.context("cannot read this machine's Node")?)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,255 @@
+//! Decides what `skiff install` changes on this machine. Nothing here changes anything.
+
+use super::config_edit;
+use super::settings::{Role, Settings, read};
+use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit};
+use crate::config_file::{self, DEFAULT_PATH, Keys};
+use anyhow::{Context as _, bail, ensure};
+use clap::parser::ValueSource;
+use skiff_identity::Token;
+use std::io::BufRead as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+pub const RUNNING_BINARY: &str = "/proc/self/exe";
+
+/// A change to a text file. `None` stands for a file that does not exist.
+pub struct FileChange {
+    pub path: PathBuf,
+    pub before: Option<Vec<u8>>,
+    pub after: Option<Vec<u8>>,
+    pub mode: u32,
+}
+
+pub struct Plan {
+    pub settings: Settings,
+    /// The service before the installation.
+    pub unit: Unit,
+    pub copies_binary: bool,
+    pub files: Vec<FileChange>,
+    pub enable: Vec<&'static str>,
+    /// The units to start or restart.
+    pub start: Vec<&'static str>,
+}
+
+impl Plan {
+    /// `given` has the values of the command line.
+    pub fn new(role: Role, given: Keys) -> anyhow::Result<Plan> {
+        check_other_role(role)?;
+        check_env_file(role, &given)?;
+        let before = read(DEFAULT_PATH.as_ref())?;
+        let file = before.as_deref().unwrap_or_default();
+        let installed = Settings::with_file(role, file).context(DEFAULT_PATH)?;
+        let config = config_edit::merge(file, &spelled_as_in(&installed, given))?.into_bytes();
+        let settings = Settings::with_file(role, &config)?;
+        let unit = Unit::read(role.unit())?;
+        check_data(&installed, &settings, before.is_some() || unit.is_in_use())?;
+        role.validate(&config)?;
+        check_token(&settings)?;
+
+        let is_package = systemd::has_package() && is_same_file(RUNNING_BINARY.as_ref(), PACKAGE_BINARY.as_ref());
+        let mut files = unit_changes(is_package)?;
+        let reloads = unit.needs_reload || !files.is_empty();
+        let is_changed = before.as_ref() != Some(&config);
+        if is_changed || std::fs::metadata(DEFAULT_PATH).is_ok_and(|file| file.mode() & 0o777 != 0o600) {
+            files.push(FileChange { path: DEFAULT_PATH.into(), before, after: Some(config), mode: 0o600 });
+        }
+        let has_new_unit = unit.needs_reload || files.iter().any(|file| file.path.ends_with(role.unit()));
+        let restarts = is_changed || has_new_unit || is_outdated(&unit, role);
+        let (mut enable, mut start) = (Vec::new(), Vec::new());
+        enable.extend((reloads || !unit.is_enabled).then_some(role.unit()));
+        start.extend(restarts.then_some(role.unit()));
+        if settings.runs_pods() {
+            let shutdown = Unit::read(SHUTDOWN_UNIT)?;
+            enable.extend((reloads || !shutdown.is_enabled).then_some(SHUTDOWN_UNIT));
+            start.extend((!shutdown.is_active).then_some(SHUTDOWN_UNIT));
+        }
+        let copies_binary = !is_package && !is_same_file(RUNNING_BINARY.as_ref(), BINARY.as_ref());
+        Ok(Plan { settings, unit, copies_binary, files, enable, start })
+    }
+
+    /// One line for each change.
+    pub fn describe(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.copies_binary.then(|| format!("install {BINARY}")));
+        for file in &self.files {
+            lines.push(format!("{} {}", if file.after.is_some() { "write" } else { "remove" }, file.path.display()));
+        }
+        lines.extend(self.enable.iter().map(|unit| format!("enable {unit}")));
+        let verb = |unit: &str| if unit != SHUTDOWN_UNIT && self.unit.is_active { "restart" } else { "start" };
+        lines.extend(self.start.iter().map(|unit| format!("{} {unit}", verb(unit))));
+        lines
+    }
+}
+
+fn check_other_role(role: Role) -> anyhow::Result<()> {
+    for other in Role::ALL.into_iter().filter(|other| *other != role) {
+        let is_installed = Unit::read(other.unit())?.is_in_use();
+        ensure!(!is_installed, "{}", other_role(other, other.unit()));
+    }
+    Ok(())
+}
+
+fn other_role(role: Role, evidence: &str) -> String {
+    let what = if role == Role::Server { "a server" } else { "an agent" };
+    format!("this machine is already {what} ({evidence}); to change its role, run `skiff uninstall` first")
+}
+
+/// The environment file takes precedence over the configuration file, so it must not contradict a flag.
+fn check_env_file(role: Role, given: &Keys) -> anyhow::Result<()> {
+    for (key, value) in role.env_keys()? {
+        if key == "config" || given.get(&key).is_some_and(|wanted| !config_edit::is_same(wanted, &value)) {
+            let file = role.env_file();
+            bail!("{} sets --{key}, which takes precedence over {DEFAULT_PATH}; remove it there first", file.display());
+        }
+    }
+    Ok(())
+}
+
+/// Uses a flag's alias as its key if the file does.
+fn spelled_as_in(installed: &Settings, given: Keys) -> Keys {
+    let command = installed.role.command();
+    let alias = |key: &str| {
+        let aliases = command.get_arguments().find(|arg| arg.get_long() == Some(key))?.get_all_aliases()?;
+        aliases.into_iter().find(|alias| installed.keys.contains_key(*alias)).map(String::from)
+    };
+    given.into_iter().map(|(key, value)| (alias(&key).unwrap_or(key), value)).collect()
+}
+
+/// Rejects settings that would abandon the machine's identity in its cluster.
+fn check_data(installed: &Settings, wanted: &Settings, is_installed: bool) -> anyhow::Result<()> {
+    let (old, new) = (installed.data_dir(), wanted.data_dir());
+    if is_installed && Role::of_data(&old).is_some() {
+        ensure!(
+            old == new || old.canonicalize().ok() == new.canonicalize().ok(),
+            "Skiff is installed with the data directory {}; to change it, stop the service, move the directory and set \
+             data-dir in {DEFAULT_PATH}, or run `skiff uninstall` first",
+            old.display()
+        );
+        let name = installed.name();
+        let is_renamed = name != wanted.name() && old.join("agent/node.crt").exists();
+        ensure!(!is_renamed, "this machine has joined as {name}; to rename it, run `skiff uninstall` first");
+    }
+    match Role::of_data(&new) {
+        Some(role) if role != wanted.role => bail!(other_role(role, &format!("its data is in {}", new.display()))),
+        _ => Ok(()),
+    }
+}
+
+/// A machine that has yet to join needs a token for its role.
+fn check_token(settings: &Settings) -> anyhow::Result<()> {
+    let (role, is_new) = (settings.role, Role::of_data(&settings.data_dir()).is_none());
+    let joins = role == Role::Agent || settings.keys.contains_key("join");
+    let create = if role == Role::Server { "skiff token create --server" } else { "skiff token create" };
+    match settings.get("token").map(|token| token.parse::<Token>()).transpose().context("--token")? {
+        None if is_new && joins => bail!("joining a cluster needs --token; run `{create}` on a server"),
+        Some(_) if is_new && !joins => bail!("--token needs --join; without it, the server would create a new cluster"),
+        Some(token) if is_new && role == Role::Server && token.role != skiff_identity::Role::Server => {
+            bail!("this token is for agents; run `{create}` on a server")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A package's units are used as they are, so units in /etc, which would hide them, are removed.
+fn unit_changes(is_package: bool) -> anyhow::Result<Vec<FileChange>> {
+    let mut changes = Vec::new();
+    for (name, text) in UNITS {
+        let path = Path::new(UNIT_DIR).join(name);
+        let (before, after) = (read(&path)?, (!is_package).then(|| text.as_bytes().to_vec()));
+        if before == after {
+            continue;
+        }
+        ensure!(!path.is_symlink() || before != Some(Vec::new()), "{name} is masked; run `systemctl unmask {name}`");
+        if let Some(old) = before.as_ref().filter(|old| *old != text.as_bytes()) {
+            ensure!(
+                !has_own_command(&String::from_utf8_lossy(old), text),
+                "{} has an ExecStart of its own; move its flags to {DEFAULT_PATH} and delete the file",
+                path.display()
+            );
+            let saved = systemd::saved_unit(name);
+            changes.push(FileChange { before: read(&saved)?, path: saved, after: before.clone(), mode: 0o600 });
+        }
+        changes.push(FileChange { path, before, after, mode: 0o644 });
+    }
+    Ok(changes)
+}
+
+/// Whether a unit's `ExecStart` is none that Skiff has shipped. Replacing it would drop flags such as `--data-dir`.
+fn has_own_command(unit: &str, shipped: &str) -> bool {
+    let earlier = "ExecStart=/usr/local/bin/skiff agent --server ${SERVER} $OPTIONS";
+    let mut commands = unit.lines().map(str::trim).filter(|line| line.starts_with("ExecStart="));
+    commands.any(|command| command != earlier && !shipped.lines().any(|line| line == command))
+}
+
+/// Whether the service is stopped, runs another binary, or started before its files were last edited.
+fn is_outdated(unit: &Unit, role: Role) -> bool {
+    let (Some(binary), Some(started)) = (unit.binary(), unit.started()) else { return true };
+    let files = [DEFAULT_PATH.into(), role.env_file(), Path::new(UNIT_DIR).join(role.unit())];
+    let now = std::time::SystemTime::now();
+    let is_edited = files.iter().flat_map(|file| file.metadata()?.modified()).any(|time| started < time && time <= now);
+    is_edited || !is_same_file(&binary, RUNNING_BINARY.as_ref())
+}
+
+/// Whether two files have the same content.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let compare = || -> std::io::Result<bool> {
+        let (a, b) = (one.metadata()?, other.metadata()?);
+        if a.len() != b.len() || (a.dev(), a.ino()) == (b.dev(), b.ino()) {
+            return Ok(a.len() == b.len());
+        }
+        let open = |path| std::fs::File::open(path).map(|file| std::io::BufReader::with_capacity(1 << 20, file));
+        let (mut a, mut b) = (open(one)?, open(other)?);
+        loop {
+            let (left, right) = (a.fill_buf()?, b.fill_buf()?);
+            let count = left.len().min(right.len());
+            if count == 0 || left[..count] != right[..count] {
+                return Ok(left.is_empty() && right.is_empty());
+            }
+            a.consume(count);
+            b.consume(count);
+        }
+    };
+    compare().unwrap_or(false)
+}
+
+/// The values of the command line, including those of the file that `--config` names.
+pub fn given_keys(role: Role, matches: &clap::ArgMatches) -> anyhow::Result<Keys> {
+    let mut keys = config_file::keys(&role.command(), matches)?;
+    keys.shift_remove("config");
+    if let Some(path) = matches.get_one::<PathBuf>("config") {
+        let file = std::fs::read(path).with_context(|| format!("reading the configuration file {}", path.display()))?;
+        let flags = role.flags_of(&file, matches).with_context(|| path.display().to_string())?;
+        keys.extend(config_file::keys(&role.command(), &role.parse_partial(&flags)?)?);
+    }
+    // AWS variables that happen to be set are the user's own, unless this command names a bucket.
+    if !keys.contains_key("backup-s3") {
+        let is_inherited = |key: &str| matches.value_source(&key.replace('-', "_")) == Some(ValueSource::EnvVariable);
+        keys.retain(|key, _| !(key.starts_with("s3-") && is_inherited(key)));
+    }
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_with_added_flags_is_recognised() {
+        let shipped = UNITS[1].1;
+        assert!(!has_own_command(shipped, shipped));
+        assert!(!has_own_command("ExecStart=/usr/local/bin/skiff agent --server ${SERVER} $OPTIONS\r\n", shipped));
+        assert!(has_own_command("ExecStart=/usr/local/bin/skiff agent --data-dir /srv $OPTIONS\n", shipped));
+    }
+
+    #[test]
+    fn flags_become_keys_with_absolute_paths() {
+        let flags = "--data-dir d --no-agent --registry-ca r:5000=ca.crt --tls-san a --tls-san b --audit-log-path -";
+        let matches = Role::Server.parse_partial(&flags.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
+        let here = std::env::current_dir().unwrap().display().to_string();
+        let expect = serde_json::json!({
+            "data-dir": format!("{here}/d"), "no-agent": true, "registry-ca": [format!("r:5000={here}/ca.crt")],
+            "tls-san": ["a", "b"], "audit-log-path": "-",
+        });
+        assert_eq!(serde_json::Value::Object(given_keys(Role::Server, &matches).unwrap()), expect);
+    }
+}

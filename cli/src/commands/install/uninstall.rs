@@ -1,0 +1,213 @@
+//! `skiff uninstall`: stops the services and pods, and removes what Skiff has added to this machine.
+//!
+//! Each step looks at what exists, so the command works on a partial or manual installation and can be repeated. The
+//! settings are removed last, because they name the data directory.
+
+use super::data::Data;
+use super::health;
+use super::mounts::{Remover, remove_if_empty};
+use super::settings::{DEFAULT_DATA_DIR, Role, Settings};
+use super::systemd::{self, BINARY, PACKAGE_BINARY, SHUTDOWN_UNIT, UNIT_DIR, UNITS, Unit, systemctl};
+use crate::commands::{cluster, container};
+use crate::config_file::DEFAULT_PATH;
+use crate::confirm::ConfirmArgs;
+use crate::progress::ProgressArgs;
+use anyhow::{Context as _, ensure};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// Lets systemd stop the shutdown unit, without running its command.
+const ALLOW_STOP: &str = "[Unit]\nRefuseManualStop=no\n[Service]\nExecStop=\nExecStop=/bin/true\n";
+
+/// Stop this machine's server, agent and pods, and remove Skiff; volumes and backups are kept
+#[derive(clap::Args, Debug)]
+pub struct UninstallArgs {
+    /// Also delete this machine's volumes and backups
+    #[arg(long)]
+    purge: bool,
+    /// Data directory [default: that of the installed service, or /var/lib/skiff]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+pub async fn uninstall(args: UninstallArgs) -> anyhow::Result<ExitCode> {
+    ensure!(nix::unistd::geteuid().is_root(), "removing a service needs root: run it with sudo");
+    let _turn = systemd::lock()?;
+    let all = installed(args.data_dir.as_deref())?;
+    let data: Vec<_> = all.iter().map(Data::of).collect();
+    tell!("This stops the pods on this machine, and removes Skiff's services, settings, images and logs.");
+    for (settings, data) in all.iter().zip(&data) {
+        consequences(settings, data, args.purge).await?.iter().for_each(|line| tell!("{line}"));
+    }
+    args.confirm.ask()?;
+
+    let step = args.progress.step("stopping the pods");
+    for data in data.iter().filter(|data| skiff_node::shutdown::is_agent_running(&data.dir)) {
+        // Pods that do not terminate in time are killed below.
+        let _ = skiff_daemon::process::self_command().args(["node-shutdown", "--data-dir"]).arg(&data.dir).output();
+    }
+    step.set_message("stopping the services");
+    stop_units()?;
+    data.iter().try_for_each(ensure_stopped)?;
+    step.set_message("removing cgroups, mounts and the pod network");
+    for data in &data {
+        data.kill_pods()?;
+        data.unmount()?;
+    }
+    let ranges: Vec<_> = data.iter().flat_map(Data::ranges).collect();
+    skiff_network::remove_node(&ranges, &container::network_ranges()).context("removing the pod network")?;
+    step.set_message("removing files");
+    data.iter().try_for_each(|data| data.remove(args.purge))?;
+    let has_local_cluster = skiff_local::registry::all(&cluster::registry()).iter().any(|record| record.is_alive());
+    remove_files(has_local_cluster)?;
+    drop(step);
+    report(&data, has_local_cluster);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The settings for each data directory. A manual installation may run a server and a separate agent.
+fn installed(data_dir: Option<&Path>) -> anyhow::Result<Vec<Settings>> {
+    let mut all = Vec::new();
+    for role in Role::ALL {
+        let mut settings = match Settings::load(role) {
+            Err(_) if data_dir.is_some() => Settings { role, keys: Default::default() },
+            loaded => loaded.context("cannot find the data directory; fix this file, or pass --data-dir")?,
+        };
+        data_dir.into_iter().try_for_each(|dir| settings.set_data_dir(dir))?;
+        let is_present = Unit::read(role.unit())?.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role);
+        all.push((is_present || role.env_file().exists(), settings));
+    }
+    if all.iter().any(|(is_present, _)| *is_present) {
+        all.retain(|(is_present, _)| *is_present);
+    }
+    all.dedup_by_key(|(_, settings)| settings.data_dir());
+    Ok(all.into_iter().map(|(_, settings)| settings).collect())
+}
+
+/// What the user loses and keeps.
+async fn consequences(settings: &Settings, data: &Data, purge: bool) -> anyhow::Result<Vec<String>> {
+    let (mut lines, name, backups) = (Vec::new(), settings.name(), data.backups());
+    let keeps_backups = !purge || !data.purges_backups()?;
+    if Role::of_data(&data.dir) == Some(Role::Server) {
+        let members = async { health::in_time(health::server_api(settings)?.members()).await }.await;
+        let count = members.map_or(0, |members| members.len());
+        let what = "the cluster's objects, Secrets and CA";
+        lines.push(match count {
+            0 => format!("It deletes this server's copy of {what}. If it is the only server, the cluster is lost."),
+            1 => format!("This is the only server, so it DELETES THE CLUSTER: {what}."),
+            2 => format!("The other server will LOSE ITS QUORUM, unless you run `skiff member rm {name}` first."),
+            _ => format!(
+                "The cluster continues on {} servers. Afterwards, run `skiff member rm {name}` on one.",
+                count - 1
+            ),
+        });
+        let newest = backups.iter().flat_map(|file| file.metadata()?.modified()).max().filter(|_| keeps_backups);
+        let state = match newest.and_then(|time| time.elapsed().ok()) {
+            Some(age) => format!("Changes since the last backup, {} minutes ago, are in no backup", age.as_secs() / 60),
+            None if backups.is_empty() => "There is NO BACKUP on this machine".into(),
+            None => "No backup will remain on this machine".into(),
+        };
+        lines.extend(
+            (count < 2).then(|| format!("{state}; to save the cluster, run `skiff backup create FILE` first.")),
+        );
+    } else if data.dir.join("agent/node.crt").exists() {
+        lines.push(format!("The cluster keeps the Node; afterwards, run `kubectl delete node {name}` on a server."));
+    }
+    let volume_dir = data.dir.join("agent/volumes");
+    let stored = [
+        ("volumes", data.volumes().len(), &volume_dir, !purge),
+        ("backups", backups.len(), &data.backup_dir, keeps_backups),
+    ];
+    for (what, count, dir, is_kept) in stored.into_iter().filter(|(_, count, ..)| *count > 0) {
+        lines.push(format!(
+            "It {} the {what} in {} ({count}).",
+            if is_kept { "keeps" } else { "DELETES" },
+            dir.display()
+        ));
+    }
+    Ok(lines)
+}
+
+fn stop_units() -> anyhow::Result<()> {
+    for (name, _) in UNITS {
+        let unit = Unit::read(name)?;
+        if unit.is_enabled {
+            systemctl(&["disable", "--no-reload", name])?;
+        }
+        if unit.is_active && name == SHUTDOWN_UNIT {
+            let drop_in = Path::new("/run/systemd/system").join(format!("{name}.d"));
+            std::fs::create_dir_all(&drop_in)?;
+            std::fs::write(drop_in.join("uninstall.conf"), ALLOW_STOP)?;
+            let stopped = systemctl(&["daemon-reload"]).and_then(|_| systemctl(&["stop", name]));
+            std::fs::remove_file(drop_in.join("uninstall.conf"))?;
+            remove_if_empty(&drop_in);
+            stopped?;
+        } else if unit.is_active {
+            systemctl(&["stop", name])?;
+        }
+        // Pods that Skiff 0.1 started are in the unit's cgroup. Both commands fail if there is nothing to do.
+        let _ = (systemctl(&["kill", "--signal=KILL", name]), systemctl(&["reset-failed", name]));
+    }
+    Ok(())
+}
+
+/// Fails if a server or an agent that systemd does not manage still uses the directory.
+fn ensure_stopped(data: &Data) -> anyhow::Result<()> {
+    let locks = [data.dir.join("agent/lock"), data.dir.join("server/store/lock")];
+    let is_held = |path: &PathBuf| std::fs::File::open(path).is_ok_and(|file| file.try_lock().is_err());
+    // A process that was just killed holds its locks until the kernel has freed its memory.
+    for _ in 0..100 {
+        if !locks.iter().any(is_held) {
+            return Ok(());
+        }
+        std::thread::sleep(std::time::Duration::from_millis(30));
+    }
+    anyhow::bail!("a server or agent still uses {}; stop it, and run this command again", data.dir.display())
+}
+
+/// A running local cluster still needs the binary, and shares the locks on user namespace ranges.
+fn remove_files(has_local_cluster: bool) -> anyhow::Result<()> {
+    let mut files = vec![PathBuf::from("/run/skiff/cgroup-limits")];
+    for (name, _) in UNITS {
+        let unit_dir = Path::new(UNIT_DIR);
+        files.extend([
+            unit_dir.join("multi-user.target.wants").join(name),
+            unit_dir.join(name),
+            systemd::saved_unit(name),
+        ]);
+    }
+    files.extend(Role::ALL.map(Role::env_file));
+    files.extend([DEFAULT_PATH, "/usr/local/bin/.skiff.upgrade", "/usr/bin/.skiff.upgrade"].map(PathBuf::from));
+    if !has_local_cluster {
+        files.extend(["/run/skiff-user-ranges", BINARY].map(PathBuf::from));
+    }
+    let remover = Remover::new(&[])?;
+    for file in files {
+        remover.remove(&systemd::unfinished(&file))?;
+        remover.remove(&file)?;
+    }
+    ["/etc/skiff", "/run/skiff"].iter().for_each(|dir| remove_if_empty(dir.as_ref()));
+    if systemd::is_booted() {
+        systemctl(&["daemon-reload"])?;
+    }
+    Ok(())
+}
+
+fn report(data: &[Data], has_local_cluster: bool) {
+    tell!("uninstalled Skiff");
+    let settings = super::mounts::entries("/etc/skiff".as_ref());
+    data.iter().flat_map(Data::leftovers).chain(settings).for_each(|path| tell!("kept {}", path.display()));
+    for data in data.iter().filter(|data| data.dir != Path::new(DEFAULT_DATA_DIR) && !data.volumes().is_empty()) {
+        tell!("to delete the volumes later, run `skiff uninstall --purge --data-dir {}`", data.dir.display());
+    }
+    if has_local_cluster && Path::new(BINARY).exists() {
+        tell!("kept {BINARY} for the local cluster that is running; after `skiff down`, run this command again");
+    }
+    if systemd::has_package() {
+        tell!("{PACKAGE_BINARY} and its units belong to a package; remove it with `apt remove skiff`");
+    }
+}

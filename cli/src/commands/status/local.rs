@@ -1,0 +1,91 @@
+//! The status of a local cluster: its processes, nodes and leader.
+
+use crate::commands::backup::{self, BackupHealth};
+use crate::commands::cluster::{LocalCluster, is_ready, items};
+use crate::commands::install::health::in_time;
+use serde::Serialize;
+use skiff_local::{Folder, NodeStatus};
+use std::path::PathBuf;
+
+#[derive(Serialize, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct LocalStatus {
+    processes: Vec<Process>,
+    nodes: Vec<Node>,
+    leader: Option<String>,
+    /// Why the API does not respond.
+    api_error: Option<String>,
+    backup: Option<BackupHealth>,
+    /// As for `skiff up --publish`.
+    published: Vec<String>,
+    kubeconfig: PathBuf,
+}
+
+#[derive(Serialize)]
+struct Process {
+    name: String,
+    address: String,
+    pid: Option<i32>,
+    state: String,
+    log: PathBuf,
+}
+
+#[derive(Serialize)]
+struct Node {
+    name: String,
+    ready: bool,
+}
+
+pub async fn read(cluster: &LocalCluster) -> anyhow::Result<LocalStatus> {
+    let process = |node: NodeStatus| Process {
+        state: match (node.ended, node.cut) {
+            (Some(ended), _) if node.pid.is_none() => ended,
+            (_, Some(cut)) => format!("running, link cut ({cut:?})"),
+            _ => "running".into(),
+        },
+        pid: node.pid.and_then(|pid| cluster.host.outer_pid(pid).ok()),
+        address: node.address.to_string(),
+        name: node.name,
+        log: node.log,
+    };
+    let published = Folder::find(&cluster.dir)?.map(|folder| folder.manifest.published).unwrap_or_default();
+    let mut status = LocalStatus {
+        processes: cluster.host.status()?.nodes.into_iter().map(process).collect(),
+        published: published.iter().map(ToString::to_string).collect(),
+        kubeconfig: cluster.dir.join("kubeconfig"),
+        ..LocalStatus::default()
+    };
+    match cluster.api.get("/api/v1/nodes").await {
+        Ok(nodes) => {
+            let node = |node| Node { name: skiff_types::meta::name(node).into(), ready: is_ready(node) };
+            status.nodes = items(&nodes).map(node).collect();
+            status.leader = cluster.leader().await.ok();
+            status.backup = in_time(backup::health(&cluster.api)).await.ok().flatten();
+        }
+        Err(error) => status.api_error = Some(format!("{error:#}")),
+    }
+    Ok(status)
+}
+
+impl LocalStatus {
+    pub fn text(&self) -> String {
+        let mut lines = vec![format!("{:<6} {:<16} {:<9} {:<24} LOG", "NAME", "ADDRESS", "PID", "STATE")];
+        for Process { name, address, pid, state, log } in &self.processes {
+            let pid = pid.map_or("-".into(), |pid| pid.to_string());
+            lines.push(format!("{name:<6} {address:<16} {pid:<9} {state:<24} {}", log.display()));
+        }
+        lines.push(String::new());
+        if let Some(error) = &self.api_error {
+            lines.push(format!("the API does not respond: {error}"));
+        } else {
+            for Node { name, ready } in &self.nodes {
+                lines.push(format!("node {name:<6} {}", if *ready { "Ready" } else { "NotReady" }));
+            }
+            lines.push(format!("\nleader {}", self.leader.as_deref().unwrap_or("unknown")));
+        }
+        let problem = self.backup.as_ref().and_then(|backup| backup.problem.as_ref());
+        lines.extend(problem.map(|problem| format!("\nbackup: {problem}")));
+        lines.push(format!("\nexport KUBECONFIG={}", self.kubeconfig.display()));
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,202 @@
+//! The status of this machine's server or agent. It is also available when the service is down or has no quorum.
+
+use crate::commands::backup::{self, BackupHealth};
+use crate::commands::cluster::{is_ready, items};
+use crate::commands::install::health::{self, in_time};
+use crate::commands::install::settings::{Role, Settings};
+use crate::commands::install::systemd::Unit;
+use anyhow::ensure;
+use serde::Serialize;
+use skiff_client::{Api, ApiError};
+use std::path::{Path, PathBuf};
+
+const NO_QUORUM: &str = "the servers have no quorum: start those that are down, or if they are lost for good, run \
+                         `skiff recover` on a surviving server";
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MachineStatus {
+    role: Role,
+    name: String,
+    /// The state of the systemd unit, or `None` if it is not in use.
+    service: Option<String>,
+    /// The version that the service runs.
+    version: Option<String>,
+    data_dir: PathBuf,
+    /// `None` if the machine runs no pods, or no server responds.
+    node_ready: Option<bool>,
+    pods: Option<Pods>,
+    servers: Vec<Server>,
+    /// Only a server knows the leader.
+    leader: Option<String>,
+    quorum: Option<bool>,
+    backup: Option<BackupHealth>,
+    pub problems: Vec<String>,
+}
+
+/// The pods of this node that have not finished.
+#[derive(Serialize)]
+struct Pods {
+    total: usize,
+    ready: usize,
+}
+
+/// An agent knows only the address.
+#[derive(Serialize)]
+struct Server {
+    name: Option<String>,
+    address: String,
+    role: Option<String>,
+    up: bool,
+}
+
+/// `None` if the machine is neither a server nor an agent.
+pub async fn read(data_dir: Option<&Path>) -> anyhow::Result<Option<MachineStatus>> {
+    let Some((settings, unit)) = find(data_dir)? else { return Ok(None) };
+    let mut status = MachineStatus {
+        role: settings.role,
+        name: settings.name(),
+        service: unit.is_in_use().then(|| unit.state.clone()),
+        version: unit.binary().and_then(|binary| version(&binary)),
+        data_dir: settings.data_dir(),
+        node_ready: None,
+        pods: None,
+        servers: Vec::new(),
+        leader: None,
+        quorum: None,
+        backup: None,
+        problems: Vec::new(),
+    };
+    let service = format!("skiff-{}", settings.role.name());
+    if unit.is_in_use() && unit.pid.is_none() {
+        status.problems.push(format!("the service is not running: see `journalctl -u {service}`"));
+    } else if settings.runs_pods() && !skiff_node::shutdown::is_agent_running(&status.data_dir) {
+        status.problems.push(format!("the agent is not running: see `journalctl -u {service}`"));
+    }
+    if let Err(error) = status.query(&settings).await {
+        status.problems.push(format!("{error:#}"));
+    }
+    Ok(Some(status))
+}
+
+/// Prefers the role whose unit is in use, and then the one whose data exists.
+fn find(data_dir: Option<&Path>) -> anyhow::Result<Option<(Settings, Unit)>> {
+    let mut found = Vec::new();
+    for role in Role::ALL {
+        let mut unit = Unit::read(role.unit())?;
+        if !nix::unistd::geteuid().is_root() {
+            ensure!(!unit.is_in_use() && data_dir.is_none(), "reading the status needs root: run it with sudo");
+            continue;
+        }
+        let mut settings = Settings::load(role)?;
+        let installed = settings.data_dir();
+        data_dir.into_iter().try_for_each(|dir| settings.set_data_dir(dir))?;
+        if settings.data_dir() != installed {
+            unit = Unit::default();
+        }
+        if unit.is_in_use() || Role::of_data(&settings.data_dir()) == Some(role) {
+            found.push((settings, unit));
+        }
+    }
+    Ok(found.into_iter().min_by_key(|(_, unit)| !unit.is_in_use()))
+}
+
+fn version(binary: &Path) -> Option<String> {
+    let output = std::process::Command::new(binary).arg("--version").output().ok()?;
+    Some(String::from_utf8(output.stdout).ok()?.strip_prefix("skiff ")?.trim().to_owned())
+}
+
+impl MachineStatus {
+    async fn query(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        let api = match self.role {
+            Role::Server => self.query_members(health::server_api(settings)?).await?,
+            Role::Agent => self.query_servers(health::agent_apis(settings)?).await?,
+        };
+        if self.version.is_none() && self.role == Role::Server {
+            self.version = in_time(api.get("/version")).await?["gitVersion"].as_str().map(String::from);
+        }
+        if self.role == Role::Server {
+            match in_time(backup::health(&api)).await {
+                Ok(backup) => self.backup = backup,
+                Err(error) => self.problems.push(format!("cannot read the state of backups: {error:#}")),
+            }
+            self.problems.extend(self.backup.as_ref().and_then(|backup| backup.problem.clone()));
+        }
+        if settings.runs_pods() {
+            let pods = in_time(api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name))).await?;
+            let is_finished =
+                |pod: &serde_json::Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+            let pods: Vec<_> = items(&pods).filter(|pod| !is_finished(pod)).collect();
+            self.pods = Some(Pods { total: pods.len(), ready: pods.iter().filter(|pod| is_ready(pod)).count() });
+            let node = health::node(&[api], &self.name).await?;
+            self.node_ready = Some(is_ready(&node));
+            health::check_node(&node)?;
+        }
+        Ok(())
+    }
+
+    async fn query_members(&mut self, api: Api) -> anyhow::Result<Api> {
+        let members = in_time(api.members()).await.map_err(|error| error.context("this server does not respond"))?;
+        self.leader = members.iter().find(|member| member.role == "leader").map(|member| member.name.clone());
+        self.quorum = Some(self.leader.is_some());
+        for member in members {
+            let up = member.status != "down";
+            self.problems.extend((!up).then(|| format!("the server {} is down", member.name)));
+            self.servers.push(Server {
+                name: Some(member.name),
+                address: member.api_addr,
+                role: Some(member.role),
+                up,
+            });
+        }
+        ensure!(self.leader.is_some(), NO_QUORUM);
+        Ok(api)
+    }
+
+    /// A node may not list the members. Reads are linearizable, so a server that serves one has a quorum.
+    async fn query_servers(&mut self, apis: Vec<Api>) -> anyhow::Result<Api> {
+        let path = format!("/api/v1/nodes/{}", self.name);
+        let query = async |api: &Api| tokio::join!(in_time(api.open_connection()), in_time(api.get(&path)));
+        let responses = futures_util::future::join_all(apis.iter().map(query)).await;
+        let (mut serving, mut rejection) = (None, None);
+        for (api, (connection, node)) in apis.into_iter().zip(responses) {
+            self.servers.push(Server { name: None, address: api.host().into(), role: None, up: connection.is_ok() });
+            match node {
+                Ok(_) => serving = Some(api),
+                Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => {
+                    rejection = Some(error)
+                }
+                Err(_) => {}
+            }
+        }
+        if let Some(error) = rejection.filter(|_| serving.is_none()) {
+            return Err(error.context("the cluster rejects this node; if it was deleted, install it with a new token"));
+        }
+        ensure!(self.servers.iter().any(|server| server.up), "no server responds: check the servers and the network");
+        self.quorum = Some(serving.is_some());
+        serving.ok_or_else(|| anyhow::anyhow!(NO_QUORUM))
+    }
+
+    pub fn text(&self) -> String {
+        let mut rows = vec![
+            ("Role", self.role.name().to_owned()),
+            ("Name", self.name.clone()),
+            ("Service", self.service.clone().unwrap_or("not enabled in systemd".into())),
+        ];
+        rows.extend(self.version.clone().map(|version| ("Version", version)));
+        rows.push(("Data", self.data_dir.display().to_string()));
+        rows.extend(self.node_ready.map(|ready| ("Node", if ready { "Ready" } else { "NotReady" }.into())));
+        rows.extend(self.pods.as_ref().map(|Pods { total, ready }| ("Pods", format!("{ready} of {total} ready"))));
+        for Server { name, address, role, up } in &self.servers {
+            let words = [name.as_deref(), Some(address), role.as_deref(), Some(if *up { "up" } else { "down" })];
+            rows.push(("Server", words.into_iter().flatten().collect::<Vec<_>>().join("  ")));
+        }
+        rows.extend(self.quorum.map(|has| ("Quorum", if has { "yes" } else { "lost" }.into())));
+        rows.extend(self.backup.as_ref().map(|backup| ("Backup", backup.summary.clone())));
+        rows.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
+        let line = |(label, value): &(&str, String)| {
+            format!("{:<9}{}", format!("{label}:"), value.replace(char::is_control, " "))
+        };
+        rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+}
