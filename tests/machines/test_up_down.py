@@ -1,11 +1,13 @@
 """`skiff up` and `skiff down` on a developer's machine."""
 
+import json
 import os
 import sys
 
 import pytest
 
-from bench import GATEWAY, IMAGE, KUBECTL, wait_until
+from bench import BINARY, GATEWAY, IMAGE, KUBECTL, http_get, network_of, service, wait_until, web_pod, workload
+from systemd_machine import SystemdMachine
 
 FOLDER = "/var/lib/skiff/local"
 # Listens at its first argument, and resolves every name to its second.
@@ -111,3 +113,64 @@ def test_down_can_keep_the_data(laptop):
     laptop.skiff("up")
     assert kubectl(laptop, "get", "configmap", "precious", "-o", "jsonpath={.data.key}") == "value"
     laptop.skiff("down")
+
+
+def test_published_ports_reach_ingresses_node_ports_and_host_ports(bench, laptop):
+    laptop.skiff("up", "--publish", "8080:80", "--publish", "127.0.0.2:8081:30080", "--publish", "8082:9000")
+    laptop.skiff("image", "import", bench.image())
+    pod = web_pod(nodeName="a2")
+    pod["containers"][0]["ports"] = [{"containerPort": 8080, "hostPort": 9000}]
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}}
+    items = [
+        workload("StatefulSet", "web", pod),
+        service("web", "10.43.0.100", type="NodePort", ports=[{"port": 80, "targetPort": 8080, "nodePort": 30080}]),
+        {**ingress, "spec": {"defaultBackend": backend}},
+    ]
+    laptop.skiff("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+
+    def assert_serves(*targets):
+        with network_of(laptop.pid):
+            for target in targets:
+                wait_until(f"{target} responds", lambda target=target: http_get(*target) == "web-0")
+
+    assert_serves(("127.0.0.1", 8080), ("127.0.0.2", 8081), ("127.0.0.1", 8082))
+    other = laptop.skiff("up", "--dir", "/var/lib/other", "--publish", "8080:80", check=False)
+    assert "cannot publish at 127.0.0.1:8080" in other.stderr
+    laptop.skiff("up", "--publish", "8080:9000")
+    laptop.skiff("down", "--keep-data")
+    laptop.skiff("up")
+    assert_serves(("127.0.0.1", 8080))
+    status = json.loads(laptop.skiff("status", "-o", "json").stdout)
+    assert (status["published"], status["leader"], len(status["nodes"])) == (["127.0.0.1:8080:9000"], "s1", 2)
+    laptop.skiff("up", "--no-publish")
+    assert ":8080" not in laptop.sh("ss -ltn").stdout
+    laptop.skiff("down")
+
+
+def test_context_is_merged_into_the_kubeconfig_of_the_sudo_user(bench):
+    laptop = bench.boot("laptop", SystemdMachine)
+    laptop.sh("install -d -o alice -g alice /home/alice /home/alice/.kube")
+    path, file = "/home/alice/.kube/config", laptop.root / "home/alice/.kube/config"
+    up = ("env", "SUDO_UID=1000", BINARY, "up", "--agents", "0", "--merge-kubeconfig")
+    file.write_text("clusters: [")
+    assert "not a valid kubeconfig" in laptop.run(*up, check=False).stderr
+    assert file.read_text() == "clusters: [" and not laptop.data_dir.exists()
+
+    file.write_text(
+        "kind: Config\napiVersion: v1\ncontexts: [{name: 'on', context: {user: '007'}}]\ncurrent-context: 'on'"
+    )
+    before = kubectl(laptop, "config", "view", kubeconfig=path)
+    laptop.run(*up)
+    assert laptop.sh(f"stat -c '%U:%G %a' {path}; ls /home/alice/.kube").stdout.split() == [
+        "alice:alice",
+        "600",
+        "config",
+    ]
+    assert "kube-system" in kubectl(laptop, "get", "namespaces", kubeconfig=path)
+    laptop.skiff("down", "--keep-data")
+    assert kubectl(laptop, "config", "view", kubeconfig=path) == before
+    laptop.skiff("up")
+    assert kubectl(laptop, "config", "current-context", kubeconfig=path) == "skiff-local\n"
+    laptop.skiff("down")
+    assert kubectl(laptop, "config", "view", kubeconfig=path) == before

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use skiff_runtime::data_format;
 
 use crate::plan;
+use crate::publish::PublishedPort;
 use crate::spec::SupervisorSpec;
 
 /// The supervisor's socket.
@@ -52,6 +53,21 @@ pub struct Manifest {
     pub node_flags: Vec<String>,
     /// The directory existed before the cluster, so it is not removed with it.
     pub keep_folder: bool,
+    #[serde(default)]
+    pub published: Vec<PublishedPort>,
+    /// The kubeconfig files that have a context for this cluster while it runs.
+    #[serde(default)]
+    pub merged: Vec<MergedKubeconfig>,
+}
+
+/// A user's kubeconfig file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergedKubeconfig {
+    pub path: PathBuf,
+    pub uid: u32,
+    pub gid: u32,
+    /// The context that was current before the cluster's.
+    pub previous_context: String,
 }
 
 /// A folder that holds a local cluster.

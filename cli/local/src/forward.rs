@@ -30,10 +30,16 @@ pub type LiveServers = BTreeMap<String, Ipv4Addr>;
 pub async fn serve(listener: TcpListener, switch: Arc<File>, live: watch::Receiver<LiveServers>) {
     let last_server = Arc::new(Mutex::new(String::new()));
     loop {
+        let client = accept(&listener).await;
+        tokio::spawn(proxy_connection(client, switch.clone(), live.clone(), last_server.clone()));
+    }
+}
+
+/// Waits for the next connection, and retries after errors.
+pub async fn accept(listener: &TcpListener) -> TcpStream {
+    loop {
         match listener.accept().await {
-            Ok((client, _)) => {
-                tokio::spawn(proxy_connection(client, switch.clone(), live.clone(), last_server.clone()));
-            }
+            Ok((client, _)) => return client,
             Err(error) => {
                 // Probably out of file descriptors. Wait for some connections to close.
                 tracing::warn!(%error, "failed to accept a connection");
@@ -59,7 +65,7 @@ async fn proxy_connection(
     let mut hello = Vec::new();
     let count = candidates.len();
     for (n, (name, address)) in candidates.into_iter().enumerate() {
-        let Ok(mut server) = dial(&switch, address).await else { continue };
+        let Ok(mut server) = dial(&switch, (address, API_PORT).into()).await else { continue };
         let _ = server.set_nodelay(true);
         let left = async {
             while live.borrow_and_update().contains_key(&name) {
@@ -135,10 +141,11 @@ async fn first_exchange(
     }
 }
 
-async fn dial(switch: &Arc<File>, address: Ipv4Addr) -> std::io::Result<TcpStream> {
+/// Connects to a node from the switch's network namespace.
+pub async fn dial(switch: &Arc<File>, address: SocketAddr) -> std::io::Result<TcpStream> {
     let switch = switch.clone();
     // A socket remains in the network namespace in which it was created.
     let created = tokio::task::spawn_blocking(move || netns::inside_file(&switch, TcpSocket::new_v4)).await;
     let socket = created.map_err(std::io::Error::other)?.map_err(std::io::Error::other)??;
-    timeout(CONNECT_TIMEOUT, socket.connect(SocketAddr::from((address, API_PORT)))).await?
+    timeout(CONNECT_TIMEOUT, socket.connect(address)).await?
 }

@@ -19,6 +19,7 @@ use crate::client::send_request;
 use crate::folder::{LOG, SOCKET, SPEC};
 use crate::launch::{self, Launched};
 use crate::plan;
+use crate::publish::PublishedPort;
 use crate::registry::{self, Record};
 use crate::spec::{Direction, NodeSpec, Ready, Request, Response, Status, SupervisorSpec};
 
@@ -213,6 +214,11 @@ impl Host {
     /// Removes all partitions of a node.
     pub fn heal(&self, name: &str) -> Result<()> {
         self.request(Request::Heal { name: name.to_owned() }).map(drop)
+    }
+
+    /// Replaces the set of published ports.
+    pub fn publish(&self, ports: &[PublishedPort]) -> Result<()> {
+        self.request(Request::Publish(ports.to_vec())).map(drop)
     }
 
     pub fn status(&self) -> Result<Status> {

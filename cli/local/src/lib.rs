@@ -28,13 +28,15 @@ mod frame;
 mod host;
 mod launch;
 pub mod plan;
+mod publish;
 pub mod registry;
 mod resolver;
 mod spec;
 mod supervisor;
 mod switch;
 
-pub use folder::{Folder, Manifest};
+pub use folder::{Folder, Manifest, MergedKubeconfig};
 pub use host::{Host, LocalConfig};
+pub use publish::PublishedPort;
 pub use spec::{Direction, NodeSpec, NodeStatus, Status};
 pub use supervisor::supervisor_main;

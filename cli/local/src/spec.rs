@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::publish::PublishedPort;
+
 /// The supervisor's configuration, in the file named on its command line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SupervisorSpec {
@@ -76,6 +78,8 @@ pub enum Request {
     Heal {
         name: String,
     },
+    /// Replaces the set of published ports.
+    Publish(Vec<PublishedPort>),
     Status,
     Shutdown,
 }

@@ -24,6 +24,7 @@ use crate::forward::{self, LiveServers};
 use crate::frame;
 use crate::launch::{LIFELINE_FD, READY_FD};
 use crate::plan;
+use crate::publish::Publisher;
 use crate::resolver::{self, Relays};
 use crate::spec::{NodeSpec, NodeStatus, Ready, Request, Response, Status, SupervisorSpec};
 use crate::switch::Switch;
@@ -64,6 +65,7 @@ struct Supervisor {
     switch: Switch,
     children: Children,
     live: watch::Sender<LiveServers>,
+    publisher: Publisher,
 }
 
 /// The control socket and the API listener.
@@ -90,10 +92,10 @@ fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Listener
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let listeners = runtime.block_on(bind_listeners(&spec))?;
     let port = listeners.api.local_addr().context("get the API port")?.port();
-    let live = watch::Sender::new(LiveServers::new());
+    let (live, publisher) = (watch::Sender::new(LiveServers::new()), Publisher::default());
     Ok((
         runtime,
-        Supervisor { spec, pid, port, started: Instant::now(), switch, children: Children::default(), live },
+        Supervisor { spec, pid, port, started: Instant::now(), switch, children: Children::default(), live, publisher },
         listeners,
     ))
 }
@@ -230,6 +232,10 @@ impl Supervisor {
                 self.switch.heal(&name)?;
                 Response::Done
             }
+            Request::Publish(ports) => {
+                self.publisher.set(&ports, self.switch.namespace()).await?;
+                Response::Done
+            }
             Request::Status => Response::Status(self.status()),
             Request::Shutdown => Response::Done,
         })
@@ -279,6 +285,9 @@ impl Supervisor {
     }
 
     fn publish_live(&self) {
+        // Pods and Ingresses are served even while their agent is down.
+        let agents = self.switch.ports().iter().filter(|(name, port)| !plan::is_server(name) && port.cut.is_none());
+        self.publisher.nodes.send_replace(agents.map(|(_, port)| port.address).collect());
         let nodes = self.switch.ports().iter();
         let live =
             nodes.filter(|(name, port)| plan::is_server(name) && port.cut.is_none() && self.children.is_running(name));

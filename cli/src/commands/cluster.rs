@@ -47,7 +47,7 @@ pub struct LocalCluster {
 }
 
 /// Derives a short unique instance name from the directory.
-fn instance(dir: &Path) -> String {
+pub fn instance(dir: &Path) -> String {
     use sha2::Digest as _;
     let hash = sha2::Sha256::digest(dir.as_os_str().as_encoded_bytes());
     format!("l{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2])

@@ -1,10 +1,14 @@
-//! `skiff up`, `down` and `status`: manage a local development cluster.
+//! `skiff up` and `down`: start and stop a local development cluster.
 
-use super::cluster::{ClusterSpec, LocalCluster, claim, items, overlay_in, registry, store_overlay};
+mod user_kubeconfig;
+
+use super::cluster::{ClusterSpec, LocalCluster, claim, instance, overlay_in, registry, store_overlay};
 use super::default_dir;
+use super::families::IpFamilies;
+use anyhow::Context as _;
 use skiff_client::registries::PullArgs;
-use skiff_local::{Folder, Host, Manifest, plan};
-use std::path::PathBuf;
+use skiff_local::{Folder, Host, Manifest, MergedKubeconfig, PublishedPort, plan};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const DOWN_FIRST: &str = "run `skiff down` first (which deletes its data)";
@@ -20,10 +24,20 @@ pub struct UpArgs {
     agents: Option<usize>,
     /// IP family of nodes, pods and Services; only IPv4 has external connectivity [default: ipv4]
     #[arg(long)]
-    ip_family: Option<super::families::IpFamilies>,
+    ip_family: Option<IpFamilies>,
     /// Cross-node pod networking; wireguard encrypts traffic [default: as before, or auto]
     #[arg(long, value_parser = ["auto", "vxlan", "wireguard"])]
     overlay: Option<String>,
+    /// Forward a TCP port of this machine, on 127.0.0.1 by default, to an Ingress port, NodePort or hostPort of the
+    /// nodes; repeatable [default: as before]
+    #[arg(short, long, value_name = "[IP:]HOST_PORT:NODE_PORT")]
+    publish: Vec<PublishedPort>,
+    /// Stop publishing ports
+    #[arg(long, conflicts_with = "publish")]
+    no_publish: bool,
+    /// Add a context to ~/.kube/config (under sudo, the invoking user's) and select it; `skiff down` removes it
+    #[arg(long)]
+    merge_kubeconfig: bool,
     /// Folder of the cluster; it must be empty or absent for a new one
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
@@ -42,26 +56,19 @@ pub struct DownArgs {
     dir: PathBuf,
 }
 
-/// Show the local cluster's members, nodes and processes
-#[derive(clap::Args, Debug)]
-pub struct StatusArgs {
-    /// Folder of the cluster
-    #[arg(long, default_value_os_t = default_dir())]
-    dir: PathBuf,
-    /// Restart a server or agent
-    #[arg(long, value_name = "NAME")]
-    restart: Option<String>,
-}
-
 pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let begun = std::time::Instant::now();
     plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
+    let merge_into = args.merge_kubeconfig.then(user_kubeconfig::of_invoking_user).transpose()?;
+    merge_into.iter().try_for_each(user_kubeconfig::check)?;
     let mut folder = claim(&args.dir)?;
     // Serialize `up` commands: a second one waits, then rereads the folder.
     let _turn = skiff_runtime::owned::lock_dir(&folder.dir)?;
     folder = Folder::find(&folder.dir)?.unwrap_or(folder);
     let shape = shape(&args, &folder)?;
-    let cluster = match Host::open(&folder.dir, &registry()) {
+    let running = Host::open(&folder.dir, &registry());
+    let ports = ports(&args, &folder, running.is_ok())?;
+    let cluster = match running {
         Ok(host) => {
             resume(&args, &host, &folder.manifest)?;
             LocalCluster::complete(host, &mut folder, &shape).await?
@@ -71,13 +78,68 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
             LocalCluster::start_in(&mut folder, &shape).await?
         }
     };
+    // The supervisor of an older release does not know the request.
+    if !ports.is_empty() || !folder.manifest.published.is_empty() {
+        let advice =
+            "cannot publish the ports; if an older release started the cluster, stop it with `skiff down --keep-data`";
+        cluster.host.publish(&ports).context(advice)?;
+        folder.manifest.published = ports;
+        folder.save()?;
+    }
     let Manifest { servers, agents, .. } = folder.manifest;
     if shape.servers < servers || shape.agents < agents {
         eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
     }
     tell!("{servers} servers and {agents} agents are ready ({:.2} s)", begun.elapsed().as_secs_f64());
+    for port in &folder.manifest.published {
+        tell!("{} leads to port {} of the nodes", port.listen, port.node_port);
+    }
+    merge_contexts(&mut folder, merge_into)?;
     tell!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
+}
+
+/// The ports to publish. Fails if one is taken, so that nothing is started in vain.
+fn ports(args: &UpArgs, folder: &Folder, is_running: bool) -> anyhow::Result<Vec<PublishedPort>> {
+    let stored = &folder.manifest.published;
+    let ports = if args.publish.is_empty() && !args.no_publish { stored } else { &args.publish };
+    if !ports.is_empty() {
+        let families = args.ip_family.unwrap_or_default().load_or_store(&folder.dir)?;
+        anyhow::ensure!(families != IpFamilies::Ipv6, "--publish needs nodes with IPv4; use --ip-family ipv4 or dual");
+    }
+    let mut listeners = Vec::new();
+    for (index, PublishedPort { listen, .. }) in ports.iter().enumerate() {
+        anyhow::ensure!(ports[..index].iter().all(|other| other.listen != *listen), "--publish has {listen} twice");
+        if !is_running || stored.iter().all(|own| own.listen.port() != listen.port()) {
+            let advice = || format!("cannot publish at {listen}; choose other ports with --publish, or --no-publish");
+            listeners.push(std::net::TcpListener::bind(listen).with_context(advice)?);
+        }
+    }
+    Ok(ports.clone())
+}
+
+/// The name of the cluster's context, cluster and user in a merged kubeconfig.
+fn context_name(dir: &Path) -> String {
+    let dir = dir.canonicalize().unwrap_or(dir.into());
+    let is_default = default_dir().canonicalize().is_ok_and(|default| default == dir);
+    if is_default { "skiff-local".into() } else { format!("skiff-local-{}", instance(&dir)) }
+}
+
+/// Adds the context to `selected`, and to the files that had it before the cluster was stopped.
+fn merge_contexts(folder: &mut Folder, selected: Option<MergedKubeconfig>) -> anyhow::Result<()> {
+    let (name, own) = (context_name(&folder.dir), folder.dir.join("kubeconfig"));
+    let is_selected = |file: &MergedKubeconfig| selected.as_ref().is_some_and(|selected| selected.path == file.path);
+    if !folder.manifest.merged.iter().any(is_selected) {
+        folder.manifest.merged.extend(selected.clone());
+    }
+    for file in &mut folder.manifest.merged {
+        match user_kubeconfig::add(file, &name, &own, is_selected(file)) {
+            Ok(()) => tell!("{} has the context {name}", file.path.display()),
+            Err(error) if is_selected(file) => return Err(error.context("the cluster is running, but has no context")),
+            Err(error) => eprintln!("the context {name} was not added: {error:#}"),
+        }
+    }
+    folder.save()
 }
 
 /// Builds the cluster spec from the flags. Unset flags default to the existing cluster's values.
@@ -119,8 +181,14 @@ fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()>
 pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     let dir = std::path::absolute(&args.dir)?;
     anyhow::ensure!(nix::unistd::geteuid().is_root(), "removing a local cluster needs root: run it with sudo");
-    let had_files = Folder::find(&dir)?.is_some();
+    let folder = Folder::find(&dir)?;
+    let (had_files, name) = (folder.is_some(), context_name(&dir));
     let was_running = Host::stop(&dir, &registry())?;
+    for file in folder.iter().flat_map(|folder| &folder.manifest.merged) {
+        if let Err(error) = user_kubeconfig::remove(file, &name) {
+            eprintln!("the context {name} was not removed: {error:#}");
+        }
+    }
     if args.keep_data && Folder::find(&dir)?.is_some() {
         tell!("stopped the local cluster in {}; `skiff up` starts it again", dir.display());
         return Ok(ExitCode::SUCCESS);
@@ -135,39 +203,5 @@ pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     if !kept.is_empty() {
         tell!("kept files that the cluster did not create: {}", kept.join(", "));
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-pub async fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
-    let cluster = LocalCluster::open(&args.dir)?;
-    if let Some(name) = &args.restart {
-        let pid = cluster.host.restart(name)?;
-        tell!("restarted {name} (pid {} in the cluster)", pid);
-        return Ok(ExitCode::SUCCESS);
-    }
-    let status = cluster.host.status()?;
-    tell!("{:<6} {:<16} {:<9} {:<24} LOG", "NAME", "ADDRESS", "PID", "STATE");
-    for node in &status.nodes {
-        let pid = node.pid.and_then(|p| cluster.host.outer_pid(p).ok());
-        let state = match (&node.ended, node.cut) {
-            (Some(ended), _) if node.pid.is_none() => ended.clone(),
-            (_, Some(cut)) => format!("running, link cut ({cut:?})"),
-            _ => "running".into(),
-        };
-        let pid = pid.map_or("-".into(), |p| p.to_string());
-        tell!("{:<6} {:<16} {:<9} {:<24} {}", node.name, node.address, pid, state, node.log.display());
-    }
-    match cluster.api.get("/api/v1/nodes").await {
-        Ok(nodes) => {
-            tell!();
-            for node in items(&nodes) {
-                let ready = if super::cluster::is_ready(node) { "Ready" } else { "NotReady" };
-                tell!("node {:<6} {ready}", node["metadata"]["name"].as_str().unwrap_or_default());
-            }
-            tell!("\nleader {}", cluster.leader().await.unwrap_or_else(|_| "unknown".into()));
-        }
-        Err(e) => tell!("\nthe API does not respond: {e:#}"),
-    }
-    tell!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
 }
