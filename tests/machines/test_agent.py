@@ -171,7 +171,7 @@ def test_a_restored_server_names_the_way_out_and_gets_its_agents_back(bench):
         server.power_off()
 
     restored.start("server")
-    wait_until("the log names the command", lambda: "skiff store recover /var/lib/skiff/server/store" in restored.log())
+    wait_until("the log names the command", lambda: "skiff recover --data-dir /var/lib/skiff" in restored.log())
     restored.stop()
     restored.skiff("store", "recover", "/var/lib/skiff/server/store", "--yes")
     restored.start()

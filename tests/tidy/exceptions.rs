@@ -49,6 +49,8 @@ pub const CYCLES: &[&[&str]] = &[
 /// Field accesses that look like Kubernetes fields but belong to other JSON, as (path prefix, fields). An empty field
 /// list exempts all fields.
 pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
+    // The output of `skiff backup`, and the responses of the backup API.
+    ("cli/src/commands/backup/", &[]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/endpoints/", &[]),

@@ -1,7 +1,7 @@
 //! Serves logs, exec, attach and port-forward for local pods, over gRPC streams that the agent opens at a server's
 //! request.
 
-use super::kubelet::Kubelet;
+use super::kubelet::{Kubelet, connect};
 use super::link::Link;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 type ActiveStreams = HashMap<String, CancellationToken>;
 
 /// Serves each call in a separate task until it completes or the server cancels it.
-pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>) {
+pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>, admin: axum::Router) {
     let Some(mut calls) = link.take_calls() else { return };
     let mut served = ActiveStreams::new();
     let mut tasks = JoinSet::new();
@@ -61,9 +61,9 @@ pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<VolumeManager>) {
         }
         let (kubelet, token, id) = (kubelet.clone(), CancellationToken::new(), call.id.clone());
         served.insert(id.clone(), token.clone());
-        let mounts = mounts.clone();
+        let (mounts, admin) = (mounts.clone(), admin.clone());
         tasks.spawn(async move {
-            if let Some(Err(e)) = token.run_until_cancelled(serve_call(channel, call, kubelet, mounts)).await {
+            if let Some(Err(e)) = token.run_until_cancelled(serve_call(channel, call, kubelet, mounts, admin)).await {
                 tracing::debug!("stream failed: {e:#}");
             }
             Some(id)
@@ -76,6 +76,7 @@ async fn serve_call(
     call: pb::Call,
     kubelet: Kubelet,
     mounts: Arc<VolumeManager>,
+    admin: axum::Router,
 ) -> anyhow::Result<()> {
     let pods = kubelet.pods().clone();
     let (send, outgoing) = mpsc::channel(32);
@@ -90,7 +91,11 @@ async fn serve_call(
         },
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
-            relay(kubelet.connect(), &send, &mut incoming).await;
+            relay(connect(kubelet.routes()), &send, &mut incoming).await;
+            Ok(())
+        }
+        Some(pb::call::Kind::Admin(_)) => {
+            relay(connect(admin), &send, &mut incoming).await;
             Ok(())
         }
         Some(pb::call::Kind::Driver(name)) => {

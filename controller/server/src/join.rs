@@ -71,7 +71,7 @@ pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::Pa
         }
         tracing::warn!(
             "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If they are lost for good, \
-             for example because this is a restored backup, stop this server and run `skiff store recover {}`",
+             run `skiff recover --data-dir {}` on this machine",
             others.join(", "),
             dir.display()
         );
@@ -104,7 +104,7 @@ async fn join(options: &Options, files: &ServerFiles, address: &str, token: &Tok
         name: options.name.clone(),
         signing_request,
         api_addr: SocketAddr::new(options.advertise, options.listen.port()).to_string(),
-        names: Vec::new(),
+        ..Default::default()
     };
     let response = skiff_client::join::join(address, token, request).await?;
     let ca = CertPair { certificate: response.ca, key: response.ca_key };

@@ -10,11 +10,12 @@
 #![allow(clippy::result_large_err, reason = "a Status is created only on failure")]
 
 mod acme;
+mod admin;
+pub mod backup;
 mod ca;
 mod cert_check;
 mod csr_signer;
 mod descriptors;
-mod drivers;
 pub mod encryption;
 mod failure_detector;
 mod fencing;
@@ -25,8 +26,10 @@ mod images;
 mod join;
 mod join_limiter;
 mod leader;
+mod manifests;
 mod members;
 mod node;
+mod node_admin;
 mod node_api;
 mod nodes;
 mod options;
@@ -37,6 +40,8 @@ mod reports;
 mod revoked;
 mod scheduling;
 mod shared;
+pub mod token_keys;
+pub mod upgrade;
 mod welcome;
 
 use anyhow::Context as _;
@@ -46,14 +51,14 @@ use skiff_apiserver::{
 };
 use skiff_daemon::supervise;
 use skiff_fleet::{
-    Calls, FailureDetector, FleetService, Heartbeats, ObjectLoader, Publisher, Renewals, Sessions, UsageReports,
+    FailureDetector, FleetService, Heartbeats, ObjectLoader, Publisher, Renewals, Sessions, UsageReports,
 };
 use skiff_identity::{SERVER_NAME, Subject};
 use skiff_manager::Candidate;
 use skiff_reconcile::Settings;
 use skiff_store::{PeerTls, Store};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
 pub use descriptors::raise as raise_descriptors;
@@ -80,13 +85,14 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         options.node_prefixes,
         options.advertise,
     )?;
+    backup::restored::check_flags(&options)?;
     let files = ServerFiles::new(options.data_dir.clone())?;
     let listener = listen(options.listen, "the API (is another server running there?)")?;
     listener.set_nonblocking(true)?;
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
     let subject = subject(&options, ranges.services[0])?;
     let shared = Arc::new(start_member(&options, files, &subject, peer_listener, ranges).await?);
-    tokio::spawn(join::report_missing_quorum(shared.store.clone(), shared.files.store()));
+    tokio::spawn(join::report_missing_quorum(shared.store.clone(), options.data_dir.clone()));
     firewall::open(&shared)?;
     let ready_api = tokio::sync::watch::Sender::new(None);
     let agent = options
@@ -96,13 +102,42 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let api = start_api(&shared, listener, stop.clone()).await?;
     write_admin_kubeconfig(&shared)?;
     spawn_credential_tasks(&shared, &subject);
-    let client = api.client(UserInfo::apiserver());
+    let serve = async {
+        become_ready(&shared, &api, &stop).await?;
+        ready_api.send_replace(Some(api.client(UserInfo::apiserver())));
+        node::follow_address(&options).await;
+        anyhow::Ok(())
+    };
+    // A server without a quorum never becomes ready, and must still stop and recover.
+    let is_recovering = tokio::select! {
+        () = wait_for_signal(&shared.store) => false,
+        () = shared.recovery.notified() => true,
+        served = serve => served.map(|()| false)?,
+    };
+    shared.store.stop().await;
+    if is_recovering {
+        backup::restored::recover_and_restart(&options).await?;
+    }
+    stop.cancel();
+    if let Some(agent) = agent {
+        let _ = agent.await;
+    }
+    Ok(())
+}
+
+/// Waits for the API, then accepts joins and starts the tasks that use it.
+async fn become_ready(shared: &Arc<ServerState>, api: &ApiServer, stop: &CancellationToken) -> anyhow::Result<()> {
+    let (options, client) = (&shared.options, api.client(UserInfo::apiserver()));
     api.ready().await;
+    shared.api.get_or_init(|| api.clone());
     for token in &options.bootstrap_tokens {
         // A server that cannot write Secrets, for lack of the encryption key, still serves what it can.
         if let Err(e) = join::accept_token(&client, &token.parse()?, Some(BOOTSTRAP_TOKEN_TTL)).await {
             tracing::error!("the token of --bootstrap-token cannot be used to join: {e:#}");
         }
+    }
+    if let Err(error) = backup::restored::finish(shared).await {
+        tracing::error!("cannot complete the restore; restart this server to try again: {error:#}");
     }
     shared.accepts_joins.store(true, std::sync::atomic::Ordering::Release);
     tracing::info!(
@@ -111,18 +146,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         member = format_args!("{:x}", shared.store.id()),
         "this server is ready"
     );
-    let (keeping, until) = (shared.clone(), stop.clone());
-    tokio::spawn(supervise::forever("images", move || images::keep(keeping.clone(), until.clone())));
-    ready_api.send_replace(Some(client));
-    tokio::select! {
-        () = wait_for_signal(&shared.store) => {}
-        () = node::follow_address(&options) => {}
-    }
-    shared.store.stop().await;
-    stop.cancel();
-    if let Some(agent) = agent {
-        let _ = agent.await;
-    }
+    spawn_api_tasks(shared, stop);
     Ok(())
 }
 
@@ -170,6 +194,10 @@ async fn start_member(
         own: shown,
         peer_tls,
         accepts_joins: false.into(),
+        calls: Arc::default(),
+        api: OnceLock::new(),
+        backups: Default::default(),
+        recovery: Default::default(),
     })
 }
 
@@ -183,10 +211,22 @@ fn spawn_credential_tasks(shared: &Arc<ServerState>, subject: &Subject) {
     tokio::spawn(supervise::forever("authority", move || ca::follow(following.clone(), of.clone())));
 }
 
+/// Starts the tasks that need the API to be ready.
+fn spawn_api_tasks(shared: &Arc<ServerState>, stop: &CancellationToken) {
+    let (state, until) = (shared.clone(), stop.clone());
+    tokio::spawn(supervise::forever("images", move || images::keep(state.clone(), until.clone())));
+    let state = shared.clone();
+    tokio::spawn(supervise::forever("manifests", move || manifests::run(state.clone())));
+    let state = shared.clone();
+    tokio::spawn(supervise::forever("token-keys", move || token_keys::run(state.clone())));
+    let state = shared.clone();
+    tokio::spawn(supervise::forever("backups", move || backup::run(state.clone())));
+}
+
 /// Builds the API server configuration from the options and the cluster's files.
 fn api_config(shared: &ServerState) -> anyhow::Result<ApiConfig> {
     let (options, api_addr) = (&shared.options, shared.options.api_addr());
-    let mut config = ApiConfig::new(Arc::new(TokenSigner::from_pem(ISSUER, &shared.files.token_key()?)?));
+    let mut config = ApiConfig::new(Arc::new(TokenSigner::from_keys(ISSUER, &shared.files.token_keys()?)?));
     config.token_file = options.token_file.clone();
     config.authentication = options.authentication.clone();
     config.authorizers = options.authorizers.clone();
@@ -237,16 +277,14 @@ async fn start_api(
     let (watching, change_feed) = (shared.clone(), changes.clone());
     let counting = move || revoked::watch_revocations(watching.clone(), change_feed.subscribe(), moment.clone());
     tokio::spawn(supervise::forever("revoked", counting));
-    let calls = Arc::new(Calls::default());
+    let calls = shared.calls.clone();
     let beats = Arc::new(Heartbeats::new(FailureDetector::default()));
     let usage = Arc::new(UsageReports::default());
     let known_use = usage.clone();
     config.usage = Some(UsageSource(Arc::new(move || known_use.now())));
-    let counted = beats.clone();
-    let counts = move || counted.metrics(std::time::Instant::now()) + &supervise::metrics() + &skiff_manager::metrics();
-    config.extra_metrics = Some(ExtraMetrics(Arc::new(counts)));
+    config.extra_metrics = Some(extra_metrics(shared.clone(), beats.clone()));
     let state = shared.clone();
-    config.extra_service = Some(images::registry(shared));
+    config.extra_services = vec![images::registry(shared), admin::service(shared)];
     config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
         let shared = state.clone();
         Box::pin(async move { encryption::admin::handle(&shared, &method, &path).await })
@@ -280,9 +318,16 @@ async fn start_api(
         let settings = controller_settings(shared);
         let (name, bundles) = (options.name.clone(), shared.authority.bundles());
         let candidate = Candidate { reached, name, api: api.clone(), view, changes, settings, bundles };
-        tokio::spawn(leader::run(candidate, (beats, renewals), drivers::dial(calls), shared.clone()));
+        tokio::spawn(leader::run(candidate, (beats, renewals), node_admin::dial(calls), shared.clone()));
     }
     Ok(api)
+}
+
+fn extra_metrics(shared: Arc<ServerState>, beats: Arc<Heartbeats>) -> ExtraMetrics {
+    ExtraMetrics(Arc::new(move || {
+        let heartbeats = beats.metrics(std::time::Instant::now());
+        heartbeats + &supervise::metrics() + &skiff_manager::metrics() + &backup::metrics(&shared)
+    }))
 }
 
 /// Returns a loader of full objects from this server's store.

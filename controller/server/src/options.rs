@@ -58,6 +58,7 @@ pub struct Options {
     pub registries: PullArgs,
     /// Additional names (`host:port`) of the cluster's image registry.
     pub registry_names: Vec<String>,
+    pub backup: skiff_backup::Schedule,
 }
 
 /// The server's operations on the host's network. The agent's crates implement them, and the controller may not import

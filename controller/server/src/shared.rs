@@ -4,10 +4,13 @@ use super::files::ServerFiles;
 use super::options::Options;
 use super::{ca::ClusterCa, encryption::KeyManager, images::ServerImages, ranges::ClusterCidrs};
 use anyhow::Context as _;
-use skiff_apiserver::ObjectStore;
+use skiff_api::status::Status;
+use skiff_apiserver::{ApiServer, Client, ObjectStore, UserInfo};
+use skiff_fleet::Calls;
 use skiff_identity::Subject;
 use skiff_store::{PeerPem, PeerTls, Store};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
 
 /// State shared by the components of a server.
 pub(crate) struct ServerState {
@@ -26,9 +29,22 @@ pub(crate) struct ServerState {
     pub peer_tls: PeerTls,
     /// Whether join requests are evaluated yet. Earlier, a valid token may not have been stored.
     pub accepts_joins: std::sync::atomic::AtomicBool,
+    /// Opens streams to the agents that are connected to this server.
+    pub calls: Arc<Calls>,
+    /// Set once the API is ready.
+    pub api: OnceLock<ApiServer>,
+    pub backups: tokio::sync::watch::Sender<skiff_backup::ServerStatus>,
+    /// Notified when `skiff recover` asks this server to continue alone.
+    pub recovery: tokio::sync::Notify,
 }
 
 impl ServerState {
+    /// Returns an in-process API client with the API server's own identity.
+    pub(crate) fn client(&self) -> Result<Client, Status> {
+        let api = self.api.get().ok_or_else(|| Status::service_unavailable("this server is starting; try again"))?;
+        Ok(api.client(UserInfo::apiserver()))
+    }
+
     /// Returns the cluster DNS address, the tenth of the Service CIDR.
     pub(crate) fn cluster_dns(&self) -> IpAddr {
         self.ranges.services[0].nth(10)
@@ -52,7 +68,7 @@ pub(crate) fn listen(at: SocketAddr, purpose: &str) -> anyhow::Result<std::net::
 /// Writes the admin kubeconfig, readable by root only.
 pub(crate) fn write_admin_kubeconfig(shared: &ServerState) -> anyhow::Result<()> {
     let admin = Subject::User { name: "kubernetes-admin".into(), group: Some("system:masters".into()) };
-    let pair = shared.authority.ca().issue(&admin)?;
+    let pair = shared.authority.ca().issue_for(&admin, &shared.files.admin_key()?)?;
     let server = format!("https://127.0.0.1:{}", shared.options.listen.port());
     shared.files.write_secret("admin.kubeconfig", &skiff_client::kubeconfig(&server, &shared.authority.bundle(), &pair))
 }

@@ -50,7 +50,10 @@ mod types;
 pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
 pub use error::{Error, MemberCode, UnknownKey, WatchError};
 pub use group::membership::MemberChange;
-pub use offline::{Recovery, RestoreOptions, SnapshotStatus, VerifyReport, recover, restore, snapshot_status, verify};
+pub use offline::{
+    Recovery, Reservation, RestoreOptions, SnapshotStatus, VerifyReport, recover, recover_at, reserve, restore,
+    restore_alone, snapshot_status, verify,
+};
 pub use peers::tls::{PeerPem, PeerTls};
 pub use serving::hub::{CatchUp, Feed, FeedBatch, PublishedEvents, RangeToken, Watcher};
 pub use serving::memo::Memo;

@@ -140,6 +140,26 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> anyhow::Result<MemberId
     Ok(id)
 }
 
+/// Creates the data directory of a group of one from a snapshot, at the revision that `revision` returns for the
+/// snapshot's. The member announces its name and addresses when it starts.
+pub fn restore_alone(file: &Path, dir: &Path, revision: &dyn Fn(Revision) -> Revision) -> anyhow::Result<()> {
+    let machine = load(file)?;
+    let current = machine.kv.revision();
+    let mut machine = drop_history(machine, revision(current).saturating_sub(current));
+    let group =
+        InitialCluster::new(&[Peer { name: String::new(), addr: String::new() }], &rand::random::<u64>().to_string());
+    group.seed_machine(&mut machine);
+    init_data_dir(dir, machine, group.cluster_id, group.find("")?)
+}
+
+/// Keeps members from starting on a data directory until it is dropped.
+pub struct Reservation(#[expect(dead_code, reason = "only needs to stay open")] Option<DirLock>);
+
+/// Fails if a member runs on the directory.
+pub fn reserve(dir: &Path) -> anyhow::Result<Reservation> {
+    DirLock::try_acquire(dir).map(Reservation)
+}
+
 /// Bumps the revision and drops history and sessions. Removed members are forgotten too, because the new group's
 /// machines may reuse their keys.
 fn drop_history(machine: Machine, bump: u64) -> Machine {
@@ -264,6 +284,17 @@ pub struct Recovery {
 /// Turns a member's data into a single-member group after permanent quorum loss. With `execute` false it is a dry run.
 /// The new group gets a new id, so that survivors of the old one cannot disturb it.
 pub fn recover(dir: &Path, peer_addr: Option<&str>, execute: bool) -> anyhow::Result<Recovery> {
+    recover_at(dir, peer_addr, execute, None)
+}
+
+/// As [`recover`]. With `revision`, the group continues at the revision that it returns for the current one, and
+/// earlier history counts as compacted.
+pub fn recover_at(
+    dir: &Path,
+    peer_addr: Option<&str>,
+    execute: bool,
+    revision: Option<&dyn Fn(Revision) -> Revision>,
+) -> anyhow::Result<Recovery> {
     let LoadedDir { report, mut machine, _claim } = read_dir(dir)?;
     let id = report.member_id;
     let mut member = machine.members.get(&id).cloned().with_context(|| {
@@ -284,6 +315,10 @@ pub fn recover(dir: &Path, peer_addr: Option<&str>, execute: bool) -> anyhow::Re
     }
     std::fs::rename(dir, &recovery.backup)
         .with_context(|| format!("backing up {} as {}", dir.display(), recovery.backup.display()))?;
+    if let Some(next) = revision {
+        let current = machine.kv.revision();
+        machine = drop_history(machine, next(current).saturating_sub(current));
+    }
     let revision = machine.kv.revision();
     machine.conf_state = ConfState { voters: vec![id], ..Default::default() };
     machine.members = [(id, member)].into();

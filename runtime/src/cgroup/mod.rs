@@ -230,6 +230,26 @@ impl Cgroup {
         self.children().iter().for_each(Cgroup::kill);
     }
 
+    /// Starts to freeze this cgroup, or thaws it. A cgroup below it that was frozen by itself stays frozen.
+    ///
+    /// # Errors
+    /// The host has no freezer, or the cgroup rejects the change.
+    pub fn freeze(&self, frozen: bool) -> Result<()> {
+        let dir = self.find("freezer").ok_or(io::Error::from(io::ErrorKind::NotFound));
+        let dir = dir.context(|| "find the cgroup freezer".into())?;
+        match self.unified {
+            true => write(&dir.join("cgroup.freeze"), if frozen { "1" } else { "0" }),
+            false => write(&dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" }),
+        }
+    }
+
+    /// Whether all processes have stopped after [`Cgroup::freeze`].
+    pub fn is_frozen(&self) -> bool {
+        let (file, line) = if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
+        let state = self.find("freezer").and_then(|dir| fs::read_to_string(dir.join(file)).ok());
+        state.is_some_and(|state| state.lines().any(|one| one == line))
+    }
+
     /// Freezes or thaws every cgroup right below this one.
     ///
     /// # Errors
@@ -238,14 +258,10 @@ impl Cgroup {
         if self.find("freezer").is_none() {
             return Err(io::Error::from(io::ErrorKind::NotFound)).context(|| "find the cgroup freezer".into());
         }
-        let (file, value) = match self.unified {
-            true => ("cgroup.freeze", if frozen { "1" } else { "0" }),
-            false => ("freezer.state", if frozen { "FROZEN" } else { "THAWED" }),
-        };
         let mut result = Ok(());
         for child in self.children() {
             if let Some(dir) = child.find("freezer")
-                && let Err(error) = write(&dir.join(file), value)
+                && let Err(error) = child.freeze(frozen)
                 && dir.exists()
             {
                 result = Err(error);

@@ -60,6 +60,12 @@ impl Pod {
         &self.shared.config.spec
     }
 
+    /// The parent of its containers' cgroups. [`crate::Runtime::recover`] thaws it, in case its owner exited during a
+    /// pause.
+    pub fn cgroup(&self) -> &Cgroup {
+        &self.shared.config.cgroup
+    }
+
     /// The pod's directory. The caller may store files named `own-*` there; they are removed with the pod.
     pub fn dir(&self) -> &Path {
         &self.shared.dir

@@ -204,6 +204,8 @@ impl Runtime {
     /// Creates the handle for a stored pod, first killing what is left of a dead one.
     async fn revive(&self, (dir, config, containers): StoredPod) -> RecoveredPod {
         let alive = crate::wire::connect(&dir).is_ok();
+        // Ends a pause. Fencing freezes the containers' own cgroups, which this leaves alone.
+        let _ = config.cgroup.freeze(false);
         if !alive {
             kill_pod(&dir, &config);
         }

@@ -9,6 +9,7 @@
 extern crate skiff_cli;
 
 mod api;
+mod backup;
 mod containers;
 mod definitions;
 mod fixture;
@@ -84,6 +85,8 @@ enum Benchmark {
     Idle,
     /// API server throughput and its CPU and memory cost
     Api,
+    /// Write latency during a backup of 100,000 objects, and its restore
+    Backup,
     /// A thousand CRDs
     Definitions,
     /// Container lifecycle from creation to removal, without a cluster; needs /bin/busybox
@@ -128,6 +131,7 @@ async fn measure(what: &[Benchmark], args: &BenchArgs, table: &mut ResultTable) 
             Benchmark::Up => up::measure(runs(10), table).await?,
             Benchmark::Start => start::measure(runs(50), table).await?,
             Benchmark::Containers => containers::measure(runs(200), &args.beside, table).await?,
+            Benchmark::Backup => backup::measure(runs(5), table).await?,
             Benchmark::Pods => pods::measure(runs(1000), table).await?,
             Benchmark::Traffic => traffic::measure(runs(1_000_000), table).await?,
             Benchmark::Leader => leader::measure(runs(100), table).await?,

@@ -94,6 +94,18 @@ pub fn settings(config: &PodsConfig) -> Value {
     }})
 }
 
+/// Opens an in-memory HTTP/1.1 connection to `routes`.
+pub fn connect(routes: Router) -> DuplexStream {
+    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    tokio::spawn(async move {
+        let service = TowerToHyperService::new(routes);
+        if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(theirs), service).await {
+            tracing::debug!(%error, "kubelet API connection failed");
+        }
+    });
+    ours
+}
+
 impl Kubelet {
     pub fn new(
         node: &str,
@@ -121,19 +133,7 @@ impl Kubelet {
         &self.0.pods
     }
 
-    /// Opens an in-memory HTTP/1.1 connection to the API. It closes when the stream is dropped.
-    pub fn connect(&self) -> DuplexStream {
-        let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-        let service = TowerToHyperService::new(self.routes());
-        tokio::spawn(async move {
-            if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(theirs), service).await {
-                tracing::debug!(%error, "kubelet API connection failed");
-            }
-        });
-        ours
-    }
-
-    fn routes(&self) -> Router {
+    pub fn routes(&self) -> Router {
         Router::new()
             .route("/healthz", get(async || "ok"))
             .route("/healthz/ping", get(async || "ok"))
@@ -271,7 +271,8 @@ mod tests {
     use hyper::client::conn::http1 as client;
 
     async fn get_path(kubelet: &Kubelet, path: &str) -> (u16, String) {
-        let (mut sender, connection) = client::handshake(TokioIo::new(kubelet.connect())).await.expect("a connection");
+        let (mut sender, connection) =
+            client::handshake(TokioIo::new(connect(kubelet.routes()))).await.expect("a connection");
         tokio::spawn(connection);
         let request = Request::get(path).header("host", "n1").body(Body::empty()).expect("a request");
         let answer = sender.send_request(request).await.expect("a response");

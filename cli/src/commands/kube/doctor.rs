@@ -2,11 +2,12 @@
 //! fault comes with a likely cause and a next step. A check that could not run is reported as not tested.
 
 mod from_pods;
-mod preflight;
-mod report;
+pub(crate) mod preflight;
+pub(crate) mod report;
 
 use super::output::print_text;
 use super::target::ClusterArgs;
+use crate::commands::backup::BackupHealth;
 use futures_util::StreamExt as _;
 use report::{CONCURRENCY, DoctorReport, call_node};
 use serde_json::Value;
@@ -95,6 +96,12 @@ async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> Stri
     }
     if let Some(summary) = from_pods::run(api, &reachable, report).await {
         report.passed.push(summary);
+    }
+    match crate::commands::backup::health(api).await {
+        Ok(Some(BackupHealth { problem: Some(problem), .. })) => report.faults.push(problem),
+        Ok(Some(_)) => {}
+        Ok(None) => report.untested.push("backups: that needs the role cluster-admin and an upgraded server".into()),
+        Err(error) => report.untested.push(format!("backups: {error:#}")),
     }
     format!("{} nodes, {paths} paths between them tested with ICMP, TCP, UDP and large packets", nodes.len())
 }

@@ -6,7 +6,7 @@
 //!   catalog                -> every server fetches missing blobs from its peers and deletes unreferenced ones
 //! ```
 
-mod catalog;
+pub(crate) mod catalog;
 mod naming;
 mod registry_api;
 mod replicate;

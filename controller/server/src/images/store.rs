@@ -28,6 +28,11 @@ impl ServerImages {
         store.reserve_default_space();
         Ok(ServerImages { store, entering: Arc::default(), held: PendingBlobs::default() })
     }
+
+    /// No blob is deleted until the result is dropped.
+    pub(crate) async fn suspend_collection(&self) -> impl Drop + use<> {
+        self.entering.clone().read_owned().await
+    }
 }
 
 pub(super) fn rejected(error: impl std::fmt::Display) -> NodeApiError {

@@ -1,0 +1,124 @@
+//! `skiff backup create` and `skiff backup keygen`.
+
+use crate::commands::kube::ClusterArgs;
+use crate::progress::ProgressArgs;
+use anyhow::{Context as _, bail, ensure};
+use futures_util::TryStreamExt as _;
+use http_body_util::BodyExt as _;
+use skiff_backup::{Identities, NewFile, Recipient, VolumeCopy, encrypt};
+use skiff_client::{Api, ApiError};
+use skiff_server::backup::{ARCHIVE, NOW};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+/// Write a backup of the running cluster: its objects and keys, and on request images and volumes
+#[derive(clap::Args, Debug)]
+pub struct CreateArgs {
+    /// The file to write [default: one in the server's backup folder, with the settings of its scheduled backups]
+    file: Option<PathBuf>,
+    /// Include the images of the cluster's registry
+    #[arg(long, requires = "file")]
+    images: bool,
+    /// Include the local-path volumes of all nodes; their pods pause for at most 2 s
+    #[arg(long, requires = "file")]
+    volumes: bool,
+    /// Encrypt the file to this age public key (skiff backup keygen); repeatable
+    #[arg(long, value_name = "KEY", requires = "file")]
+    recipient: Vec<Recipient>,
+    /// Replace the file if it exists
+    #[arg(long, requires = "file")]
+    force: bool,
+    #[command(flatten)]
+    progress: ProgressArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Explains the response of a release that has no backups.
+pub(super) fn explain(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<ApiError>().map(|error| error.code) {
+        Some(404) => anyhow::anyhow!("the server's release has no backups; upgrade it"),
+        Some(403) => error.context("backups need the role cluster-admin"),
+        _ => error,
+    }
+}
+
+pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
+    let api = args.cluster.api()?;
+    let Some(path) = &args.file else { return on_server(&api, args.progress).await };
+    ensure!(!path.to_string_lossy().starts_with("s3://"), "give a file; servers upload their backups with --backup-s3");
+    ensure!(path.metadata().is_err() || path.is_file(), "{} is not a regular file; give a file name", path.display());
+    ensure!(args.force || !path.exists(), "{} exists; choose another name, or pass --force", path.display());
+    let dir = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
+    let new = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
+    let step = args.progress.step(format!("Receiving the backup from {}", api.host()));
+    let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
+    let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
+    let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+    let backup = tokio::task::block_in_place(|| {
+        encrypt(&new.file, &args.recipient, |output| {
+            // Reading the archive while it is written verifies it.
+            let mut tee = Tee { input: step.bytes().wrap_read(input), output, error: None };
+            let backup = skiff_backup::read(&mut tee, &Identities::default(), &dir, |_| false);
+            tee.error.map_or(backup, Err)
+        })
+    })?;
+    new.finish(path)?;
+    drop(step);
+    tell!("wrote {}", path.display());
+    if args.recipient.is_empty() {
+        eprintln!(
+            "the file holds the cluster's keys and is not encrypted; for one that leaves the server, use --recipient"
+        );
+    }
+    for volume in backup.summary.volumes.iter().filter(|volume| volume.copy == VolumeCopy::WhileInUse) {
+        eprintln!("warning: {volume} changed too much to be copied in one pause; stop its pods for a consistent copy");
+    }
+    backup.summary.failure().map_or(Ok(()), |failure| bail!("{failure}"))
+}
+
+async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
+    let step = progress.step(format!("Waiting for {} to take a backup", api.host()));
+    let taken = api.post(NOW, &serde_json::Value::Null).await.map_err(explain)?;
+    drop(step);
+    tell!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());
+    taken["warning"].as_str().map_or(Ok(()), |failure| bail!("{failure}"))
+}
+
+/// Copies what is read to `output`, and keeps the errors of both, which are not faults of the archive.
+struct Tee<R, W> {
+    input: R,
+    output: W,
+    error: Option<anyhow::Error>,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let copied = self.input.read(buffer).context("the connection to the server was lost; try again");
+        let copied = copied
+            .and_then(|count| self.output.write_all(&buffer[..count]).map(|()| count).context("writing the file"));
+        copied.map_err(|error| {
+            self.error.get_or_insert(error);
+            io::ErrorKind::Other.into()
+        })
+    }
+}
+
+/// Create a key pair for encrypted backups: write the private key to a file, and print the public key
+#[derive(clap::Args, Debug)]
+pub struct KeygenArgs {
+    /// The file for the private key
+    file: PathBuf,
+}
+
+pub fn keygen(args: &KeygenArgs) -> anyhow::Result<()> {
+    let (secret, public) = skiff_backup::generate_identity();
+    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&args.file);
+    let written = file.and_then(|mut file| file.write_all(secret.as_bytes()).and_then(|()| file.sync_all()));
+    written.with_context(|| format!("creating {}", args.file.display()))?;
+    tell!("{public}");
+    eprintln!("keep {} away from the servers; a restore is impossible without it", args.file.display());
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! The flags of scheduled backups and of S3 buckets.
+
+use anyhow::{Context as _, ensure};
+use jiff::SignedDuration;
+use skiff_backup::{Bucket, BucketOptions, Contents, Recipient, Schedule};
+use skiff_identity::Redacted;
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args, Debug)]
+pub struct ScheduleArgs {
+    /// Time between this server's backups, such as 30m or 24h; 0 disables them
+    #[arg(long, default_value = "6h", value_name = "DURATION", value_parser = interval)]
+    backup_interval: SignedDuration,
+    /// Number of this server's scheduled backups to keep
+    #[arg(long, default_value_t = 28, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    backup_retention: u16,
+    /// Folder for backups [default: backups in the data directory]
+    #[arg(long, value_name = "DIR")]
+    backup_dir: Option<PathBuf>,
+    /// Include the images of the cluster's registry
+    #[arg(long)]
+    backup_images: bool,
+    /// Include the local-path volumes of all nodes
+    #[arg(long)]
+    backup_volumes: bool,
+    /// Encrypt backups to this age public key (skiff backup keygen); repeatable
+    #[arg(long, value_name = "KEY")]
+    backup_recipient: Vec<Recipient>,
+    /// Copy each backup to s3://BUCKET/FOLDER; needs --backup-recipient
+    #[arg(long, value_name = "URL")]
+    backup_s3: Option<String>,
+    #[command(flatten)]
+    s3: S3Args,
+}
+
+fn interval(text: &str) -> Result<SignedDuration, &'static str> {
+    let interval =
+        skiff_types::duration::parse_or_seconds(text).ok().filter(|interval| interval.as_secs() <= 366 * 86_400);
+    let interval = interval.filter(|interval| interval.is_zero() || interval.as_secs() > 0);
+    interval.and_then(|interval| interval.try_into().ok()).ok_or("expected 0, or a duration from 1s to 8784h")
+}
+
+impl ScheduleArgs {
+    pub fn schedule(&self, data_dir: &Path) -> anyhow::Result<Schedule> {
+        if self.backup_s3.is_some() {
+            ensure!(
+                !self.backup_recipient.is_empty(),
+                "--backup-s3 needs --backup-recipient, because a backup holds the cluster's keys; `skiff backup keygen FILE` prints one"
+            );
+            ensure!(
+                !self.backup_interval.is_zero(),
+                "--backup-s3 copies scheduled backups; set --backup-interval above 0"
+            );
+        }
+        Ok(Schedule {
+            interval: Some(self.backup_interval).filter(|interval| !interval.is_zero()),
+            retention: self.backup_retention.into(),
+            dir: std::path::absolute(self.backup_dir.clone().unwrap_or_else(|| data_dir.join("backups")))?,
+            contents: Contents { images: self.backup_images, volumes: self.backup_volumes },
+            recipients: self.backup_recipient.clone(),
+            bucket: self.backup_s3.as_ref().map(|url| self.s3.bucket(url)).transpose()?,
+        })
+    }
+}
+
+#[derive(clap::Args, Debug)]
+pub struct S3Args {
+    /// URL of an S3-compatible service [default: Amazon S3]
+    #[arg(long, env = "AWS_ENDPOINT_URL", value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the bucket [default: us-east-1]
+    #[arg(long, env = "AWS_REGION", value_name = "REGION")]
+    s3_region: Option<String>,
+    /// Access key for the bucket
+    #[arg(long, env = "AWS_ACCESS_KEY_ID", hide_env_values = true, value_name = "ID")]
+    s3_access_key: Option<String>,
+    /// Secret key for the bucket; other users can see a command line, so prefer the variable or the configuration file
+    #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true, value_name = "KEY")]
+    s3_secret_key: Option<Redacted>,
+}
+
+impl S3Args {
+    pub fn bucket(&self, url: &str) -> anyhow::Result<Bucket> {
+        let keys = self.s3_access_key.clone().zip(self.s3_secret_key.as_ref().map(|key| key.0.clone()));
+        let (access_key, secret_key) = keys.with_context(|| {
+            format!("{url} needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or --s3-access-key and --s3-secret-key")
+        })?;
+        let (endpoint, region) = (self.s3_endpoint.clone(), self.s3_region.clone());
+        Bucket::new(url, BucketOptions { endpoint, region, access_key, secret_key })
+    }
+}

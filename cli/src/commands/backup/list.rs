@@ -1,0 +1,74 @@
+//! `skiff backup list`, and the state of scheduled backups for `skiff status` and `skiff doctor`.
+
+use super::create::explain;
+use super::flags::S3Args;
+use crate::commands::kube::{ClusterArgs, JsonArgs};
+use anyhow::{Context as _, ensure};
+use skiff_backup::{ClusterStatus, Stored};
+use skiff_client::{Api, ApiError};
+use skiff_server::backup::{BUCKET, STATUS};
+
+/// List the backups of the cluster's servers and of their bucket, oldest first
+#[derive(clap::Args, Debug)]
+pub struct ListArgs {
+    /// A folder or s3://BUCKET/FOLDER to list without asking the cluster
+    place: Option<String>,
+    #[command(flatten)]
+    output: JsonArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(flatten, next_help_heading = "S3")]
+    s3: S3Args,
+}
+
+pub async fn run(args: ListArgs) -> anyhow::Result<()> {
+    let mut backups = match &args.place {
+        Some(url) if url.starts_with("s3://") => args.s3.bucket(url)?.list().await?,
+        Some(dir) => {
+            ensure!(std::path::Path::new(dir).is_dir(), "{dir} is not a folder; for a file, use `skiff backup verify`");
+            skiff_backup::list_folder(dir.as_ref())?
+        }
+        None => of_cluster(&args.cluster).await.context(
+            "cannot ask the cluster; to list a folder or a bucket, name it, as in `skiff backup list /var/lib/skiff/backups`",
+        )?,
+    };
+    backups.sort_by_key(|backup| backup.modified);
+    args.output.print(&backups, || table(&backups))
+}
+
+fn table(backups: &[Stored]) -> String {
+    let width = backups.iter().filter_map(|backup| Some(backup.server.as_ref()?.len())).fold(6, usize::max);
+    let mut text = format!("{:<20}  {:>10}  {:<width$}  LOCATION\n", "CREATED", "SIZE", "SERVER");
+    for Stored { location, server, bytes, modified } in backups {
+        let (size, server) = (indicatif::HumanBytes(*bytes).to_string(), server.as_deref().unwrap_or("-"));
+        text += &format!("{modified:.0}  {size:>10}  {server:<width$}  {location}\n");
+    }
+    text
+}
+
+async fn of_cluster(cluster: &ClusterArgs) -> anyhow::Result<Vec<Stored>> {
+    let api = cluster.api()?;
+    let status: ClusterStatus = serde_json::from_value(api.get(STATUS).await.map_err(explain)?)?;
+    status.problem().inspect(|problem| eprintln!("warning: {problem}"));
+    let mut backups: Vec<_> = status.servers.into_iter().flat_map(|server| server.files).collect();
+    match api.get(BUCKET).await {
+        Ok(objects) => backups.extend(serde_json::from_value::<Vec<Stored>>(objects)?),
+        Err(error) => eprintln!("warning: {error:#}"),
+    }
+    Ok(backups)
+}
+
+#[derive(serde::Serialize)]
+pub struct BackupHealth {
+    pub summary: String,
+    pub problem: Option<String>,
+}
+
+/// `None` if the server's release has no backups, or the user may not see them.
+pub async fn health(api: &Api) -> anyhow::Result<Option<BackupHealth>> {
+    let status: ClusterStatus = match api.get(STATUS).await {
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|e| matches!(e.code, 403 | 404)) => return Ok(None),
+        status => serde_json::from_value(status?)?,
+    };
+    Ok(Some(BackupHealth { summary: status.summary(), problem: status.problem() }))
+}

@@ -1,0 +1,190 @@
+//! `skiff backup restore`: builds a server's data directory from a backup.
+//!
+//! Everything is unpacked and checked in a temporary folder first. Only then is existing data moved aside, and the new
+//! data renamed into place.
+
+use super::source::{SourceArgs, TemporaryDir};
+use anyhow::{Context as _, ensure};
+use skiff_backup::{BLOBS, Backup, SERVER_FILES, SNAPSHOT, Volume};
+use skiff_server::backup::restored::{Marker, next_revision};
+use std::path::{Path, PathBuf};
+
+/// The files in `agent/` that tie a node to one cluster.
+const NODE_IDENTITY: [&str; 6] = ["node.crt", "node.key", "ca.crt", "ca.former", "servers.json", "welcome.pb"];
+/// Values of `skiff server` that the suggested command omits.
+const DEFAULTS: [(&str, &str); 4] = [
+    ("cluster-cidr", "10.42.0.0/16"),
+    ("service-cidr", "10.43.0.0/16"),
+    ("encrypt-resources", "secrets"),
+    ("data-dir", "/var/lib/skiff"),
+];
+
+/// Rebuild a cluster from a backup, with this machine as its only server; existing data is moved aside
+#[derive(clap::Args, Debug)]
+pub struct RestoreArgs {
+    /// Data directory of the server, which must not be running
+    #[arg(long, default_value = "/var/lib/skiff")]
+    data_dir: PathBuf,
+    /// The node that this machine replaces, whose volumes it gets [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Restore only that node's volumes, also those that exist here; their pods must be recreated afterwards
+    #[arg(long)]
+    volumes_only: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
+    let is_new = !args.data_dir.exists();
+    std::fs::create_dir_all(&args.data_dir)
+        .with_context(|| format!("creating {}; are you root?", args.data_dir.display()))?;
+    let result = restore(&args).await;
+    if is_new && result.is_err() {
+        let _ = std::fs::remove_dir(&args.data_dir);
+    }
+    result
+}
+
+async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    let (data_dir, host) = (&args.data_dir, nix::unistd::gethostname()?.to_string_lossy().to_lowercase());
+    let node = args.node.as_ref().unwrap_or(&host);
+    let stopped = (!args.volumes_only).then(|| skiff_store::reserve(&data_dir.join("server/store"))).transpose();
+    let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;
+    let staging = TemporaryDir::create(data_dir)?;
+    let backup = args.source.extract(&staging.0, |entry| !args.volumes_only || entry.starts_with("volumes/")).await?;
+    let step = args.source.progress.step("Rebuilding the data directory");
+    let exists =
+        |volume: &Volume| data_dir.join(volume_path(volume)).read_dir().is_ok_and(|mut dir| dir.next().is_some());
+    let own = backup.summary.volumes.iter().filter(|volume| volume.node == *node && volume.is_included());
+    let restored: Vec<_> = own.filter(|volume| args.volumes_only || !exists(volume)).collect();
+    let mut moves = Vec::new();
+    for volume in &restored {
+        moves.push((
+            Some(unpack_volume(&staging.0, volume).with_context(|| format!("unpacking {volume}"))?),
+            volume_path(volume),
+        ));
+    }
+    if args.volumes_only {
+        ensure!(
+            !moves.is_empty(),
+            "the backup has no volume of node {node}; see `skiff backup verify`, and set --node"
+        );
+    } else {
+        moves.extend(build_server(&staging.0, data_dir, &backup)?);
+    }
+    let aside = install(data_dir, &moves)?;
+    drop(step);
+    aside.inspect(|aside| tell!("moved the existing data to {}", aside.display()));
+    if args.volumes_only {
+        restored.iter().for_each(|volume| tell!("restored the volume of {volume}"));
+        tell!("pods that already use these volumes keep the old data until you delete them");
+        return Ok(());
+    }
+    tell!("restored the cluster as it was at {:.0} into {}", backup.manifest.created, data_dir.display());
+    for volume in &backup.summary.volumes {
+        tell!("volume of {volume}: {}", volume_state(volume, restored.contains(&volume), exists(volume)));
+    }
+    if !backup.manifest.contents.images && !backup.summary.images.is_empty() {
+        let images = backup.summary.images.join(", ");
+        tell!("the backup has no images; push or import again those that this server did not have: {images}");
+    }
+    print_next_steps(&backup, data_dir, args.node.as_deref().filter(|node| *node != host));
+    Ok(())
+}
+
+/// A path in the data directory to move aside, and what takes its place.
+type Move = (Option<PathBuf>, PathBuf);
+
+fn volume_path(volume: &Volume) -> PathBuf {
+    Path::new("agent/volumes").join(Path::new(&volume.directory).file_name().unwrap_or("invalid".as_ref()))
+}
+
+fn unpack_volume(staging: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
+    ensure!(nix::unistd::geteuid().is_root(), "restoring the owners of its files needs root");
+    ensure!(!volume.name.contains('/'), "its name is not valid");
+    let (archive, dir) = (staging.join(volume.entry()), staging.join("unpacked").join(&volume.name));
+    std::fs::create_dir_all(&dir)?;
+    let unpacked = skiff_node::admin::volume_archive::unpack(&archive, &dir)?;
+    std::fs::remove_file(archive)?;
+    Ok(unpacked)
+}
+
+/// Completes `server/` in the temporary folder.
+fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Result<Vec<Move>> {
+    let (dir, manifest) = (staging.join(SERVER_FILES), &backup.manifest);
+    let next = |revision| next_revision(revision, jiff::Timestamp::now());
+    skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &next)?;
+    std::fs::create_dir_all(dir.join(BLOBS))?;
+    // Images that this server already has stay usable.
+    for source in [staging.join(BLOBS), data_dir.join("server").join(BLOBS)] {
+        for blob in skiff_backup::list_folder(&source)? {
+            let target = dir.join(BLOBS).join(blob.name());
+            if !target.exists() && std::fs::hard_link(&blob.location, &target).is_err() {
+                std::fs::copy(&blob.location, &target).with_context(|| format!("copying {}", blob.location))?;
+            }
+        }
+    }
+    Marker { servers: manifest.servers.clone(), flags: manifest.flags.clone() }.write(&dir)?;
+    skiff_runtime::data_format::mark(&dir)?;
+    let certificates =
+        |path: PathBuf| std::fs::read_to_string(path).map(|pem| skiff_identity::split_certificates(&pem));
+    let trusted = certificates(dir.join("ca.crt"))?;
+    let is_foreign =
+        certificates(data_dir.join("agent/ca.crt")).is_ok_and(|own| !own.iter().any(|ca| trusted.contains(ca)));
+    let identity = NODE_IDENTITY.iter().filter(|_| is_foreign).map(|name| (None, Path::new("agent").join(name)));
+    Ok(identity.chain([(Some(dir), "server".into())]).collect())
+}
+
+/// Makes the moves, or none of them. Returns the folder of the existing data, if there was any.
+fn install(data_dir: &Path, moves: &[Move]) -> anyhow::Result<Option<PathBuf>> {
+    let names = (1..).map(|number| data_dir.join(format!("before-restore-{number}")));
+    let aside = names.into_iter().find(|dir| !dir.exists()).unwrap_or_default();
+    let mut renames = Vec::new();
+    for (new, path) in moves {
+        let target = data_dir.join(path);
+        renames.extend(target.symlink_metadata().is_ok().then(|| (target.clone(), aside.join(path))));
+        renames.extend(new.clone().map(|new| (new, target)));
+    }
+    let sync = || anyhow::Ok(nix::unistd::syncfs(std::fs::File::open(data_dir)?)?);
+    sync()?;
+    for (done, (from, to)) in renames.iter().enumerate() {
+        let mut parents = std::fs::DirBuilder::new();
+        let created = std::os::unix::fs::DirBuilderExt::mode(&mut parents, 0o700)
+            .recursive(true)
+            .create(to.parent().unwrap_or(to));
+        if let Err(error) = created.and_then(|()| std::fs::rename(from, to)) {
+            renames[..done].iter().rev().try_for_each(|(from, to)| std::fs::rename(to, from))?;
+            let (from, to) = (from.display(), to.display());
+            anyhow::bail!(
+                "moving {from} to {to}: {error}; nothing was changed. The data directory must be one file system"
+            );
+        }
+    }
+    sync()?;
+    Ok(aside.exists().then_some(aside))
+}
+
+fn volume_state(volume: &Volume, is_restored: bool, is_here: bool) -> String {
+    match (is_restored, is_here, volume.is_included()) {
+        (true, ..) => "restored".into(),
+        (_, true, true) => "kept as it is on this machine; --volumes-only replaces it with the backup's".into(),
+        (_, true, false) => "kept as it is on this machine".into(),
+        (_, _, true) => {
+            format!("if that machine is lost, restore it on its replacement with --volumes-only --node {}", volume.node)
+        }
+        _ => "not in the backup, so it is gone if that machine is lost".into(),
+    }
+}
+
+fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
+    let data_dir = data_dir.display().to_string();
+    let stored = backup.manifest.flags.iter().flat_map(|(flag, values)| values.iter().map(move |v| (&**flag, &**v)));
+    let flags = stored.chain([("data-dir", &*data_dir)]).chain(name.map(|name| ("name", name)));
+    let quote = |(flag, value): (&str, &str)| format!(" --{flag} '{}'", value.replace('\'', r"'\''"));
+    let flags: String = flags.filter(|flag| !DEFAULTS.contains(flag)).map(quote).collect();
+    tell!("\nMake sure that the former servers ({}) stay stopped. Then:", backup.manifest.servers.join(", "));
+    tell!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
+    tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
+    tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
+}

@@ -1,0 +1,247 @@
+//! Writes and reads backup archives as streams.
+//!
+//! Tar needs an entry's size in advance, so a stream is stored in parts, `NAME.part-000000` and so on. The checksum of
+//! gzip, which the reader always reaches, covers the whole archive.
+
+use crate::format::{FORMAT, Manifest, SERVER_FILES, Summary};
+use crate::keys::{Identities, decrypt};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use flate2::Compression;
+use flate2::bufread::GzDecoder;
+use flate2::write::GzEncoder;
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Component, Path};
+
+const MANIFEST: &str = "manifest.json";
+const SUMMARY: &str = "summary.json";
+/// Replaces the summary when the writer fails after the first bytes have been sent.
+const ERROR: &str = "error.txt";
+const PART: &str = ".part-";
+const PART_BYTES: u64 = 4 << 20;
+const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
+/// How many of a stream's last bytes [`Writer::add_stream`] returns.
+const TAIL_BYTES: usize = 4096;
+
+pub struct Writer<W: Write> {
+    tar: tar::Builder<GzEncoder<W>>,
+    seconds: u64,
+}
+
+impl<W: Write> Writer<W> {
+    pub fn new(output: W, manifest: &Manifest) -> io::Result<Self> {
+        let tar = tar::Builder::new(GzEncoder::new(output, Compression::fast()));
+        let mut writer = Writer { tar, seconds: manifest.created.as_second().try_into().unwrap_or(0) };
+        writer.add(MANIFEST, &serde_json::to_vec_pretty(manifest)?)?;
+        Ok(writer)
+    }
+
+    pub fn add(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(self.seconds);
+        self.tar.append_data(&mut header, name, content)
+    }
+
+    /// Adds a stream and returns its last bytes. The inner error is the stream's, after which the archive can continue.
+    pub fn add_stream(&mut self, name: &str, mut stream: impl Read) -> io::Result<io::Result<Vec<u8>>> {
+        let (mut part, mut tail) = (Vec::new(), Vec::new());
+        for number in 0u64.. {
+            part.clear();
+            if let Err(error) = stream.by_ref().take(PART_BYTES).read_to_end(&mut part) {
+                return Ok(Err(error));
+            }
+            self.add(&format!("{name}{PART}{number:06}"), &part)?;
+            tail.extend_from_slice(&part[part.len().saturating_sub(TAIL_BYTES)..]);
+            tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+            if (part.len() as u64) < PART_BYTES {
+                break;
+            }
+        }
+        Ok(Ok(tail))
+    }
+
+    /// Ends the archive with its summary, or with the error for the reader to report.
+    pub fn finish(mut self, result: &anyhow::Result<Summary>) -> io::Result<()> {
+        match result {
+            Ok(summary) => self.add(SUMMARY, &serde_json::to_vec_pretty(summary)?)?,
+            Err(error) => self.add(ERROR, format!("{error:#}").as_bytes())?,
+        }
+        self.tar.into_inner()?.finish()?.flush()
+    }
+}
+
+/// The description of an archive that was read completely.
+#[derive(Debug, serde::Serialize)]
+pub struct Backup {
+    #[serde(flatten)]
+    pub manifest: Manifest,
+    #[serde(flatten)]
+    pub summary: Summary,
+}
+
+/// Reads a whole backup, and extracts into the empty folder `dir` the entries that `wanted` accepts.
+pub fn read(
+    input: impl Read,
+    identities: &Identities,
+    dir: &Path,
+    wanted: impl Fn(&str) -> bool,
+) -> anyhow::Result<Backup> {
+    let mut input = BufReader::new(decrypt(input, identities)?);
+    let is_gzip = input.fill_buf().map_err(damaged)?.starts_with(&[0x1f, 0x8b]);
+    ensure!(is_gzip, "this is not a Skiff backup; use a file from `skiff backup create` or `skiff backup list`");
+    let mut tar = tar::Archive::new(GzDecoder::new(input));
+    let mut entries = tar.entries().map_err(damaged)?;
+    let mut first = entries.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into())).map_err(damaged)?;
+    ensure!(
+        *first.path_bytes() == *MANIFEST.as_bytes(),
+        "this archive is not from `skiff backup create`; if it is a copy of a data directory, extract it with tar"
+    );
+    let manifest = parse_manifest(&document(&mut first)?)?;
+    let mut summary = None;
+    for entry in entries {
+        let mut entry = entry.map_err(damaged)?;
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        match file_of(&name)? {
+            SUMMARY => summary = Some(serde_json::from_slice(&document(&mut entry)?).map_err(damaged)?),
+            ERROR => {
+                bail!("the server could not finish the backup: {}", String::from_utf8_lossy(&document(&mut entry)?))
+            }
+            file if wanted(file) => append(&mut entry, &dir.join(file))?,
+            _ => {}
+        }
+    }
+    let mut rest = tar.into_inner();
+    io::copy(&mut rest, &mut io::sink()).map_err(damaged)?;
+    io::copy(&mut rest.into_inner(), &mut io::sink()).map_err(damaged)?;
+    Ok(Backup { manifest, summary: summary.ok_or_else(|| damaged("its last entry is missing"))? })
+}
+
+fn damaged(cause: impl std::fmt::Display) -> anyhow::Error {
+    // The tar crate quotes damaged headers.
+    let cause: String = cause.to_string().chars().take_while(|c| c.is_ascii_graphic() || *c == ' ').collect();
+    anyhow!("the backup is truncated or corrupt ({cause}); copy it again, or use another backup")
+}
+
+fn document(entry: impl Read) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    entry.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes).map_err(damaged)?;
+    Ok(bytes)
+}
+
+/// Checks the format before the other fields, which a later format may change.
+fn parse_manifest(json: &[u8]) -> anyhow::Result<Manifest> {
+    let manifest: serde_json::Value = serde_json::from_slice(json).map_err(damaged)?;
+    if let Some(format) = manifest["format"].as_u64().filter(|format| *format > FORMAT.into()) {
+        let version = manifest["version"].as_str().unwrap_or("a later release");
+        bail!("the backup has format {format}, and this release reads format {FORMAT}; use Skiff {version} or newer");
+    }
+    serde_json::from_value(manifest).map_err(damaged)
+}
+
+/// The relative path of the file that an entry belongs to.
+fn file_of(entry: &str) -> anyhow::Result<&str> {
+    let path = Path::new(entry);
+    if entry.is_empty() || !path.components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(damaged(format!("it has an entry named {entry:?}")));
+    }
+    // Users name their manifests.
+    Ok(entry.rsplit_once(PART).filter(|_| !path.starts_with(SERVER_FILES)).map_or(entry, |(file, _)| file))
+}
+
+fn append(entry: &mut impl Read, path: &Path) -> anyhow::Result<()> {
+    let writing = || format!("writing {}", path.display());
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path.parent().unwrap_or(path))
+        .with_context(writing)?;
+    let mut file =
+        std::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).with_context(writing)?;
+    let mut buffer = vec![0; 256 << 10];
+    loop {
+        match entry.read(&mut buffer).map_err(damaged)? {
+            0 => return Ok(()),
+            count => file.write_all(&buffer[..count]).with_context(writing)?,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::{encrypt, generate_identity};
+
+    fn archive(format: u32, result: anyhow::Result<Summary>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut writer = Writer::new(&mut bytes, &Manifest { format, ..Manifest::default() }).unwrap();
+        writer.add("server/ca.key", b"key").unwrap();
+        writer.finish(&result).unwrap();
+        bytes
+    }
+
+    fn check(bytes: &[u8], identities: &Identities) -> Result<(), String> {
+        read(bytes, identities, Path::new(""), |_| false).map(drop).map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn streams_round_trip_at_part_boundaries() {
+        let dir = std::env::temp_dir().join(format!("skiff-backup-parts-{}", std::process::id()));
+        let data: Vec<u8> = (0..PART_BYTES + 3).map(|n| (n % 251) as u8).collect();
+        let sizes = [0, PART_BYTES as usize, data.len()];
+        let mut bytes = Vec::new();
+        let mut writer = Writer::new(&mut bytes, &Manifest::default()).unwrap();
+        for size in sizes {
+            let tail = writer.add_stream(&format!("v/{size}"), &data[..size]).unwrap().unwrap();
+            assert_eq!(tail, data[size.saturating_sub(TAIL_BYTES)..size]);
+        }
+        writer.finish(&Ok(Summary::default())).unwrap();
+        read(&bytes[..], &Identities::default(), &dir, |_| true).unwrap();
+        sizes.iter().for_each(|size| assert!(std::fs::read(dir.join(format!("v/{size}"))).unwrap() == data[..*size]));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn every_truncation_and_changed_byte_is_detected() {
+        let (bytes, none) = (archive(FORMAT, Ok(Summary::default())), Identities::default());
+        assert_eq!(check(&bytes, &none), Ok(()));
+        (0..bytes.len()).for_each(|length| assert!(check(&bytes[..length], &none).is_err(), "{length} bytes"));
+        // The first ten bytes are gzip's header, which holds no data.
+        for at in 10..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0xff;
+            assert!(check(&changed, &none).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause() {
+        let (secret, public) = generate_identity();
+        let right = Identities::parse(&format!("\u{feff}{}", secret.replace('\n', "\r\n"))).unwrap();
+        let (wrong, none) = (Identities::parse(&generate_identity().0).unwrap(), Identities::default());
+        let mut encrypted = Vec::new();
+        let write = |out: &mut dyn Write| Ok(out.write_all(&archive(FORMAT, Ok(Summary::default())))?);
+        encrypt(&mut encrypted, &[public.parse().unwrap()], write).unwrap();
+        assert_eq!(check(&encrypted, &right), Ok(()));
+        for (bytes, identities, expect) in [
+            (&encrypted[..], &none, "--identity"),
+            (&encrypted, &wrong, "another key"),
+            (&encrypted[..encrypted.len() - 1], &right, "truncated or corrupt"),
+            (&encrypted[..60], &right, "truncated or corrupt"),
+            (&archive(FORMAT + 1, Ok(Summary::default())), &none, "has format 2"),
+            (&archive(FORMAT, Err(anyhow!("disk failed"))), &none, "disk failed"),
+            (b"apiVersion: v1", &none, "not a Skiff backup"),
+        ] {
+            let error = check(bytes, identities).unwrap_err();
+            assert!(error.contains(expect), "{expect}: {error}");
+        }
+    }
+
+    #[test]
+    fn entries_stay_in_the_folder() {
+        ["", "/etc/passwd", "../x", "server/../../x"].iter().for_each(|name| assert!(file_of(name).is_err(), "{name}"));
+        assert_eq!(file_of("volumes/a.tar.part-000001").unwrap(), "volumes/a.tar");
+        assert_eq!(file_of("server/manifests/a.part-1.yaml").unwrap(), "server/manifests/a.part-1.yaml");
+    }
+}

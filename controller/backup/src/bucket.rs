@@ -1,0 +1,113 @@
+//! Backups in an S3-compatible bucket.
+
+use crate::Stored;
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::aws::AmazonS3Builder;
+use object_store::buffered::BufWriter;
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// S3 allows 10,000 parts, of at least 5 MiB.
+const PART_BYTES_MIN: u64 = 8 << 20;
+const PARTS_MAX: u64 = 9000;
+
+/// How to reach a bucket. Credentials are always explicit: no instance metadata service is asked.
+#[derive(Clone, Default)]
+pub struct BucketOptions {
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    pub access_key: String,
+    pub secret_key: String,
+}
+
+/// A folder or an object in a bucket.
+#[derive(Clone)]
+pub struct Bucket {
+    builder: AmazonS3Builder,
+    name: String,
+    path: object_store::path::Path,
+}
+
+impl Bucket {
+    /// `url` is `s3://BUCKET[/PATH]`. Nothing is sent yet.
+    pub fn new(url: &str, options: BucketOptions) -> anyhow::Result<Bucket> {
+        let rest = url.strip_prefix("s3://").filter(|rest| rest.starts_with(|c: char| c.is_ascii_alphanumeric()));
+        let rest = rest.with_context(|| format!("{url:?} is not of the form s3://BUCKET/FOLDER"))?;
+        let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        anyhow::ensure!(name.chars().all(is_valid), "{name:?} is not a bucket name; give a host as the S3 endpoint");
+        // A backup is encrypted and a request is signed, so plain HTTP reveals no secret.
+        let client = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(3600));
+        let mut builder = AmazonS3Builder::new()
+            .with_client_options(client)
+            .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
+            .with_disable_bulk_delete(true)
+            .with_bucket_name(name)
+            .with_region(options.region.unwrap_or_else(|| "us-east-1".into()))
+            .with_access_key_id(options.access_key.trim())
+            .with_secret_access_key(options.secret_key.trim());
+        if let Some(endpoint) = options.endpoint {
+            let endpoint = if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") };
+            let is_url =
+                endpoint.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+            anyhow::ensure!(is_url, "the S3 endpoint {endpoint:?} is not of the form https://HOST[:PORT]");
+            builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
+        }
+        Ok(Bucket { builder, name: name.into(), path: object_store::path::Path::parse(path)? })
+    }
+
+    fn store(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        Ok(Arc::new(self.builder.clone().build()?))
+    }
+
+    /// Formats an error once, because each of `object_store`'s repeats its causes.
+    fn failed(&self, action: &str, error: impl std::fmt::Display) -> anyhow::Error {
+        let Bucket { name, path, .. } = self;
+        anyhow::anyhow!("{action} s3://{name}/{path}: {error}; check the endpoint, the bucket and the credentials")
+    }
+
+    pub async fn list(&self) -> anyhow::Result<Vec<Stored>> {
+        let found = self.store()?.list_with_delimiter(Some(&self.path)).await;
+        let stored = |object: object_store::ObjectMeta| Stored {
+            location: format!("s3://{}/{}", self.name, object.location),
+            server: None,
+            bytes: object.size,
+            modified: jiff::Timestamp::from_second(object.last_modified.timestamp()).unwrap_or_default(),
+        };
+        Ok(found.map_err(|error| self.failed("listing", error))?.objects.into_iter().map(stored).collect())
+    }
+
+    /// Uploads a file into this folder. It appears there only when it is complete.
+    pub async fn upload(&self, backup: &Stored) -> anyhow::Result<()> {
+        let mut file = tokio::fs::File::open(&backup.location).await?;
+        let part = PART_BYTES_MIN.max(backup.bytes / PARTS_MAX) as usize;
+        let path = self.path.clone().join(backup.name());
+        let mut object = BufWriter::with_capacity(self.store()?, path, part).with_max_concurrency(1);
+        loop {
+            let mut chunk = Vec::with_capacity(1 << 20);
+            let sent = match (&mut file).take(1 << 20).read_to_end(&mut chunk).await {
+                Ok(0) => return object.shutdown().await.map_err(|error| self.failed("uploading to", error)),
+                Ok(_) => object.put(chunk.into()).await.map_err(|error| self.failed("uploading to", error)),
+                Err(error) => Err(error).with_context(|| format!("reading {}", backup.location)),
+            };
+            if sent.is_err() {
+                let _ = object.abort().await;
+                return sent;
+            }
+        }
+    }
+
+    pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
+        self.store()?.delete(&self.path.clone().join(name)).await.map_err(|error| self.failed("deleting from", error))
+    }
+
+    /// Opens this object, and returns its size and its content.
+    pub async fn open(&self) -> anyhow::Result<(u64, impl tokio::io::AsyncRead + Unpin + Send + use<>)> {
+        let object = self.store()?.get(&self.path).await.map_err(|error| self.failed("reading", error))?;
+        let size = object.meta.size;
+        Ok((size, tokio_util::io::StreamReader::new(object.into_stream().map_err(std::io::Error::other).boxed())))
+    }
+}

@@ -1,0 +1,104 @@
+//! The entries of a backup archive, and the JSON documents that begin and end it.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The version of the archive's layout. A reader rejects a higher one.
+pub const FORMAT: u32 = 1;
+
+/// The store's snapshot.
+pub const SNAPSHOT: &str = "store.snapshot";
+/// The folder of the files that are restored into `server/`: keys and manifests.
+pub const SERVER_FILES: &str = "server";
+/// The folder of the registry's blobs, which has the same path in `server/`.
+pub const BLOBS: &str = "images/blobs/sha256";
+
+/// The optional parts of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Contents {
+    pub images: bool,
+    pub volumes: bool,
+}
+
+/// The first entry.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Manifest {
+    pub format: u32,
+    /// The release that wrote the backup.
+    pub version: String,
+    pub created: Timestamp,
+    /// The server that wrote it.
+    pub server: String,
+    /// All servers of the cluster.
+    pub servers: Vec<String>,
+    /// The flags of `skiff server` that the stored objects and the clients depend on, without their dashes.
+    pub flags: BTreeMap<String, Vec<String>>,
+    pub contents: Contents,
+}
+
+/// The last entry. An archive without it is incomplete.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Summary {
+    /// The names in the cluster's registry, whether or not their blobs are included.
+    pub images: Vec<String>,
+    /// Every `local-path` volume of the cluster.
+    pub volumes: Vec<Volume>,
+}
+
+impl Summary {
+    /// Names the volumes that were requested and could not be copied.
+    pub fn failure(&self) -> Option<String> {
+        let describe = |volume: &Volume| match &volume.copy {
+            VolumeCopy::Failed(reason) => Some(format!("{volume}: {reason}")),
+            _ => None,
+        };
+        let failed: Vec<_> = self.volumes.iter().filter_map(describe).collect();
+        (!failed.is_empty()).then(|| format!("the backup lacks these volumes: {}", failed.join("; ")))
+    }
+}
+
+/// A `local-path` volume.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Volume {
+    /// The PersistentVolume.
+    pub name: String,
+    /// The PVC as `namespace/name`.
+    pub claim: Option<String>,
+    pub node: String,
+    /// Its name in the node's `agent/volumes`.
+    pub directory: String,
+    pub copy: VolumeCopy,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum VolumeCopy {
+    NotRequested,
+    /// As it was at one moment, like the disk after a power failure.
+    Consistent,
+    /// Its pods were writing, so its files may be from different moments.
+    WhileInUse,
+    Failed(String),
+}
+
+impl Volume {
+    /// The entry that holds the volume's own tar archive.
+    pub fn entry(&self) -> String {
+        format!("volumes/{}.tar", self.name)
+    }
+
+    pub fn is_included(&self) -> bool {
+        matches!(self.copy, VolumeCopy::Consistent | VolumeCopy::WhileInUse)
+    }
+}
+
+impl std::fmt::Display for Volume {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} on node {}", self.claim.as_ref().unwrap_or(&self.name), self.node)
+    }
+}

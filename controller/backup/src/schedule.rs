@@ -1,0 +1,96 @@
+//! The settings of scheduled backups, and the status from which failed and overdue ones are reported.
+
+use crate::{Bucket, Contents, Recipient, Stored};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// Each server takes its own backups.
+#[derive(Clone)]
+pub struct Schedule {
+    /// `None` disables scheduled backups.
+    pub interval: Option<SignedDuration>,
+    /// How many backups to keep.
+    pub retention: usize,
+    pub dir: PathBuf,
+    pub contents: Contents,
+    /// Not empty if there is a bucket.
+    pub recipients: Vec<Recipient>,
+    pub bucket: Option<Bucket>,
+}
+
+/// The state of one server's scheduled backups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerStatus {
+    pub server: String,
+    /// When the newest scheduled backup was taken.
+    pub last: Option<Timestamp>,
+    /// When the next one counts as overdue. `None` if they are disabled.
+    pub deadline: Option<Timestamp>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+    /// The content of its backup folder.
+    pub files: Vec<Stored>,
+}
+
+impl ServerStatus {
+    pub fn is_overdue(&self, now: Timestamp) -> bool {
+        self.deadline.is_some_and(|deadline| deadline < now)
+    }
+
+    pub fn problem(&self, now: Timestamp) -> Option<String> {
+        let server = &self.server;
+        match &self.error {
+            Some(error) => Some(format!("the scheduled backup of server {server} failed: {error}")),
+            None => self.is_overdue(now).then(|| {
+                format!(
+                    "the scheduled backup of server {server} is overdue; check that it is running, and read its log"
+                )
+            }),
+        }
+    }
+}
+
+/// The response of `GET /skiff/admin/backup/status`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClusterStatus {
+    /// The responding server's time.
+    pub now: Timestamp,
+    pub servers: Vec<ServerStatus>,
+}
+
+impl ClusterStatus {
+    pub fn problem(&self) -> Option<String> {
+        let problems: Vec<_> = self.servers.iter().filter_map(|server| server.problem(self.now)).collect();
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
+
+    pub fn summary(&self) -> String {
+        match self.servers.iter().filter_map(|server| Some((server.last?, &server.server))).max() {
+            Some((last, server)) => format!("last scheduled backup at {last:.0} on {server}"),
+            None if self.servers.iter().any(|server| server.deadline.is_some()) => "no scheduled backup yet".into(),
+            None => "scheduled backups are disabled".into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_failed_and_overdue_backups() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let problem = |deadline: Option<i64>, error: Option<&str>| {
+            let status =
+                ServerStatus { deadline: deadline.map(at), error: error.map(Into::into), ..Default::default() };
+            status.problem(at(100)).unwrap_or_default()
+        };
+        assert_eq!(problem(None, None), "");
+        assert_eq!(problem(Some(100), None), "");
+        assert!(problem(Some(99), None).contains("overdue"));
+        assert!(problem(Some(200), Some("disk full")).ends_with("failed: disk full"));
+    }
+}

@@ -1,0 +1,131 @@
+//! Backups in a folder or a bucket: their names, which of them have expired, and atomic creation of files.
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+const EXTENSION: &str = ".tar.gz";
+const ENCRYPTED: &str = ".age";
+
+/// A backup file or object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Stored {
+    /// A path, or an `s3://` URL.
+    pub location: String,
+    /// The server that has the file. `None` in a bucket, or in a folder that was listed directly.
+    pub server: Option<String>,
+    pub bytes: u64,
+    pub modified: Timestamp,
+}
+
+impl Stored {
+    pub fn name(&self) -> &str {
+        self.location.rsplit('/').next().unwrap_or_default()
+    }
+}
+
+/// The backups that one server of one cluster takes for one reason. Retention never touches another series, so a new
+/// or restored cluster cannot expire the backups of its predecessor.
+pub struct Series {
+    prefix: String,
+}
+
+impl Series {
+    pub fn new(reason: &str, server: &str, cluster_id: u64) -> Series {
+        let server = server.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.', "_");
+        Series { prefix: format!("{reason}-{server}-{:08x}-", cluster_id as u32) }
+    }
+
+    pub fn name(&self, created: Timestamp, is_encrypted: bool) -> String {
+        format!("{}{}{EXTENSION}{}", self.prefix, created.strftime(TIME), if is_encrypted { ENCRYPTED } else { "" })
+    }
+
+    /// The series' backups among `all` with the times in their names, newest first.
+    pub fn select<'s>(&self, all: &'s [Stored]) -> Vec<(Timestamp, &'s Stored)> {
+        let created = |name: &str| {
+            let time = name.strip_prefix(&self.prefix)?.trim_end_matches(ENCRYPTED).strip_suffix(EXTENSION)?;
+            jiff::tz::Offset::UTC.to_timestamp(jiff::civil::DateTime::strptime(TIME, time).ok()?).ok()
+        };
+        let mut own: Vec<_> = all.iter().filter_map(|stored| Some((created(stored.name())?, stored))).collect();
+        own.sort_by_key(|(created, _)| std::cmp::Reverse(*created));
+        own
+    }
+
+    /// The backups to delete so that `keep` remain. `latest` stays even if the clock was set back.
+    pub fn expired<'s>(&self, all: &'s [Stored], latest: &str, keep: usize) -> Vec<&'s Stored> {
+        let others = self.select(all).into_iter().map(|(_, stored)| stored).filter(|stored| stored.name() != latest);
+        others.skip(keep.saturating_sub(1)).collect()
+    }
+}
+
+/// Lists the files of a folder, without hidden ones. A missing folder is empty.
+pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| format!("listing {}", dir.display()))?,
+    };
+    let stored = |entry: std::fs::DirEntry| {
+        let file = entry.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        let (location, modified) = (entry.path().display().to_string(), file.modified().ok()?.try_into().ok()?);
+        Some(Stored { location, server: None, bytes: file.len(), modified }).filter(|one| !one.name().starts_with('.'))
+    };
+    Ok(entries.flatten().filter_map(stored).collect())
+}
+
+/// A private file that gets its name only when it is complete and synced.
+pub struct NewFile {
+    pub file: File,
+    unfinished: PathBuf,
+}
+
+impl NewFile {
+    /// Creates a hidden file in `dir`. The next call with the same `owner` replaces what a crash has left.
+    pub fn create(dir: &Path, owner: &str) -> anyhow::Result<NewFile> {
+        let unfinished = dir.join(format!(".{owner}.unfinished"));
+        let _ = std::fs::remove_file(&unfinished);
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished);
+        Ok(NewFile { file: file.with_context(|| format!("creating a file in {}", dir.display()))?, unfinished })
+    }
+
+    pub fn finish(self, path: &Path) -> anyhow::Result<()> {
+        let rename = || {
+            self.file.sync_all()?;
+            std::fs::rename(&self.unfinished, path)?;
+            File::open(self.unfinished.parent().unwrap_or(path))?.sync_all()
+        };
+        rename().with_context(|| format!("writing {}", path.display()))
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.unfinished);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_keeps_the_newest_and_ignores_other_files() {
+        let series = Series::new("scheduled", "s1", 7);
+        let name = |series: &Series, second| series.name(Timestamp::from_second(second).unwrap(), second == 2);
+        let others =
+            [Series::new("manual", "s1", 7), Series::new("scheduled", "s2", 7), Series::new("scheduled", "s1", 8)];
+        let mut names: Vec<_> = [3, 1, 4, 2].map(|second| name(&series, second)).into();
+        names.extend(others.iter().map(|other| name(other, 0)));
+        names.extend(["notes.txt".into(), name(&series, 0) + ".keep"]);
+        let stored = |name| Stored { location: format!("/b/{name}"), server: None, bytes: 1, modified: Timestamp::MIN };
+        let all: Vec<_> = names.iter().map(stored).collect();
+        let expired = |latest| series.expired(&all, &name(&series, latest), 2).iter().map(|one| one.name()).collect();
+        let check = |expired: Vec<&str>, expect: [i64; 2]| assert_eq!(expired, expect.map(|at| name(&series, at)));
+        check(expired(4), [2, 1]);
+        check(expired(1), [3, 2]);
+    }
+}

@@ -1,0 +1,76 @@
+//! The administration requests for backups and for recovery from lost quorum.
+
+use super::{create, folder, status};
+use crate::ServerState;
+use axum::Json;
+use axum::body::Body;
+use axum::extract::Query;
+use axum::response::{IntoResponse as _, Response};
+use http::{Method, Request};
+use serde_json::json;
+use skiff_api::status::Status;
+use skiff_backup::Contents;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::io::{ReaderStream, SyncIoBridge};
+
+/// `GET` streams a new backup. The query may have `images=true` and `volumes=true`.
+pub const ARCHIVE: &str = "/skiff/admin/backup/archive";
+/// `POST` takes a backup into the server's backup folder.
+pub const NOW: &str = "/skiff/admin/backup/now";
+/// `GET` returns a [`skiff_backup::ClusterStatus`].
+pub const STATUS: &str = "/skiff/admin/backup/status";
+/// `GET` lists the server's bucket, if it has one.
+pub const BUCKET: &str = "/skiff/admin/backup/bucket";
+/// `GET` checks that the quorum is lost. `POST` also restarts the server as a cluster of one.
+pub const RECOVER: &str = "/skiff/admin/backup/recover";
+
+const PIPE_BYTES: usize = 256 << 10;
+/// Several elections fit into this time.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn failed(error: anyhow::Error) -> Status {
+    Status::failure(500, "InternalError", format!("{error:#}"))
+}
+
+pub(crate) async fn handle(shared: Arc<ServerState>, request: Request<Body>) -> Result<Response, Status> {
+    let (request, _) = request.into_parts();
+    match (request.method, request.uri.path()) {
+        (Method::GET, ARCHIVE) => {
+            let Query(contents) = Query::try_from_uri(&request.uri).map_err(|e| Status::bad_request(e.body_text()))?;
+            Ok(stream(shared, contents))
+        }
+        (Method::POST, NOW) => {
+            let (path, summary) = folder::save(shared.clone(), "manual").await.map_err(failed)?;
+            status::publish(&shared).await;
+            let (name, warning) = (path.file_name().unwrap_or_default().to_string_lossy(), summary.failure());
+            Ok(Json(json!({"name": name, "server": shared.options.name, "path": path, "warning": warning}))
+                .into_response())
+        }
+        (Method::GET, STATUS) => Ok(Json(status::of_cluster(&shared).await.map_err(failed)?).into_response()),
+        (Method::GET, BUCKET) => match &shared.options.backup.bucket {
+            Some(bucket) => Ok(Json(bucket.list().await.map_err(failed)?).into_response()),
+            None => Ok(Json(json!([])).into_response()),
+        },
+        (method @ (Method::GET | Method::POST), RECOVER) => {
+            if let Ok(Ok(())) = tokio::time::timeout(QUORUM_TIMEOUT, shared.store.barrier()).await {
+                let message = "the servers have a quorum, so there is nothing to recover; to drop a lost server, use `skiff member rm`";
+                return Err(Status::failure(409, "Conflict", message));
+            }
+            if method == Method::POST {
+                shared.recovery.notify_one();
+            }
+            Ok(Json(json!({"server": shared.options.name})).into_response())
+        }
+        _ => Err(Status::no_such_resource()),
+    }
+}
+
+fn stream(shared: Arc<ServerState>, contents: Contents) -> Response {
+    let (reader, writer) = tokio::io::duplex(PIPE_BYTES);
+    let output = SyncIoBridge::new(writer);
+    // The archive itself reports a failure to the client.
+    drop(create::in_background(move || create::write(&shared, contents, output)));
+    ([("content-type", "application/gzip")], Body::from_stream(ReaderStream::with_capacity(reader, PIPE_BYTES)))
+        .into_response()
+}

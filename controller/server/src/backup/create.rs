@@ -1,0 +1,178 @@
+//! Writes a backup of the running cluster: its keys, a snapshot of the store, and on request images and volumes.
+
+use crate::{ServerState, node_admin};
+use anyhow::{Context as _, bail, ensure};
+use axum::body::Body;
+use futures_util::TryStreamExt as _;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use skiff_apiserver::Select;
+use skiff_backup::{BLOBS, Contents, FORMAT, Manifest, SERVER_FILES, SNAPSHOT, Summary, Volume, VolumeCopy, Writer};
+use skiff_types::local_volumes::LocalVolume;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio_stream::StreamExt as _;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+/// Files of `server/` that belong to this machine and not to the cluster.
+const MACHINE_FILES: [&str; 5] = ["server.key", "peers.json", "admin.kubeconfig", "format", "restored.json"];
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+/// A volume fails if its node sends nothing for this long.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs `work` on a thread of the lowest priority, so that compression does not delay requests.
+pub(super) fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> impl Future<Output = anyhow::Result<T>> {
+    let (runtime, (done, result)) = (Handle::current(), tokio::sync::oneshot::channel());
+    std::thread::spawn(move || {
+        // SAFETY: it takes no pointers. On Linux it applies to the calling thread alone.
+        unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, 0, 19) };
+        let _runtime = runtime.enter();
+        let _ = done.send(work());
+    });
+    async { result.await.context("the backup was interrupted")? }
+}
+
+/// Runs a future as a task and waits for it. Threads that it starts then do not inherit this one's priority.
+fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> anyhow::Result<T> {
+    Ok(Handle::current().block_on(tokio::spawn(future))?)
+}
+
+/// Writes the archive, from a thread of [`in_background`].
+pub(super) fn write(shared: &Arc<ServerState>, contents: Contents, output: impl Write) -> anyhow::Result<Summary> {
+    let mut archive = Writer::new(output, &manifest(shared, contents))?;
+    let result = write_entries(shared, contents, &mut archive);
+    let finished = archive.finish(&result);
+    result.and_then(|summary| Ok(finished.map(|()| summary)?))
+}
+
+fn manifest(shared: &ServerState, contents: Contents) -> Manifest {
+    let options = &shared.options;
+    let flags = [
+        ("cluster-cidr", vec![options.cluster_cidr.clone()]),
+        ("service-cidr", vec![options.service_cidr.clone()]),
+        ("encrypt-resources", vec![options.sealed.join(",")]),
+        ("tls-san", options.tls_san.clone()),
+        ("registry-name", options.registry_names.clone()),
+    ];
+    Manifest {
+        format: FORMAT,
+        version: skiff_daemon::process::version().into(),
+        created: jiff::Timestamp::now(),
+        server: options.name.clone(),
+        servers: shared.store.members().into_iter().map(|member| member.name).collect(),
+        flags: flags.map(|(flag, values)| (flag.to_owned(), values)).into(),
+        contents,
+    }
+}
+
+fn write_entries(
+    shared: &Arc<ServerState>,
+    contents: Contents,
+    archive: &mut Writer<impl Write>,
+) -> anyhow::Result<Summary> {
+    let (dir, store) = (shared.options.data_dir.join("server"), shared.store.clone());
+    let is_current = wait(async move { tokio::time::timeout(QUORUM_TIMEOUT, store.barrier()).await })?;
+    ensure!(matches!(is_current, Ok(Ok(()))), "the servers have no quorum; see `skiff status`");
+    let _blobs_stay = Handle::current().block_on(shared.images.suspend_collection());
+    let files = cluster_files(&dir)?;
+    let store = shared.store.clone();
+    let mut chunks = wait(async move { store.export().await })??;
+    let chunks = futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx)).map_ok(|(_, chunk)| chunk);
+    archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
+    // The snapshot must not need a key that the archive lacks.
+    let keys = |files: &BTreeMap<String, Vec<u8>>| {
+        files.iter().filter(|(name, _)| !name.contains('/')).map(|(_, key)| key.clone()).collect::<Vec<_>>()
+    };
+    ensure!(keys(&files) == keys(&cluster_files(&dir)?), "a key was rotated during the backup; try again");
+    files.iter().try_for_each(|(name, content)| archive.add(&format!("{SERVER_FILES}/{name}"), content))?;
+    let state = shared.clone();
+    let mut summary =
+        wait(async move { anyhow::Ok(Summary { images: images(&state).await?, volumes: volumes(&state).await? }) })??;
+    for blob in skiff_backup::list_folder(&dir.join(BLOBS))?.iter().filter(|_| contents.images) {
+        let reading = || format!("reading {}", blob.location);
+        let file = std::fs::File::open(&blob.location).with_context(reading)?;
+        archive.add_stream(&format!("{BLOBS}/{}", blob.name()), file)?.with_context(reading)?;
+    }
+    for volume in summary.volumes.iter_mut().filter(|_| contents.volumes) {
+        volume.copy = copy_volume(shared, volume, archive)?;
+    }
+    Ok(summary)
+}
+
+/// Reads the keys and the manifests in `server/`, by relative path.
+fn cluster_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+    let (mut files, mut folders) = (BTreeMap::new(), vec![String::new()]);
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(dir.join(&folder))? {
+            let entry = entry?;
+            let (own, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+            let name = format!("{folder}{own}");
+            if own.starts_with('.') || MACHINE_FILES.contains(&name.as_str()) {
+                continue;
+            }
+            if path.is_file() {
+                files.insert(name, std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?);
+            } else if (name == "manifests" && path.is_dir()) || (!folder.is_empty() && entry.file_type()?.is_dir()) {
+                folders.push(name + "/");
+            }
+        }
+    }
+    Ok(files)
+}
+
+async fn images(shared: &Arc<ServerState>) -> anyhow::Result<Vec<String>> {
+    Ok(crate::images::catalog::all(&shared.store).await?.into_iter().map(|image| image.reference).collect())
+}
+
+/// Lists the cluster's `local-path` volumes.
+pub(super) async fn volumes(shared: &ServerState) -> anyhow::Result<Vec<Volume>> {
+    let kind = skiff_api::kinds::by_resource("", "v1", "persistentvolumes").context("volumes are not served")?;
+    let describe = |object| {
+        let volume: PersistentVolume = serde_json::from_value(object).ok()?;
+        let (local, claim) = (LocalVolume::of(&volume)?, volume.spec.as_ref()?.claim_ref.as_ref());
+        Some(Volume {
+            name: volume.metadata.name.clone()?,
+            claim: claim.and_then(|claim| Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))),
+            node: local.node.into(),
+            directory: local.directory.into(),
+            copy: VolumeCopy::NotRequested,
+        })
+    };
+    Ok(shared.client()?.list(&kind, &Select::all()).await?.items.into_iter().filter_map(describe).collect())
+}
+
+/// A node that fails costs only its volumes. An error is the archive's own.
+fn copy_volume(
+    shared: &Arc<ServerState>,
+    volume: &Volume,
+    archive: &mut Writer<impl Write>,
+) -> anyhow::Result<VolumeCopy> {
+    let body = match wait(request_volume(shared.clone(), volume.clone()))? {
+        Ok(body) => body.into_data_stream().map_err(io::Error::other).timeout(NODE_TIMEOUT),
+        Err(error) => return Ok(VolumeCopy::Failed(format!("{error:#}"))),
+    };
+    let body = Box::pin(body.map(|chunk| chunk.unwrap_or_else(|late| Err(late.into()))));
+    let tail = archive.add_stream(&volume.entry(), SyncIoBridge::new(StreamReader::new(body)))?.unwrap_or_default();
+    // The agent ends the stream with its result.
+    Ok(match serde_json::from_slice(tail.rsplit(|byte| *byte == b'\n').next().unwrap_or_default()) {
+        Ok(Ok(true)) => VolumeCopy::Consistent,
+        Ok(Ok(false)) => VolumeCopy::WhileInUse,
+        Ok(Err(reason)) => VolumeCopy::Failed(reason),
+        Err(_) => VolumeCopy::Failed("the connection to the node was lost".into()),
+    })
+}
+
+async fn request_volume(shared: Arc<ServerState>, volume: Volume) -> anyhow::Result<Body> {
+    let path = format!("/volumes/{}/{}", volume.directory, volume.claim.as_deref().unwrap_or("-/-"));
+    let request = node_admin::request(&shared, &volume.node, http::Request::get(path).body(Body::empty())?);
+    let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("the node did not respond")??;
+    if !response.status().is_success() {
+        bail!("the node responded with {}", response.status());
+    }
+    Ok(response.into_body())
+}

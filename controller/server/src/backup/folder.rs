@@ -1,0 +1,70 @@
+//! Takes a backup into this server's backup folder, and deletes expired ones.
+
+use super::create;
+use crate::ServerState;
+use anyhow::Context as _;
+use skiff_backup::{NewFile, Series, Summary, encrypt, list_folder};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A backup fails rather than leave less space than this, because a full disk pauses the store.
+const RESERVED_BYTES: u64 = 256 << 20;
+/// Backups share the name of their unfinished file.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+pub(super) fn series(shared: &ServerState, reason: &str) -> Series {
+    Series::new(reason, &shared.options.name, shared.store.cluster_id())
+}
+
+/// `reason` starts the file's name. Each reason has its own retention count.
+pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyhow::Result<(PathBuf, Summary)> {
+    let turn = TURN.lock().await;
+    create::in_background(move || {
+        let (_turn, schedule, series) = (turn, &shared.options.backup, series(&shared, reason));
+        if !schedule.dir.is_dir() {
+            let creating = || format!("creating the backup folder {}", schedule.dir.display());
+            skiff_runtime::private::dir(&schedule.dir).with_context(creating)?;
+        }
+        let name = series.name(jiff::Timestamp::now(), !schedule.recipients.is_empty());
+        let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
+        let mut output = BufWriter::with_capacity(1 << 20, SparingFile(&new.file));
+        let summary =
+            encrypt(&mut output, &schedule.recipients, |output| create::write(&shared, schedule.contents, output));
+        let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
+        drop(output);
+        new.finish(&path)?;
+        tracing::info!(file = %path.display(), "took a backup");
+        for old in series.expired(&list_folder(&schedule.dir)?, &name, schedule.retention) {
+            std::fs::remove_file(&old.location).with_context(|| format!("deleting {}", old.location))?;
+        }
+        Ok((path, summary))
+    })
+    .await
+}
+
+/// A file that leaves [`RESERVED_BYTES`] free, and whose data is written back as it comes, because one large sync would
+/// stall the store's.
+struct SparingFile<'f>(&'f File);
+
+impl Write for SparingFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let disk = nix::sys::statvfs::fstatvfs(self.0)?;
+        if disk.blocks_available().saturating_mul(disk.fragment_size()) < RESERVED_BYTES {
+            return Err(io::Error::other(
+                "the disk of the backup folder is almost full; free space, or set --backup-dir",
+            ));
+        }
+        let written = self.0.write(bytes)?;
+        // SAFETY: it takes no pointers, and the descriptor is open.
+        unsafe {
+            nix::libc::sync_file_range(std::os::fd::AsRawFd::as_raw_fd(self.0), 0, 0, nix::libc::SYNC_FILE_RANGE_WRITE)
+        };
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Continues a cluster from one server's data, after a restore or a recovery from lost quorum.
+//!
+//! Both leave a marker file. At the next start the server checks its flags against it, and lets new machines take over
+//! the Nodes of the former servers.
+
+use crate::{Options, ServerState};
+use anyhow::{Context as _, ensure};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use skiff_apiserver::PatchType;
+use skiff_store::{KeyRange, Op, RangeRequest, Recovery, Revision, Txn};
+use skiff_types::cidr::Cidr;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The marker, in `server/`.
+const FILE: &str = "restored.json";
+/// Followed by the name of a former server that has not started since.
+const FORMER_SERVER_KEYS: &str = "/skiff/backup/former-servers/";
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Marker {
+    pub servers: Vec<String>,
+    /// As in [`skiff_backup::Manifest`].
+    pub flags: BTreeMap<String, Vec<String>>,
+}
+
+impl Marker {
+    pub fn write(&self, server_dir: &Path) -> anyhow::Result<()> {
+        let path = server_dir.join(FILE);
+        skiff_runtime::private::write(&path, &serde_json::to_vec(self)?)
+            .with_context(|| format!("writing {}", path.display()))
+    }
+
+    fn read(options: &Options) -> Option<Marker> {
+        serde_json::from_slice(&std::fs::read(options.data_dir.join("server").join(FILE)).ok()?).ok()
+    }
+}
+
+/// The revision at which a cluster continues from data at `revision`. It is above every revision that the lost servers
+/// or an earlier restore reached, because it follows the clock at 100,000 a second, which is more than a store writes.
+pub fn next_revision(revision: Revision, now: Timestamp) -> Revision {
+    const EPOCH_MICROSECONDS: i64 = 1_767_225_600_000_000;
+    let by_clock = u64::try_from((now.as_microsecond() - EPOCH_MICROSECONDS) / 10).unwrap_or(0);
+    // Otherwise the clock is wrong.
+    if by_clock > revision { by_clock } else { revision + 1_000_000_000 }
+}
+
+/// Makes a stopped server's data a cluster of one, and keeps a copy of the old store.
+pub fn recover(data_dir: &Path) -> anyhow::Result<Recovery> {
+    let dir = data_dir.join("server");
+    let next = |revision| next_revision(revision, Timestamp::now());
+    let recovery = skiff_store::recover_at(&dir.join("store"), None, true, Some(&next))?;
+    Marker { servers: recovery.lost.iter().map(|member| member.name.clone()).collect(), ..Marker::default() }
+        .write(&dir)?;
+    Ok(recovery)
+}
+
+/// Recovers this server's data once its store has stopped.
+pub(crate) async fn recover_and_restart(options: &Options) -> anyhow::Result<()> {
+    for _ in 0..100 {
+        if skiff_store::reserve(&options.data_dir.join("server/store")).is_ok() {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    let recovery = recover(&options.data_dir).context("recovering from lost quorum")?;
+    tracing::warn!(old_store = %recovery.backup.display(), "restarting as the only server, as `skiff recover` requested");
+    skiff_daemon::process::request_restart();
+    Ok(())
+}
+
+/// Rejects address ranges in which the restored pods and Services do not fit.
+pub(crate) fn check_flags(options: &Options) -> anyhow::Result<()> {
+    let Some(marker) = Marker::read(options) else { return Ok(()) };
+    for (flag, given) in [("cluster-cidr", &options.cluster_cidr), ("service-cidr", &options.service_cidr)] {
+        let Some(stored) = marker.flags.get(flag).and_then(|values| values.first()) else { continue };
+        let (old, new) = (Cidr::list(stored).unwrap_or_default(), Cidr::list(given).unwrap_or_default());
+        ensure!(
+            new.starts_with(&old),
+            "the restored cluster has --{flag} {stored}, not {given}; start the server with that value"
+        );
+    }
+    Ok(())
+}
+
+/// Runs once the API is ready, and before this server's agent joins.
+pub(crate) async fn finish(shared: &ServerState) -> anyhow::Result<()> {
+    let (options, key) = (&shared.options, |name: &str| format!("{FORMER_SERVER_KEYS}{name}"));
+    if let Some(marker) = Marker::read(options) {
+        for name in &marker.servers {
+            shared.store.txn(Txn::of(Op::put(key(name), ""))).await?;
+        }
+        std::fs::remove_file(options.data_dir.join("server").join(FILE))?;
+    }
+    let request = RangeRequest { range: KeyRange::key(key(&options.name)), serializable: true, ..Default::default() };
+    if shared.store.range(request).await?.kvs.is_empty() {
+        return Ok(());
+    }
+    if options.agent_flags.is_some() && !options.data_dir.join("agent/node.crt").exists() {
+        take_over_node(shared).await?;
+    }
+    shared.store.txn(Txn::of(Op::delete(key(&options.name)))).await?;
+    Ok(())
+}
+
+/// Releases the Node of the machine that this one replaces, and names the volumes that were lost with it.
+async fn take_over_node(shared: &ServerState) -> anyhow::Result<()> {
+    let (name, dir) = (&shared.options.name, shared.options.data_dir.join("agent/volumes"));
+    let nodes = skiff_api::kinds::by_resource("", "v1", "nodes").context("nodes are not served")?;
+    let patch = json!({"metadata": {"annotations": {skiff_types::keys::NODE_KEY_HASH: null}}});
+    match shared.client()?.patch(&nodes, "", name, "", PatchType::Merge, &patch).await {
+        Err(status) if status.code == 404 => {}
+        released => drop(released?),
+    }
+    for volume in super::create::volumes(shared).await? {
+        if volume.node == *name && !dir.join(&volume.directory).exists() {
+            let message = format!(
+                "the volume of {volume} was lost with the former machine and starts empty; if a backup has it, \
+                 run `skiff backup restore --volumes-only` here"
+            );
+            super::status::warn(shared, "VolumeLost", &message).await;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revisions_are_never_reused() {
+        let at = |time: &str| time.parse::<Timestamp>().unwrap();
+        let first = next_revision(500, at("2026-12-01T00:00:00Z"));
+        // The same backup, restored again after a minute of 50,000 writes a second.
+        assert!(next_revision(500, at("2026-12-01T00:01:00Z")) > first + 3_000_000);
+        assert_eq!(next_revision(first, Timestamp::UNIX_EPOCH), first + 1_000_000_000);
+        assert!(next_revision(first, at("2500-01-01T00:00:00Z")) < 1 << 53, "JavaScript clients read it exactly");
+    }
+}

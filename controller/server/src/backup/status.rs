@@ -1,0 +1,68 @@
+//! Publishes this server's backup status in the store, as events and as metrics, and reads that of all servers.
+
+use crate::ServerState;
+use jiff::Timestamp;
+use serde_json::json;
+use skiff_backup::{ClusterStatus, ServerStatus, Stored};
+use skiff_daemon::metrics::single;
+use skiff_store::{KeyRange, Op, RangeRequest, Txn};
+
+/// Followed by the member ID.
+const KEYS: &str = "/skiff/backup/status/";
+
+/// This server's status, with the current content of its folder.
+fn own(shared: &ServerState) -> ServerStatus {
+    let on_this_server = |file| Stored { server: Some(shared.options.name.clone()), ..file };
+    let files = skiff_backup::list_folder(&shared.options.backup.dir).unwrap_or_default();
+    ServerStatus { files: files.into_iter().map(on_this_server).collect(), ..shared.backups.borrow().clone() }
+}
+
+/// Shares this server's status with the others. Without a quorum they keep the old one, which becomes overdue.
+pub(super) async fn publish(shared: &ServerState) {
+    let Ok(status) = serde_json::to_vec(&own(shared)) else { return };
+    let put = shared.store.txn(Txn::of(Op::put(format!("{KEYS}{:x}", shared.store.id()), status)));
+    if let Ok(Err(error)) = tokio::time::timeout(std::time::Duration::from_secs(10), put).await {
+        tracing::debug!("publishing the backup status: {error}");
+    }
+}
+
+/// Reads local state, so that it works without a quorum.
+pub(super) async fn of_cluster(shared: &ServerState) -> anyhow::Result<ClusterStatus> {
+    let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
+    let found = shared.store.range(request).await?;
+    let published = |id: u64| {
+        let record = found.kvs.iter().find(|record| record.key == format!("{KEYS}{id:x}"))?;
+        serde_json::from_slice(&record.value).ok()
+    };
+    let status = |id| if id == shared.store.id() { Some(own(shared)) } else { published(id) };
+    let mut servers: Vec<_> = shared.store.members().iter().filter_map(|member| status(member.id)).collect();
+    servers.sort_by(|a, b| a.server.cmp(&b.server));
+    Ok(ClusterStatus { now: Timestamp::now(), servers })
+}
+
+pub(crate) fn metrics(shared: &ServerState) -> String {
+    let status = shared.backups.borrow();
+    let last = status.last.map_or(0, Timestamp::as_second) as f64;
+    let (failed, overdue) = (u8::from(status.error.is_some()), u8::from(status.is_overdue(Timestamp::now())));
+    single("skiff_backup_last_timestamp_seconds", "When this server took its newest scheduled backup", last)
+        + &single("skiff_backup_failed", "Whether this server's last scheduled backup or upload failed", failed.into())
+        + &single("skiff_backup_overdue", "Whether this server's scheduled backup is overdue", overdue.into())
+}
+
+/// Logs a warning, and records it as an event about this server's node.
+pub(super) async fn warn(shared: &ServerState, reason: &str, message: &str) {
+    tracing::warn!("{message}");
+    let (Ok(client), Some(events)) = (shared.client(), skiff_api::kinds::by_resource("", "v1", "events")) else {
+        return;
+    };
+    let (name, now) = (&shared.options.name, format!("{:.0}", Timestamp::now()));
+    let event = json!({
+        "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": format!("{}-", reason.to_lowercase())},
+        "involvedObject": {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name},
+        "type": "Warning", "reason": reason, "message": message, "source": {"component": "skiff-backup", "host": name},
+        "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+    });
+    if let Err(status) = client.create(&events, "default", event).await {
+        tracing::debug!("recording the event {reason}: {}", status.message);
+    }
+}

@@ -1,0 +1,72 @@
+//! Tunnels connections through a node's agent, to its CSI drivers and its administration API. The node proxy of the
+//! Kubernetes API cannot reach either.
+
+use crate::ServerState;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::Request;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use skiff_api::status::Status;
+use skiff_csi_controller::Dial;
+use skiff_fleet::{CallError, CallStream, Calls};
+use skiff_proto::fleet as pb;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+
+const PIPE_BYTES: usize = 32 << 10;
+
+pub fn dial(calls: Arc<Calls>) -> Dial {
+    Arc::new(move |node, driver| {
+        let calls = calls.clone();
+        Box::pin(async move {
+            let connection = connect(&calls, &node, pb::call::Kind::Driver(driver)).await;
+            Ok(skiff_csi::calls::channel_over(connection.map_err(|error| error.to_string())?))
+        })
+    })
+}
+
+/// Sends a request to a node's administration API. Both bodies are streamed.
+pub(crate) async fn request(shared: &ServerState, node: &str, request: Request<Body>) -> Result<Response, Status> {
+    let connection = connect(&shared.calls, node, pb::call::Kind::Admin(pb::Http {})).await;
+    let connection =
+        connection.map_err(|error| Status::service_unavailable(format!("{error}; check that its agent is running")))?;
+    let failed = |error: hyper::Error| {
+        let hint = "its agent has stopped, or is of a release that does not support this request";
+        Status::failure(502, "BadGateway", format!("node {node} did not respond ({error}): {hint}"))
+    };
+    let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await.map_err(failed)?;
+    tokio::spawn(connection);
+    Ok(sender.send_request(request).await.map_err(failed)?.map(Body::new))
+}
+
+async fn connect(calls: &Calls, node: &str, kind: pb::call::Kind) -> Result<DuplexStream, CallError> {
+    let stream = calls.open(node, kind).await?;
+    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    tokio::spawn(relay(stream, theirs));
+    Ok(ours)
+}
+
+/// Copies in both directions until one side closes.
+async fn relay(CallStream { send, mut receive, cancel_handle: over }: CallStream, connection: DuplexStream) {
+    let (mut read, mut write) = tokio::io::split(connection);
+    let down = async {
+        while let Some(frame) = receive.recv().await {
+            if frame.channel != 0 || write.write_all(&frame.data).await.is_err() {
+                return;
+            }
+        }
+    };
+    let up = async {
+        let mut buffer = vec![0; PIPE_BYTES];
+        while let Ok(count @ 1..) = read.read(&mut buffer).await {
+            let frame = pb::Frame { data: Bytes::copy_from_slice(&buffer[..count]), ..Default::default() };
+            if send.send(frame).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! { () = down => {}, () = up => {} }
+    over.cancel().await;
+}
