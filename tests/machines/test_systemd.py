@@ -215,3 +215,21 @@ def test_up_works_from_a_login_scope_without_the_cpu_controller(boot):
 def test_missing_memory_controller_is_named(boot):
     with boot("debian12", kernel_flags="cgroup_disable=memory") as vm:
         assert "cgroup_enable=memory" in vm.sh("/opt/skiff up --agents 1", check=False)
+
+
+def test_uninstall_restores_cgroups_and_firewalld(boot):
+    # The firewalld of Debian 13 locks its table, so Skiff uses its trusted zone.
+    state = """firewall-cmd --zone=trusted --list-sources; nft list tables; ls /sys/class/net; ip route
+        find /sys/fs/cgroup /etc /run /usr/local /var/lib -maxdepth 3 -name '*skiff*' -not -path '/run/systemd/*'"""
+    with boot("debian13") as vm:
+        vm.sh(f"{FIREWALLS['firewalld'][0]}; firewall-cmd --zone=trusted --add-source=198.51.100.0/24")
+        vm.sh(
+            "ip link add lan0 up type veth peer name lan1; ip link set lan1 up; ip address add 192.0.2.11/24 dev lan0"
+        )
+        before = vm.sh(state)
+        vm.sh("/opt/skiff install server --advertise 192.0.2.11; skiff image import /opt/busybox.tar")
+        apply(vm, web_daemon_set("web"))
+        (pid,) = web_pids(vm, "web", count=1)
+        vm.until("the pods are trusted", "firewall-cmd --zone=trusted --list-sources | grep 10.42.0.0/16")
+        vm.sh(f"skiff uninstall --yes --purge; [ ! -e /proc/{pid} ]")
+        assert vm.sh(state) == before

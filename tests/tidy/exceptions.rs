@@ -62,6 +62,9 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/reconcile/src/external/gateway", &[]),
     ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
     ("controller/reconcile/src/external/acme.rs", &["tls.certificateRefs"]),
+    // A kubeconfig, and the agent's servers.json.
+    ("cli/src/commands/up/user_kubeconfig.rs", &[]),
+    ("cli/src/commands/install/health.rs", &["servers"]),
     // Table responses of the API.
     ("cli/src/commands/kube/get.rs", &["rows"]),
     ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
