@@ -1,6 +1,6 @@
 //! Top-level command-line definition and subcommand dispatch.
 
-use crate::commands::{build, container, demo, kube, run, store, up};
+use crate::commands::{backup, build, container, demo, install, kube, recover, run, status, store, up};
 use crate::data_dir;
 use crate::workload::{load, web};
 use anyhow::Context as _;
@@ -22,9 +22,13 @@ enum Command {
     Demo(demo::DemoArgs),
     Up(up::UpArgs),
     Down(up::DownArgs),
-    Status(up::StatusArgs),
+    Status(status::StatusArgs),
     Server(Box<run::ServerArgs>),
     Agent(Box<run::AgentArgs>),
+    Install(Box<install::InstallArgs>),
+    Uninstall(install::UninstallArgs),
+    Backup(backup::BackupArgs),
+    Recover(recover::RecoverArgs),
     NodeShutdown(skiff_node::shutdown::ShutdownArgs),
     /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
     #[command(hide = true)]
@@ -37,6 +41,11 @@ enum Command {
     /// Print a shell completion script
     Completion {
         shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command into a folder
+    #[command(hide = true)]
+    ManPages {
+        dir: std::path::PathBuf,
     },
     /// Run the supervisor process of a local cluster
     #[command(hide = true)]
@@ -94,6 +103,10 @@ pub fn run() -> anyhow::Result<ExitCode> {
             data_dir::open_agent(&options.data_dir)?;
             block_on(2, skiff_node::run(options))?;
         }
+        Command::Install(args) => return block_on(1, install::install(*args, &matches)),
+        Command::Uninstall(args) => return block_on(1, install::uninstall(args)),
+        Command::Backup(args) => return block_on(2, backup::run(args)),
+        Command::Recover(args) => return block_on(1, recover::run(args)),
         Command::NodeShutdown(args) => skiff_node::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
         Command::Build(args) => return block_on(2, build::run(args)),
@@ -103,11 +116,12 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),
         Command::Completion { shell } => print_completion(shell)?,
+        Command::ManPages { dir } => clap_mangen::generate_to(command(), dir).context("writing the man pages")?,
         Command::Demo(args) => return block_on(2, demo::run(args)),
         Command::Bench { arguments } => exec_bench(&arguments)?,
         Command::Up(args) => return block_on(1, up::up(args)),
         Command::Down(args) => return block_on(1, up::down(args)),
-        Command::Status(args) => return block_on(1, up::status(args)),
+        Command::Status(args) => return block_on(1, status::status(args)),
         Command::DemoImage => block_on(1, crate::workload::image::upload(&skiff_client::Api::from_environment()?))?,
         Command::Web(args) => block_on_this_thread(web::run(args))?,
         Command::Load(args) => block_on_this_thread(load::run(args))?,

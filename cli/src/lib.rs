@@ -7,8 +7,10 @@ mod allocator;
 mod cli;
 pub mod commands;
 mod config_file;
+mod confirm;
 mod data_dir;
 mod help;
+mod progress;
 mod secrets;
 pub mod workload;
 
@@ -18,10 +20,13 @@ use skiff_daemon::process;
 /// The entry point of the binary, which is also the pod helper and the data plane process.
 pub fn main(version: &'static str) -> std::process::ExitCode {
     process::set_version(version);
-    // These must run while the process has one thread. Neither returns if the process has that role.
+    // These must run while the process has one thread. None returns if the process has that role.
     skiff_runtime::maybe_run_helper();
     skiff_node::dataplane::maybe_run();
+    skiff_daemon::upgrade::maybe_run_watchdog();
     skiff_identity::install_crypto();
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    use_built_in_name_services();
     let restart = |code| process::restart_if_requested().context("restarting").map(|()| code);
     match cli::run().and_then(restart) {
         Ok(code) => code,
@@ -29,5 +34,17 @@ pub fn main(version: &'static str) -> std::process::ExitCode {
             eprintln!("skiff: {error:#}");
             std::process::ExitCode::FAILURE
         }
+    }
+}
+
+/// A static binary cannot safely load the host's NSS modules, which belong to another C library.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+fn use_built_in_name_services() {
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
+    }
+    for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files"), (c"group", c"files")] {
+        // SAFETY: both strings end with NUL, and no other thread is running.
+        unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
     }
 }

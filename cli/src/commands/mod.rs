@@ -10,13 +10,17 @@ macro_rules! tell {
 }
 
 pub mod access;
+pub mod backup;
 pub mod build;
 pub mod cluster;
 pub mod container;
 pub mod demo;
 pub mod families;
+pub mod install;
 pub mod kube;
+pub mod recover;
 pub mod run;
+pub mod status;
 pub mod store;
 pub mod up;
 

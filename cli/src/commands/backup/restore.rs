@@ -187,4 +187,7 @@ fn print_next_steps(backup: &Backup, data_dir: &Path, name: Option<&str>) {
     tell!("  1. Start this server, with any other flags that it had: skiff install server{flags}");
     tell!("  2. If its address is new, run on each surviving agent: skiff install agent --server ADDRESS");
     tell!("  3. Join more servers (skiff token create --server), and remove lost nodes (kubectl delete node NAME)");
+    if backup.summary.volumes.iter().any(Volume::is_included) {
+        tell!("Restore a lost machine's volumes before its replacement joins, or its pods start with empty ones.");
+    }
 }

@@ -22,7 +22,7 @@ pub mod explain;
 pub mod gateway;
 pub mod get;
 pub mod image;
-mod locate;
+pub mod kubeconfig;
 pub mod logs;
 pub mod member;
 mod names;
@@ -35,9 +35,12 @@ pub mod secrets_encrypt;
 mod target;
 mod terminal;
 pub mod token;
+pub mod token_key;
+pub mod upgrade;
 mod whatif;
 
-pub(crate) use output::print_bytes;
+pub(crate) use output::{JsonArgs, print_bytes};
+pub(crate) use target::ClusterArgs;
 pub(crate) use terminal::{RawMode, size as window};
 
 use errors::{format_error, is_missing};
@@ -62,9 +65,12 @@ pub enum Verb {
     Member(member::Options),
     Policy(policy::Options),
     Token(token::Options),
+    TokenKey(token_key::Options),
     #[command(alias = "sealing")]
     SecretsEncrypt(secrets_encrypt::Options),
     Ca(ca::Options),
+    Kubeconfig(kubeconfig::Options),
+    Upgrade(upgrade::Options),
 }
 
 /// Runs a subcommand and prints any error in kubectl's format, which scripts expect.
@@ -86,8 +92,11 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Member(options) => member::run(options).await,
         Verb::Policy(options) => policy::run(options).await,
         Verb::Token(options) => token::run(options).await,
+        Verb::TokenKey(options) => token_key::run(options).await,
         Verb::SecretsEncrypt(options) => secrets_encrypt::run(options).await,
         Verb::Ca(options) => ca::run(options).await,
+        Verb::Kubeconfig(options) => kubeconfig::run(options).await,
+        Verb::Upgrade(options) => upgrade::run(options).await,
     };
     Ok(result.unwrap_or_else(|error| {
         if output::is_broken_pipe(&error) {

@@ -72,7 +72,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             let token = join::write_token(&api, &api.ca, role, lifetime).await?;
             print_text(&format!("{token}\n"))?;
             let command = if server { "server --join" } else { "agent --server" };
-            eprintln!("On the new machine, run:\n  skiff {command} {} --token {token}", join_address(&api).await);
+            eprintln!(
+                "On the new machine, run:\n  skiff install {command} {} --token {token}",
+                join_address(&api).await
+            );
         }
         Verb::List { output, cluster } => {
             let tokens = list(&cluster.api()?).await?;

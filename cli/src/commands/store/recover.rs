@@ -1,8 +1,6 @@
 //! `skiff store verify` and `skiff store recover`: offline verification and disaster recovery of a member's data.
 
-use anyhow::bail;
 use skiff_runtime::data_format;
-use std::io::Write as _;
 use std::path::PathBuf;
 
 /// Verify every record in a stopped member's data directory and summarize its state
@@ -18,9 +16,8 @@ pub struct RecoverArgs {
     /// New peer address of this member [default: unchanged]
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: crate::confirm::ConfirmArgs,
 }
 
 fn print_report(report: &skiff_store::VerifyReport) {
@@ -69,15 +66,7 @@ pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     println!(
         "If another member has a higher term or a longer log, recover from that one instead: compare with `skiff store verify`."
     );
-    if !args.yes {
-        print!("Continue? [yes/no] ");
-        std::io::stdout().flush()?;
-        let mut reply = String::new();
-        std::io::stdin().read_line(&mut reply)?;
-        if reply.trim() != "yes" {
-            bail!("nothing was changed");
-        }
-    }
+    args.confirm.ask()?;
     let done = skiff_store::recover(&args.dir, peer_addr.as_deref(), true)?;
     println!("done; backup of the old directory: {}", done.backup.display());
     Ok(())
