@@ -112,6 +112,8 @@ fn unpack_volume(staging: &Path, volume: &Volume) -> anyhow::Result<PathBuf> {
 
 /// Completes `server/` in the temporary folder.
 fn build_server(staging: &Path, data_dir: &Path, backup: &Backup) -> anyhow::Result<Vec<Move>> {
+    // The server warns about files that other users can access.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (dir, manifest) = (staging.join(SERVER_FILES), &backup.manifest);
     let next = |revision| next_revision(revision, jiff::Timestamp::now());
     skiff_store::restore_alone(&staging.join(SNAPSHOT), &dir.join("store"), &next)?;
