@@ -7,7 +7,6 @@ import contextlib
 import hashlib
 import os
 import re
-import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -15,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from bench import BINARY, ENVIRONMENT, Cluster, Traffic, http_get, run, service, wait_until, web_pod, workload
-from test_systemd import AGENT_IN_NAMESPACE, LINK_UNIT, apply, web_pids
-from vm import VirtualMachine
+from systemd_machine import SystemdMachine
+from test_install import join_flags, main_pid, run_pods
 
 INSTALLED = "/var/lib/bin/skiff"
 NODE_PORT = 30080
@@ -294,33 +293,36 @@ def test_a_local_cluster_is_rejected(bench):
 
 
 @pytest.mark.long
-def test_systemd_units_that_share_one_binary_roll_back_and_upgrade(bench, release):
-    if os.uname().machine != "x86_64" or not all(map(shutil.which, ("qemu-system-x86_64", "mmdebstrap"))):
-        pytest.skip("needs x86_64, qemu and mmdebstrap")
-    files = [release("first"), release("second"), release("broken", without_agent_flag), bench.image()]
-    vm = bench.machines["vm"] = VirtualMachine(bench.dir, "trixie", {path.name: path for path in files})
-    vm.sh("cat >/etc/systemd/system/link.service", input=LINK_UNIT)
-    drop_in = "/etc/systemd/system/skiff-agent.service.d"
-    vm.sh(f"mkdir -p {drop_in} /etc/skiff; cat >{drop_in}/namespace.conf", input=AGENT_IN_NAMESPACE)
-    vm.sh("""install /opt/first /usr/local/bin/skiff; install -m 644 /opt/systemd/*.service /etc/systemd/system/
-        systemctl enable --now link skiff-server""")
-    token = vm.until("the API serves", "skiff token create | grep -o '^K[^ ]*'")
-    options = f"--node-name agent --data-dir /var/lib/skiff-agent --cgroup skiff-agent --{AGENT_FLAG} 4096"
-    settings = f"SERVER=192.0.2.11:6443\nSKIFF_TOKEN={token}\nOPTIONS={options}\n"
-    vm.sh("cat >/etc/skiff/agent.env; systemctl enable --now skiff-agent", input=settings)
-    vm.until("the image is imported", "skiff image import /opt/busybox.tar")
-    apply(vm, workload("DaemonSet", "web", web_pod()))
-    pods = web_pids(vm, "web")
+def test_systemd_services_roll_back_a_crash_and_a_hang_and_then_upgrade(bench, release):
+    for path in (release("first"), release("second"), release("broken", without_agent_flag)):
+        os.link(path, bench.dir / path.name)
+    run("gcc", "-x", "c", "-o", bench.dir / "hanging", "-", input=HANGING)
+    server, agent = machines = [bench.boot(name, SystemdMachine) for name in ("s1", "a1")]
+    server.run(bench.dir / "first", "install", "server")
+    agent.run(bench.dir / "first", "install", *join_flags(server), f"--{AGENT_FLAG}=4096")
+    run_pods(server, 2)
+    pods = [machine.web_servers() for machine in machines]
 
-    def assert_units_run(name):
-        for unit in ("skiff-server", "skiff-agent"):
-            assert vm.sh(f"tail -c {len(name)} /proc/$(systemctl show -P MainPID {unit})/exe") == name, unit
-        assert vm.sh(f"tail -c {len(name)} /usr/local/bin/skiff") == name
-        assert vm.sh("ls -A /usr/local/bin") == "skiff"
-        assert web_pids(vm, "web") == pods
+    def upgrade_to(name, *flags):
+        words = ["skiff", "upgrade", "--binary", bench.dir / name, "--min-ready=1", *flags]
+        return server.run(*words, check=False, timeout=600)
 
-    message = vm.sh("! skiff upgrade --binary /opt/broken --min-ready 1 2>&1")
-    assert "upgrading node agent: the new binary exited" in message and "The upgrade was rolled back" in message
-    assert_units_run("first")
-    assert vm.sh("skiff upgrade --binary /opt/second --min-ready 1 --quiet").startswith("upgraded 2 of 2 machines")
-    assert_units_run("second")
+    def assert_services_run(name):
+        for machine, role in [(server, "server"), (agent, "agent")]:
+            wait_until("the watchdog exits", lambda m=machine: "upgrade-watchdog" not in str(m.processes()))
+            assert running(machine) == {name}, role
+            ends = machine.sh(f"tail -qn1 /proc/{main_pid(machine, role)}/exe /usr/local/bin/skiff").stdout
+            assert ends == name * 2 and machine.sh("ls -A /usr/local/bin").stdout == "skiff\n", role
+            wait_until(f"the {role} is healthy", lambda m=machine: m.skiff("status"))
+        assert [machine.web_servers() for machine in machines] == pods
+
+    for name, flags, cause in [
+        ("broken", [], "upgrading node a1: the new binary exited"),
+        ("hanging", ["--timeout=15"], "upgrading server s1: the new binary was not confirmed as healthy within 15 s"),
+    ]:
+        done = upgrade_to(name, *flags)
+        assert done.returncode == 1 and cause in done.stderr and "The upgrade was rolled back" in done.stderr, done
+        assert_services_run("first")
+    done = upgrade_to("second")
+    assert done.stdout.startswith("upgraded 2 of 2 machines"), done
+    assert_services_run("second")
