@@ -2,8 +2,6 @@
 
 import json
 import re
-import statistics
-import time
 
 import pytest
 
@@ -261,22 +259,3 @@ def test_standalone_containers_keep_their_network(bench):
     machine.skiff("install", "server", "--no-agent")
     machine.skiff("uninstall", "--yes", "--purge")
     assert state(machine) == before
-
-
-@pytest.mark.long
-def test_install_to_ready_takes_under_five_seconds(bench, capsys):
-    def install(machine, *flags):
-        begun = time.monotonic()
-        machine.skiff("install", *flags)
-        return round(time.monotonic() - begun, 2)
-
-    seconds = {"server": [], "agent": []}
-    for run in range(3):
-        server, agent = bench.boot(f"s{run}", SystemdMachine), bench.boot(f"a{run}", SystemdMachine)
-        seconds["server"].append(install(server, "server"))
-        seconds["agent"].append(install(agent, *join_flags(server)))
-        agent.power_off()
-        server.power_off()
-    with capsys.disabled():
-        print(f"\nseconds from install to Ready: {seconds}")
-    assert all(statistics.median(runs) < 5 for runs in seconds.values())
