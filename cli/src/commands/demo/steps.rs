@@ -95,7 +95,8 @@ pub async fn roll_out(world: &DemoClient<'_>, report: &mut DemoReport) -> anyhow
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let traffic = between(world, from, now_ms()).await?;
     failed(report, "requests failed during the rollout", &traffic);
-    report.check("version 2 responds", traffic.by.keys().any(|k| k.ends_with("/2")), "yes");
+    let responds = traffic.by.keys().any(|k| k.ends_with("/2"));
+    report.check("version 2 responds", responds, if responds { "yes" } else { "no" });
     Ok(())
 }
 
