@@ -207,11 +207,16 @@ mod tests {
         let (bytes, none) = (archive(FORMAT, Ok(Summary::default())), Identities::default());
         assert_eq!(check(&bytes, &none), Ok(()));
         (0..bytes.len()).for_each(|length| assert!(check(&bytes[..length], &none).is_err(), "{length} bytes"));
+        let content = |bytes: &[u8]| {
+            let mut content = Vec::new();
+            GzDecoder::new(bytes).read_to_end(&mut content).map(|_| content).unwrap()
+        };
         // The first ten bytes are gzip's header, which holds no data.
         for at in 10..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0xff;
-            assert!(check(&changed, &none).is_err(), "byte {at}");
+            // In a run of zeros, a match at another distance encodes the same content.
+            assert!(check(&changed, &none).is_err() || content(&changed) == content(&bytes), "byte {at}");
         }
     }
 
