@@ -67,12 +67,12 @@ fn recover_stopped(args: &RecoverArgs) -> anyhow::Result<()> {
 }
 
 async fn recover_running(args: &RecoverArgs, api: &Api) -> anyhow::Result<()> {
-    let step = args.progress.step("Checking that the quorum is lost");
+    let step = args.progress.step("checking that the quorum is lost");
     let (lost, members) = tokio::try_join!(api.get(RECOVER), api.members())?;
     drop(step);
     let others = members.iter().filter(|member| lost["server"] != member.name);
     confirm(args, &others.map(|member| format!("{} ({})", member.name, member.status)).collect::<Vec<_>>())?;
-    let step = args.progress.step("Waiting for the server to restart");
+    let step = args.progress.step("waiting for the server to restart");
     api.post(RECOVER, &Value::Null).await?;
     let serving = async {
         while !api.members().await.is_ok_and(|members| members.len() == 1)

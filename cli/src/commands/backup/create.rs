@@ -53,7 +53,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     ensure!(args.force || !path.exists(), "{} exists; choose another name, or pass --force", path.display());
     let dir = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
     let new = NewFile::create(&dir, &path.file_name().unwrap_or_default().to_string_lossy())?;
-    let step = args.progress.step(format!("Receiving the backup from {}", api.host()));
+    let step = args.progress.step(format!("receiving the backup from {}", api.host()));
     let query = format!("{ARCHIVE}?images={}&volumes={}", args.images, args.volumes);
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
@@ -80,7 +80,7 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 async fn on_server(api: &Api, progress: ProgressArgs) -> anyhow::Result<()> {
-    let step = progress.step(format!("Waiting for {} to take a backup", api.host()));
+    let step = progress.step(format!("waiting for {} to take a backup", api.host()));
     let taken = api.post(NOW, &serde_json::Value::Null).await.map_err(explain)?;
     drop(step);
     tell!("wrote {} on {}", taken["path"].as_str().unwrap_or_default(), taken["server"].as_str().unwrap_or_default());

@@ -53,7 +53,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let _stopped = stopped.context("stop the server first, for example with `systemctl stop skiff-server`")?;
     let staging = TemporaryDir::create(data_dir)?;
     let backup = args.source.extract(&staging.0, |entry| !args.volumes_only || entry.starts_with("volumes/")).await?;
-    let step = args.source.progress.step("Rebuilding the data directory");
+    let step = args.source.progress.step("rebuilding the data directory");
     let exists =
         |volume: &Volume| data_dir.join(volume_path(volume)).read_dir().is_ok_and(|mut dir| dir.next().is_some());
     let own = backup.summary.volumes.iter().filter(|volume| volume.node == *node && volume.is_included());

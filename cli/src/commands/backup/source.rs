@@ -33,7 +33,7 @@ impl SourceArgs {
             let file = std::fs::File::open(&self.file).with_context(|| format!("opening {name}"))?;
             (file.metadata()?.len(), Box::new(file))
         };
-        let step = self.progress.step(format!("Reading {name}"));
+        let step = self.progress.step(format!("reading {name}"));
         step.bytes().set_length(size);
         let wanted = |entry: &str| entry.starts_with(SERVER_FILES) || wanted(entry);
         let read = || skiff_backup::read(step.bytes().wrap_read(input), &identities, dir, wanted);
