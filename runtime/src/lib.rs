@@ -34,6 +34,7 @@ mod profile;
 pub mod spec;
 mod sys;
 pub mod sysctl;
+pub mod text;
 mod wire;
 
 pub use client::{AttachSession, ExecIo, ExecSession, Pod, PodGuard, RecoveredPod, Runtime, RuntimeConfig, Terminal};
