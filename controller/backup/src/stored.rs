@@ -4,6 +4,8 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -66,7 +68,7 @@ impl Series {
 /// Lists the files of a folder, without hidden ones. A missing folder is empty.
 pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
     let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.with_context(|| format!("listing {}", dir.display()))?,
     };
     let stored = |entry: std::fs::DirEntry| {
@@ -79,11 +81,14 @@ pub fn list_folder(dir: &Path) -> anyhow::Result<Vec<Stored>> {
 
 /// A private file that gets its name only when it is complete and synced.
 pub struct NewFile {
-    pub file: File,
+    file: File,
     unfinished: PathBuf,
 }
 
 impl NewFile {
+    /// The best size of a write.
+    pub const WRITE_BYTES: usize = 256 << 10;
+
     /// Creates a hidden file in `dir`. The next call with the same `owner` replaces what a crash has left.
     pub fn create(dir: &Path, owner: &str) -> anyhow::Result<NewFile> {
         let unfinished = dir.join(format!(".{owner}.unfinished"));
@@ -99,6 +104,26 @@ impl NewFile {
             File::open(self.unfinished.parent().unwrap_or(path))?.sync_all()
         };
         rename().with_context(|| format!("writing {}", path.display()))
+    }
+}
+
+/// Writes the data back as it comes, because one large sync would stall the store's on the same disk.
+impl Write for &NewFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = (&self.file).write(&bytes[..bytes.len().min(NewFile::WRITE_BYTES)])?;
+        // SAFETY: it takes no pointers, and the descriptor is open.
+        unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl AsFd for NewFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 }
 

@@ -6,55 +6,45 @@
 use crate::command::decode_batch;
 use crate::config::{self, InitialCluster, Peer};
 use crate::disk::dir_lock::DirLock;
-use crate::disk::files::{Disk, RealDisk};
+use crate::disk::files::RealDisk;
 use crate::disk::log::Log;
+use crate::disk::record;
 use crate::kv::sweep::Hasher;
 use crate::machine::Machine;
 use crate::snapshots::file as snapshot;
 use crate::types::*;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use prost::Message as _;
 use raft::eraftpb::{ConfState, EntryType};
 use sha2::{Digest as _, Sha256};
-use std::io::Read as _;
+use skiff_proto::store::{SnapshotHeader, SnapshotPairs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::mpsc;
 
-const CHUNK_BYTES: usize = 256 << 10;
 const BLOCK: usize = 512;
 const SUM: usize = 32;
 
-/// Streams a snapshot file with its padding and checksum. Each chunk comes with the number of remaining bytes.
-pub(crate) fn stream(
-    disk: &dyn Disk,
-    name: &str,
-    chunks: &mpsc::Sender<std::io::Result<(u64, Bytes)>>,
-) -> std::io::Result<()> {
-    let mut reader = disk.open_read(name)?;
+/// Encodes a snapshot with its padding and checksum, as it is consumed. Each chunk comes with the remaining bytes.
+pub(crate) fn chunks(header: SnapshotHeader, records: Vec<SnapshotPairs>) -> impl Iterator<Item = (u64, Bytes)> + Send {
+    let sizes = records.iter().map(SnapshotPairs::encoded_len).chain([header.encoded_len()]);
+    let size: usize = sizes.map(|size| record::HEADER + size).sum();
+    let mut left = size.next_multiple_of(BLOCK) + SUM;
+    let mut payloads = [header.encode_to_vec()].into_iter().chain(records.into_iter().map(|one| one.encode_to_vec()));
     let mut hasher = Sha256::new();
-    let size = disk.size(name)?;
-    let padding = (BLOCK as u64 - size % BLOCK as u64) % BLOCK as u64;
-    let mut left = size + padding + SUM as u64;
-    let mut send = |data: Vec<u8>| {
-        left = left.saturating_sub(data.len() as u64);
-        chunks.blocking_send(Ok((left, data.into()))).is_ok()
-    };
-    loop {
-        let mut data = Vec::with_capacity(CHUNK_BYTES);
-        if reader.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut data)? == 0 {
-            break;
+    std::iter::from_fn(move || {
+        let mut data = Vec::new();
+        match payloads.next() {
+            Some(payload) => record::push(&mut data, &payload),
+            None => data.resize(left.checked_sub(SUM)?, 0),
         }
         hasher.update(&data);
-        if !send(data) {
-            return Ok(());
+        if left - data.len() == SUM {
+            data.extend_from_slice(&hasher.finalize_reset());
         }
-    }
-    let mut tail = vec![0; padding as usize];
-    hasher.update(&tail);
-    tail.extend_from_slice(&hasher.finalize());
-    send(tail);
-    Ok(())
+        left -= data.len();
+        Some((left as u64, data.into()))
+    })
 }
 
 /// Reads an exported snapshot, verifying its checksum and every record.

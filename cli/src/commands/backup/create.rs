@@ -58,12 +58,14 @@ pub async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let body = api.stream(&query, "application/gzip").await.map_err(explain)?;
     let input = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
     let backup = tokio::task::block_in_place(|| {
-        encrypt(&new.file, &args.recipient, |output| {
+        let mut file = io::BufWriter::with_capacity(NewFile::WRITE_BYTES, &new);
+        let backup = encrypt(&mut file, &args.recipient, |output| {
             // Reading the archive while it is written verifies it.
             let mut tee = Tee { input: step.bytes().wrap_read(input), output, error: None };
             let backup = skiff_backup::read(&mut tee, &Identities::default(), &dir, |_| false);
             tee.error.map_or(backup, Err)
-        })
+        })?;
+        file.flush().context("writing the file").map(|()| backup)
     })?;
     new.finish(path)?;
     drop(step);

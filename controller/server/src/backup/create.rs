@@ -81,8 +81,8 @@ fn write_entries(
     let _blobs_stay = Handle::current().block_on(shared.images.suspend_collection());
     let files = cluster_files(&dir)?;
     let store = shared.store.clone();
-    let mut chunks = wait(async move { store.export().await })??;
-    let chunks = futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx)).map_ok(|(_, chunk)| chunk);
+    let chunks = wait(async move { store.export().await })??;
+    let chunks = futures_util::stream::iter(chunks.map(|(_, chunk)| io::Result::Ok(chunk)));
     archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
     // The snapshot must not need a key that the archive lacks.
     let keys = |files: &BTreeMap<String, Vec<u8>>| {

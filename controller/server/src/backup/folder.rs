@@ -4,7 +4,6 @@ use super::create;
 use crate::ServerState;
 use anyhow::Context as _;
 use skiff_backup::{NewFile, Series, Summary, encrypt, list_folder};
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
         }
         let name = series.name(jiff::Timestamp::now(), !schedule.recipients.is_empty());
         let (path, new) = (schedule.dir.join(&name), NewFile::create(&schedule.dir, &shared.options.name)?);
-        let mut output = BufWriter::with_capacity(1 << 20, SparingFile(&new.file));
+        let mut output = BufWriter::with_capacity(NewFile::WRITE_BYTES, SparingFile(&new));
         let summary =
             encrypt(&mut output, &schedule.recipients, |output| create::write(&shared, schedule.contents, output));
         let summary = summary.and_then(|summary| Ok(output.flush().map(|()| summary)?))?;
@@ -44,9 +43,8 @@ pub(super) async fn save(shared: Arc<ServerState>, reason: &'static str) -> anyh
     .await
 }
 
-/// A file that leaves [`RESERVED_BYTES`] free, and whose data is written back as it comes, because one large sync would
-/// stall the store's.
-struct SparingFile<'f>(&'f File);
+/// A file that leaves [`RESERVED_BYTES`] free.
+struct SparingFile<'f>(&'f NewFile);
 
 impl Write for SparingFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -56,12 +54,7 @@ impl Write for SparingFile<'_> {
                 "the disk of the backup folder is almost full; free space, or set --backup-dir",
             ));
         }
-        let written = self.0.write(bytes)?;
-        // SAFETY: it takes no pointers, and the descriptor is open.
-        unsafe {
-            nix::libc::sync_file_range(std::os::fd::AsRawFd::as_raw_fd(self.0), 0, 0, nix::libc::SYNC_FILE_RANGE_WRITE)
-        };
-        Ok(written)
+        self.0.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

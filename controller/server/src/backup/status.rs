@@ -52,17 +52,14 @@ pub(crate) fn metrics(shared: &ServerState) -> String {
 /// Logs a warning, and records it as an event about this server's node.
 pub(super) async fn warn(shared: &ServerState, reason: &str, message: &str) {
     tracing::warn!("{message}");
-    let (Ok(client), Some(events)) = (shared.client(), skiff_api::kinds::by_resource("", "v1", "events")) else {
-        return;
-    };
+    let Ok(client) = shared.client() else { return };
+    let metadata = json!({"generateName": format!("{}-", reason.to_lowercase()), "namespace": "default"});
     let (name, now) = (&shared.options.name, format!("{:.0}", Timestamp::now()));
     let event = json!({
-        "apiVersion": "v1", "kind": "Event", "metadata": {"generateName": format!("{}-", reason.to_lowercase())},
+        "apiVersion": "v1", "kind": "Event", "metadata": metadata,
         "involvedObject": {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name},
         "type": "Warning", "reason": reason, "message": message, "source": {"component": "skiff-backup", "host": name},
         "count": 1, "firstTimestamp": now, "lastTimestamp": now,
     });
-    if let Err(status) = client.create(&events, "default", event).await {
-        tracing::debug!("recording the event {reason}: {}", status.message);
-    }
+    skiff_manager::write_event(&client, event).await;
 }

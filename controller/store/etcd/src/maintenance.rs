@@ -110,21 +110,11 @@ impl pb::maintenance_server::Maintenance for EtcdApi {
         let mut chunks = self.store.export().await.map_err(error::status)?;
         let (responses, stream) = mpsc::channel(4);
         let header = self.header();
-        tokio::spawn(async move {
-            while let Some(chunk) = chunks.recv().await {
-                let failed = chunk.is_err();
-                let response = chunk
-                    .map(|(remaining_bytes, blob)| pb::SnapshotResponse {
-                        header,
-                        remaining_bytes,
-                        blob,
-                        version: ETCD_VERSION.into(),
-                    })
-                    .map_err(|e| Status::internal(format!("etcdserver: taking the snapshot failed: {e}")));
-                if responses.send(response).await.is_err() || failed {
-                    return;
-                }
-            }
+        tokio::task::spawn_blocking(move || {
+            chunks.all(|(remaining_bytes, blob)| {
+                let response = pb::SnapshotResponse { header, remaining_bytes, blob, version: ETCD_VERSION.into() };
+                responses.blocking_send(Ok(response)).is_ok()
+            })
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }

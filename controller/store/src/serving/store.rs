@@ -52,7 +52,6 @@ struct Inner {
     transport: Transport,
     limits: Limits,
     sequence: AtomicU64,
-    exports: AtomicU64,
     writes: Semaphore,
     reads: mpsc::Sender<oneshot::Sender<Result<u64, Error>>>,
     stopped: watch::Sender<bool>,
@@ -68,7 +67,6 @@ impl Store {
             transport,
             limits,
             sequence: AtomicU64::new(0),
-            exports: AtomicU64::new(0),
             writes: Semaphore::new(WRITES_MAX),
             reads,
             stopped: watch::Sender::new(false),
@@ -303,20 +301,15 @@ impl Store {
         digest.map(|digest| (digest, compacted, at)).map_err(|e| Error::Failed(e.to_string()))
     }
 
-    /// Streams a snapshot of the current state as `(remaining bytes, chunk)`.
-    pub async fn export(&self) -> Result<mpsc::Receiver<std::io::Result<(u64, Bytes)>>, Error> {
+    /// Returns a snapshot of the current state as `(remaining bytes, chunk)`. It needs no disk space, and is encoded on
+    /// the thread that consumes it.
+    pub async fn export(&self) -> Result<impl Iterator<Item = (u64, Bytes)> + Send + use<>, Error> {
         let shared = self.shared().clone();
-        let name = format!("tmp-export-{}", self.inner.exports.fetch_add(1, Ordering::Relaxed));
-        let (chunks, receiver) = mpsc::channel(4);
-        tokio::task::spawn_blocking(move || {
-            let written = snapshot::export(&*shared.disk, &shared.machine, shared.cluster_id, &name)
-                .and_then(|()| crate::offline::stream(&*shared.disk, &name, &chunks));
-            if let Err(e) = written {
-                let _ = chunks.blocking_send(Err(e));
-            }
-            let _ = shared.disk.remove(&name);
+        let export = tokio::task::spawn_blocking(move || {
+            let (header, records) = snapshot::capture(&shared.machine, shared.cluster_id);
+            crate::offline::chunks(header, records)
         });
-        Ok(receiver)
+        export.await.map_err(|e| Error::Failed(e.to_string()))
     }
 
     /// Waits until this member has applied `revision`.

@@ -77,16 +77,16 @@ pub fn write(
     Ok(header)
 }
 
-/// Writes the current state to an export file of this name, which is not part of the member's data.
-pub fn export(disk: &dyn Disk, machine: &RwLock<Machine>, cluster_id: u64, name: &str) -> io::Result<()> {
+/// Returns the records of a snapshot of the current state. They share their keys and values with the store.
+pub fn capture(machine: &RwLock<Machine>, cluster_id: u64) -> (pb::SnapshotHeader, Vec<pb::SnapshotPairs>) {
     let header = {
         let mut machine = machine.write().unwrap_or_else(|e| e.into_inner());
         machine.kv.pin();
         machine.header(cluster_id)
     };
-    let written = write_pinned(disk, machine, &header, name, Sizes::default().snapshot_keys);
+    let records = records(machine, header.revision, Sizes::default().snapshot_keys).collect();
     machine.write().unwrap_or_else(|e| e.into_inner()).kv.unpin();
-    written
+    (header, records)
 }
 
 /// Writes a state machine that is not shared.
@@ -104,32 +104,34 @@ fn write_pinned(
     disk.remove(name)?;
     let mut buffer = Vec::with_capacity(FLUSH_BYTES * 2);
     record::push(&mut buffer, &header.encode_to_vec());
-    let (mut after, mut total) = (None::<Bytes>, 0);
-    loop {
-        let (pairs, last) = {
-            let machine = machine.read().unwrap_or_else(|e| e.into_inner());
-            machine.kv.chunk_after(after.as_ref(), keys, header.revision)
-        };
-        total += pairs.len() as u64;
-        for some in pairs.chunk_by(fits_in_record()) {
-            let pairs = some.iter().map(stored).collect();
-            record::push(&mut buffer, &pb::SnapshotPairs { pairs, ..Default::default() }.encode_to_vec());
-            if buffer.len() >= FLUSH_BYTES {
-                disk.append(name, &buffer)?;
-                // Incremental writeback. One large sync at the end would stall the log's syncs, and so would a sync per
-                // chunk, which flushes the device cache and commits the journal.
-                disk.write_out(name)?;
-                buffer.clear();
-            }
-        }
-        match last {
-            Some(key) => after = Some(key),
-            None => break,
+    for pairs in records(machine, header.revision, keys) {
+        record::push(&mut buffer, &pairs.encode_to_vec());
+        if buffer.len() >= FLUSH_BYTES && !pairs.last {
+            disk.append(name, &buffer)?;
+            // Incremental writeback. One large sync at the end would stall the log's syncs, and so would a sync per
+            // chunk, which flushes the device cache and commits the journal.
+            disk.write_out(name)?;
+            buffer.clear();
         }
     }
-    record::push(&mut buffer, &pb::SnapshotPairs { pairs: Vec::new(), total, last: true }.encode_to_vec());
     disk.append(name, &buffer)?;
     disk.sync(name)
+}
+
+/// The records after the header, read `keys` keys at a time from a pinned revision.
+fn records(machine: &RwLock<Machine>, revision: Revision, keys: usize) -> impl Iterator<Item = pb::SnapshotPairs> {
+    let (mut next, mut total) = (Some(None::<Bytes>), 0);
+    let read = move || {
+        let after = next.take()?;
+        let (pairs, last) =
+            machine.read().unwrap_or_else(|e| e.into_inner()).kv.chunk_after(after.as_ref(), keys, revision);
+        total += pairs.len() as u64;
+        next = last.map(Some);
+        let record = |some: &[_]| pb::SnapshotPairs { pairs: some.iter().map(stored).collect(), ..Default::default() };
+        let end = next.is_none().then(|| pb::SnapshotPairs { pairs: Vec::new(), total, last: true });
+        Some(pairs.chunk_by(fits_in_record()).map(record).chain(end).collect::<Vec<_>>())
+    };
+    std::iter::from_fn(read).flatten()
 }
 
 /// Groups pairs into records of bounded size, because a receiver resumes at record boundaries and reads one record at a
