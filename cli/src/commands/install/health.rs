@@ -32,7 +32,7 @@ pub fn agent_apis(settings: &Settings) -> anyhow::Result<Vec<Api>> {
     let dir = settings.data_dir().join("agent");
     let own = grpc::read_pair(&dir.join("node.crt"), &dir.join("node.key"))?.context("the agent has not joined yet")?;
     let ca = std::fs::read_to_string(dir.join("ca.crt")).context("reading the agent's ca.crt")?;
-    let api = Api::from_text(&kubeconfig("https://", &ca, &own), &dir)?;
+    let api = Api::from_text(&kubeconfig("https://localhost", &ca, &own), &dir)?;
     let known: Value =
         serde_json::from_slice(&std::fs::read(dir.join("servers.json")).unwrap_or_default()).unwrap_or_default();
     let mut servers: Vec<String> = serde_json::from_value(known["servers"].clone()).unwrap_or_default();
