@@ -367,8 +367,12 @@ pub struct Stats {
 }
 
 /// Resource statistics that are read less often than [`Stats`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DetailedStats {
+    /// Memory that is swapped out.
+    pub swap_bytes: u64,
+    /// The text of `io.stat`, with a line per block device. Empty with cgroup v1.
+    pub io_stat: String,
     /// Anonymous memory.
     pub rss_bytes: u64,
     /// Page cache.

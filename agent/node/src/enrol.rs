@@ -94,6 +94,20 @@ pub async fn renew(dir: &Path, node: &str, server: &str, trust: &Trust) -> anyho
     Ok(CertPair { certificate, key })
 }
 
+/// Requests a certificate for the kubelet API at `addresses`, for the node's key. An older server returns none.
+pub async fn serving_certificate(
+    channel: tonic::transport::Channel,
+    node: &str,
+    key: &str,
+    addresses: &[std::net::IpAddr],
+) -> anyhow::Result<Option<CertPair>> {
+    let (key, signing_request) = skiff_identity::request(Some(key))?;
+    let serving_addresses = addresses.iter().map(ToString::to_string).collect();
+    let request = pb::JoinRequest { name: node.to_owned(), signing_request, serving_addresses, ..Default::default() };
+    let certificate = grpc::client(channel).join(request).await?.into_inner().serving_certificate;
+    Ok((!certificate.is_empty()).then_some(CertPair { certificate, key }))
+}
+
 /// File of former cluster CA hashes, one per line. The agent's token may still pin one of them.
 const FORMER_CA_FILE: &str = "ca.former";
 

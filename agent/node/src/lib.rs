@@ -27,6 +27,7 @@ mod isolation;
 mod kubelet;
 mod link;
 mod machine;
+mod metrics;
 mod mirror;
 pub mod network_args;
 mod options;
@@ -50,7 +51,7 @@ use futures_util::FutureExt as _;
 pub use options::Options;
 use serde_json::Value;
 use skiff_daemon::supervise;
-use skiff_pods::{NodeCapacity, PodDirectory, PodManager, PodsConfig, PodsDeps};
+use skiff_pods::{NodeCapacity, PodDirectory, PodManager, PodsConfig, PodsDeps, VarLog};
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
 use skiff_volumes::VolumeManager;
@@ -68,6 +69,8 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capaci
         user_ranges: "/run/skiff-user-ranges".into(),
         cdi_dirs: options.settings.cdi_spec_dir.clone(),
         log_dir: options.data_dir.join("logs"),
+        var_log: var_log(options),
+        exposes_volumes: true,
         node_name: options.node.clone(),
         host_ips: node_ips.iter().map(ToString::to_string).collect(),
         cluster_dns: vec![welcome.cluster_dns.clone()],
@@ -81,15 +84,24 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capaci
     }
 }
 
-/// Serves the kubelet API to the servers and reports resource usage.
+/// The host's `/var/log` belongs to the node with the default cgroup, of which a host has only one.
+fn var_log(options: &Options) -> VarLog {
+    let within = |path| std::path::absolute(options.data_dir.join(path)).unwrap_or_default();
+    match options.cgroup.trim_start_matches('/') {
+        "skiff" => VarLog::Host("/var/log".into()),
+        _ => VarLog::Private { dir: within("agent/log"), pods: within("logs") },
+    }
+}
+
+/// Serves the kubelet API, to the servers and on its port, and reports resource usage.
 fn serve_kubelet_api(
-    options: &Options,
+    (options, node_ips): (&Options, &[IpAddr]),
     about: (PodDirectory, Value),
     link: &link::Link,
     dataplane: &DataPlane,
     checkup: axum::Router,
     mounts: Arc<VolumeManager>,
-) {
+) -> anyhow::Result<()> {
     let (silenced, counted) = (link.clone(), dataplane.clone());
     let silencing = Arc::new(move |how_long| silenced.disconnect_for(how_long));
     let counting = Arc::new(move || counted.clone().responses().boxed());
@@ -98,7 +110,13 @@ fn serve_kubelet_api(
     let kubelet_api = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (kubelet_api.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
+    if let port @ 1.. = options.settings.kubelet_port {
+        let certificate = skiff_identity::ReloadableCert::new(link.identity().1.pair())?;
+        let (link, node, addresses) = (link.clone(), options.node.clone(), node_ips.to_vec());
+        kubelet_api.listen(kubelet::Listener { link, node, addresses, port, certificate });
+    }
     tokio::spawn(streams::serve(link.clone(), kubelet_api, mounts, admin));
+    Ok(())
 }
 
 fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
@@ -160,7 +178,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let names = dns::NodeDns { server: dataplane.clone() };
     tokio::spawn(statics.clone().report(reports));
     let checkup = diagnostics::route(&network, &names, &dir);
-    serve_kubelet_api(&options, (pods.streams().clone(), settings), &link, &dataplane, checkup, mounts);
+    serve_kubelet_api((&options, &node_ips), (pods.streams().clone(), settings), &link, &dataplane, checkup, mounts)?;
     encryption::start(&options, &link, &network).await?;
     let routed = probes::start(&options, &link, &network);
     let (following, node, cluster) = (link.clone(), options.node.clone(), welcome.clone());

@@ -53,6 +53,8 @@ pub struct Condition {
 pub struct NodeState {
     /// The node's network is up.
     pub is_network_up: bool,
+    /// The port of the kubelet API; 0 while it does not listen.
+    pub kubelet_port: u16,
     /// The host is shutting down.
     pub is_shutting_down: bool,
     /// Resource pressure conditions.
@@ -207,7 +209,7 @@ impl Machine {
                 "containerRuntimeVersion": format!("skiff://{}", skiff_daemon::process::version()),
                 "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             },
-            "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": state.kubelet_port}},
         });
         for (resource, [all, healthy]) in &state.devices {
             status["capacity"][resource] = all.to_string().into();

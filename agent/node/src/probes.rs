@@ -80,8 +80,8 @@ fn maintain(options: &Options, link: &Link, network: &Network) -> anyhow::Result
     if options.network.no_firewall_rules {
         return skiff_network::firewall::withdraw();
     }
-    let (link, layer_port) = (link.clone(), options.registries.layer_port());
-    network.start_firewall(layer_port, move || link.servers().iter().flat_map(|server| server.parse()).collect())
+    let (link, ports) = (link.clone(), [options.registries.layer_port(), options.settings.kubelet_port]);
+    network.start_firewall(ports, move || link.servers().iter().flat_map(|server| server.parse()).collect())
 }
 
 /// Starts probing and marks the node Ready: immediately if it was Ready before, otherwise when the probes allow it.

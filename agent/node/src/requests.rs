@@ -1,6 +1,7 @@
 //! Direct API requests with the node's credentials, for data needed too rarely to include in the state stream.
 
 use super::link::Link;
+use super::metrics;
 use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -9,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::Value;
 use skiff_pods::{NodeSource, RuntimeClasses};
 use skiff_types::read::Decode as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tower::ServiceExt as _;
 
 /// Timeout per server.
@@ -19,8 +20,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Result<Value, String> {
     let mut reason = String::new();
     for server in link.servers() {
+        let begun = Instant::now();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, send(link, &server, method, path, body)).await;
-        match response.context("request timed out").flatten() {
+        let response = response.context("request timed out").flatten();
+        let code = response.as_ref().map_or("<error>", |(code, _)| code.as_str());
+        metrics::REQUESTS.add(&[("code", code), ("host", &server), ("method", method)], 1);
+        metrics::REQUEST_DURATIONS.observe(&[("host", &server), ("verb", method)], begun.elapsed());
+        match response {
             Ok((code, response)) if code.is_success() => return Ok(response),
             Ok((code, response)) => {
                 reason = response["message"].as_str().unwrap_or(code.as_str()).to_owned();

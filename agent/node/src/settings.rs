@@ -16,6 +16,9 @@ pub struct NodeSettings {
     /// Directory of Container Device Interface (CDI) specs; if repeated, the last takes precedence
     #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
     pub cdi_spec_dir: Vec<PathBuf>,
+    /// Port of the kubelet API, which monitoring systems scrape; 0 disables it
+    #[arg(long, value_name = "PORT", default_value_t = 10250)]
+    pub kubelet_port: u16,
     /// Maximum number of pods on this node; at most 253 can have a pod IP
     #[arg(long, default_value_t = 110)]
     pub max_pods: u32,

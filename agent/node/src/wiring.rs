@@ -190,7 +190,10 @@ pub async fn reconcile(
             pods.update(&now.desired);
             dataplane.publish(now.clone());
             programmed.warn(&link, &derived);
-            if programmed.apply_routes_and_rules(&network, &derived).await.is_err() || isolated.is_err() {
+            let (begun, rules) =
+                (std::time::Instant::now(), programmed.apply_routes_and_rules(&network, &derived).await);
+            crate::metrics::RULE_SYNCS.observe(&[], begun.elapsed());
+            if rules.is_err() || isolated.is_err() {
                 tokio::select! {
                     () = tokio::time::sleep(RETRY) => continue,
                     changed = tables.changed() => if changed.is_err() { return } else { continue },

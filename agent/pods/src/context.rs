@@ -22,6 +22,7 @@ use crate::spec::fields::DownwardContext;
 use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::identity;
 use crate::storage::etc_files::ResolvConf;
+use crate::storage::var_log::VarLog;
 use crate::storage::volumes::VolumeRoots;
 use crate::traits::{ImageSource, NodeSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
 
@@ -40,6 +41,10 @@ pub struct PodsConfig {
     pub cdi_dirs: Vec<PathBuf>,
     /// Container logs.
     pub log_dir: PathBuf,
+    /// The directory in which log collectors find them.
+    pub var_log: VarLog,
+    /// Whether volumes are also mounted in the kubelet directory, for backup tools.
+    pub exposes_volumes: bool,
     /// The node's name.
     pub node_name: String,
     /// The node's addresses, primary first.
@@ -122,6 +127,7 @@ impl Context {
         VolumeRoots {
             own,
             kubelet,
+            var_log: &self.config.var_log,
             persistent: &self.config.volumes_dir,
             node: &self.config.node_name,
             volumes: &now.volumes,

@@ -46,6 +46,9 @@ impl PodManager {
         reports: mpsc::Sender<Report>,
     ) -> anyhow::Result<PodManager> {
         skiff_runtime::private::dir(&config.root_dir)?;
+        if let Err(error) = config.var_log.create() {
+            tracing::warn!("cannot create /var/log/pods and /var/log/containers, which log collectors read: {error}");
+        }
         let ctx = Arc::new(Context {
             config,
             deps,
@@ -258,7 +261,8 @@ impl Manager {
     fn sweep(&self) {
         self.ctx.deps.devices.release(|uid| !self.pods.contains_key(uid));
         let left = orphans::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
-        tokio::task::spawn_blocking(move || orphans::remove(&left));
+        let ctx = self.ctx.clone();
+        tokio::task::spawn_blocking(move || orphans::remove(&ctx, &left));
     }
 
     /// A changed static pod starts only after its predecessor is gone, because they need the same ports and files.

@@ -4,7 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::context::PodsConfig;
+use crate::context::{Context, PodsConfig};
+use crate::storage::exposed;
 
 /// Finds pod and log directories whose UID is not known.
 pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
@@ -13,13 +14,20 @@ pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf
         let is_left = |entry: &fs::DirEntry| {
             let name = entry.file_name();
             let is_unknown = name.to_string_lossy().splitn(parts, '_').nth(parts - 1).is_some_and(|uid| !is_known(uid));
-            is_unknown && entry.file_type().is_ok_and(|kind| kind.is_dir())
+            is_unknown && entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_symlink() && parts > 1)
         };
         entries.filter(is_left).map(|entry| entry.path()).collect::<Vec<_>>()
     };
     // `UID`, and `NAMESPACE_NAME_UID`.
-    let logs = below(&config.log_dir, 3).into_iter().filter(|dir| holds_only_logs(dir));
+    let logs = below(&config.log_dir, 3)
+        .into_iter()
+        .filter(|dir| is_link_to_logs(dir) || !dir.is_symlink() && holds_only_logs(dir));
     below(&config.root_dir, 1).into_iter().chain(logs).collect()
+}
+
+/// Whether this is a link to `pods/` and its own name, as made for `/var/log/pods`.
+fn is_link_to_logs(path: &Path) -> bool {
+    path.read_link().is_ok_and(|to| to.ends_with(Path::new("pods").join(path.file_name().unwrap_or_default())))
 }
 
 /// Whether a directory holds only `CONTAINER/ATTEMPT.log*`. The data directory may have had an unrelated `logs`
@@ -36,13 +44,18 @@ fn holds_only_logs(pod: &Path) -> bool {
 }
 
 /// Removes the directories, except those that contain a mount, whose files do not belong to the pod.
-pub fn remove(dirs: &[PathBuf]) {
+pub fn remove(ctx: &Context, dirs: &[PathBuf]) {
+    dirs.iter().for_each(|dir| exposed::remove(&ctx.deps.mounts.dir, dir));
+    let remove = |dir: &Path| match dir.starts_with(&ctx.config.log_dir) {
+        true => ctx.config.var_log.remove(dir),
+        false => fs::remove_dir_all(dir),
+    };
     let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return };
     let mounts = String::from_utf8_lossy(&mounts);
     for dir in dirs {
         if mounts.contains(&*dir.file_name().unwrap_or_default().to_string_lossy()) {
             tracing::warn!(dir = %dir.display(), "not removing orphaned pod directory while it contains mounts");
-        } else if let Err(error) = fs::remove_dir_all(dir) {
+        } else if let Err(error) = remove(dir) {
             tracing::warn!(dir = %dir.display(), "failed to remove orphaned pod directory: {error}");
         }
     }

@@ -26,5 +26,6 @@ mod stats;
 pub use cluster::{ApiFailure, Cluster};
 pub use mounts::{VolumeError, VolumeManager};
 pub use paths::{KUBELET_DIR, KubeletDir};
+pub use skiff_csi::csi::VolumeUsage;
 pub use spec::{MountSpec, Ownership, Source};
 pub use stats::VolumeStats;

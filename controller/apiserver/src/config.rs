@@ -63,6 +63,8 @@ pub struct Config {
     pub extra_metrics: Option<ExtraMetrics>,
     /// Resource usage of nodes and pods, as reported to this server.
     pub usage: Option<UsageSource>,
+    /// The heartbeats that this server receives, for the `renewTime` of node Leases.
+    pub heartbeats: Option<HeartbeatSource>,
     /// Handles paths under `/skiff/`, authorized by RBAC `nonResourceURLs`.
     pub skiff_paths: Option<SkiffPaths>,
     /// An additional service on the API port: the image registry.
@@ -110,6 +112,18 @@ impl std::fmt::Debug for UsageSource {
     }
 }
 
+/// Returns the time since a node's last heartbeat, if there was one.
+#[derive(Clone)]
+pub struct HeartbeatSource(pub Arc<Silence>);
+
+type Silence = dyn Fn(&str) -> Option<std::time::Duration> + Send + Sync;
+
+impl std::fmt::Debug for HeartbeatSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HeartbeatSource(..)")
+    }
+}
+
 /// Handles a path outside the Kubernetes API, given the lowercase method and the path.
 #[derive(Clone)]
 pub struct SkiffPaths(pub Arc<PathHandler>);
@@ -152,6 +166,7 @@ impl Config {
             certificates: None,
             extra_metrics: None,
             usage: None,
+            heartbeats: None,
             skiff_paths: None,
             extra_services: Vec::new(),
             limits: ApiLimits::default(),

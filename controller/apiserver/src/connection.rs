@@ -120,6 +120,7 @@ impl ApiServer {
             Ok(Ok(stream)) => {
                 let peer = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
                 let peer = peer.map(|c| PeerCertificate { der: c.to_vec() });
+                peer.iter().for_each(|peer| self.state.metrics.client_certificate(&peer.der));
                 if pass.finish_handshake(peer.is_some()) {
                     self.connection(Limited::new(stream, pass), source, peer, address, shutdown).await;
                 }

@@ -4,6 +4,7 @@ use crate::auth::user::UserInfo;
 use crate::call::{Body, Call};
 use crate::custom::convert;
 use crate::http::request::{Query, RequestInfo};
+use crate::node_leases;
 use crate::reply::Reply;
 use crate::state::State;
 use crate::subresources;
@@ -90,7 +91,10 @@ async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status
     }
     let reply = handle_stored(state, call).await;
     call.log_audit_annotations();
-    let reply = reply?;
+    let mut reply = reply?;
+    if node_leases::applies(state, &call.kind, &call.info.namespace) {
+        reply = with_heartbeats(state, reply)?;
+    }
     if call.kind.group == "admissionregistration.k8s.io" && !matches!(call.info.verb.as_str(), "get" | "list" | "watch")
     {
         // Wait so that the webhook is active when the client gets the response. The write still succeeds if the wait
@@ -107,6 +111,20 @@ async fn handle_any(state: &Arc<State>, call: &mut Call) -> Result<Reply, Status
         }
         reply => reply,
     }
+}
+
+fn with_heartbeats(state: &State, reply: Reply) -> Result<Reply, Status> {
+    Ok(match reply {
+        Reply::Object { code, kind, object } => {
+            Reply::Object { code, kind, object: node_leases::current(state, object) }
+        }
+        Reply::List(list) => {
+            let mut list = list.decrypt()?;
+            list.items = list.items.into_iter().map(|lease| node_leases::current(state, lease)).collect();
+            Reply::List(list.into())
+        }
+        other => other,
+    })
 }
 
 /// Converts the reply's objects from the storage version to the requested version.

@@ -34,7 +34,6 @@ use crate::http::respond;
 use crate::kinds::Kinds;
 use crate::limits::ApiLimits;
 use crate::memory_budget::{self, Connection, MemoryBudget};
-use crate::metrics::{self};
 use crate::node::NodeConnector;
 use crate::reply::Reply;
 use crate::request_body;
@@ -306,8 +305,7 @@ impl ApiServer {
         if head {
             *response.body_mut() = Body::empty();
         }
-        let (verb, resource) = metrics::labels(&self.state.kinds(), &info);
-        self.state.metrics.end(verb, &resource, response.status().as_u16(), started.elapsed());
+        self.state.metrics.end_request(&self.state.kinds(), &info, response.status().as_u16(), started.elapsed());
         trace.finish(response)
     }
 

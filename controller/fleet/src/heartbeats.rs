@@ -207,6 +207,11 @@ impl Heartbeats {
         applied.min().unwrap_or(u64::MAX)
     }
 
+    /// The time since a node's last heartbeat.
+    pub fn silence(&self, name: &str, now: Instant) -> Option<Duration> {
+        self.nodes().get(name).map(|node| now.duration_since(node.last))
+    }
+
     /// Per-node metrics in the Prometheus text format.
     pub fn metrics(&self, now: Instant) -> String {
         let nodes = self.nodes();

@@ -25,6 +25,7 @@ mod grpc_auth;
 mod images;
 mod join;
 mod join_limiter;
+mod kubelet_certificate;
 mod leader;
 mod manifests;
 mod members;
@@ -47,7 +48,7 @@ mod welcome;
 use anyhow::Context as _;
 use skiff_apiserver::{
     ApiLimits, ApiServer, CertificateCheck, Config as ApiConfig, EncryptionAtRest, ExtraMetrics, FRONT_PROXY_KEY,
-    ObjectStore, ServiceCidr, SkiffPaths, TokenSigner, UsageSource, UserInfo, feed,
+    HeartbeatSource, ObjectStore, ServiceCidr, SkiffPaths, TokenSigner, UsageSource, UserInfo, feed,
 };
 use skiff_daemon::supervise;
 use skiff_fleet::{
@@ -280,9 +281,7 @@ async fn start_api(
     let calls = shared.calls.clone();
     let beats = Arc::new(Heartbeats::new(FailureDetector::default()));
     let usage = Arc::new(UsageReports::default());
-    let known_use = usage.clone();
-    config.usage = Some(UsageSource(Arc::new(move || known_use.now())));
-    config.extra_metrics = Some(extra_metrics(shared.clone(), beats.clone()));
+    add_node_reports(&mut config, shared.clone(), beats.clone(), usage.clone());
     let state = shared.clone();
     config.extra_services = vec![images::registry(shared), admin::service(shared)];
     config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
@@ -323,11 +322,21 @@ async fn start_api(
     Ok(api)
 }
 
-fn extra_metrics(shared: Arc<ServerState>, beats: Arc<Heartbeats>) -> ExtraMetrics {
-    ExtraMetrics(Arc::new(move || {
+/// Connects the API server to the heartbeats, usage reports and metrics that this process holds in memory.
+fn add_node_reports(
+    config: &mut ApiConfig,
+    shared: Arc<ServerState>,
+    beats: Arc<Heartbeats>,
+    usage: Arc<UsageReports>,
+) {
+    let known = beats.clone();
+    config.usage = Some(UsageSource(Arc::new(move || usage.now())));
+    config.heartbeats = Some(HeartbeatSource(Arc::new(move |node| known.silence(node, std::time::Instant::now()))));
+    config.extra_metrics = Some(ExtraMetrics(Arc::new(move || {
         let heartbeats = beats.metrics(std::time::Instant::now());
-        heartbeats + &supervise::metrics() + &skiff_manager::metrics() + &backup::metrics(&shared)
-    }))
+        [heartbeats, supervise::metrics(), skiff_manager::metrics(), placer::metrics(), backup::metrics(&shared)]
+            .concat()
+    })));
 }
 
 /// Returns a loader of full objects from this server's store.

@@ -75,7 +75,7 @@ async fn watch_role(options: &Options, client: &Client) -> anyhow::Result<()> {
 }
 
 /// Whether this machine's agent has claimed the Node. The name proves nothing, since any agent can choose it.
-fn is_own(options: &Options, node: &Value) -> anyhow::Result<bool> {
+pub fn is_own(options: &Options, node: &Value) -> anyhow::Result<bool> {
     let key = std::fs::read_to_string(options.data_dir.join("agent/node.key"))?;
     let hash = skiff_identity::request_key_hash(&skiff_identity::request(Some(&key))?.1)?;
     Ok(meta::annotation(node, NODE_KEY_HASH) == Some(&hash))

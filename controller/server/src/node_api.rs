@@ -3,7 +3,7 @@
 //! Requests from a node's stream run as `system:node:NAME`, through the same authorization and admission as its HTTPS
 //! requests. Only joining runs as the server, which checks a token before the node exists.
 
-use super::{ServerState, ca, images, members, reports};
+use super::{ServerState, ca, images, kubelet_certificate, members, reports};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -147,12 +147,18 @@ impl NodeClients {
                 request.name
             )));
         }
-        let subject = Subject::Node { name: request.name };
-        let certificate =
-            self.shared.authority.ca().sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e))?;
+        let ca = self.shared.authority.ca();
+        let sign = |subject: Subject| ca.sign_request(&subject, &request.signing_request).map_err(|e| rejected(&e));
+        let mut serving_certificate = String::new();
+        if !request.serving_addresses.is_empty() {
+            let is_own = node.is_some_and(|node| super::node::is_own(&self.shared.options, &node).unwrap_or(false));
+            serving_certificate =
+                sign(kubelet_certificate::subject(&self.shared, &request.name, is_own, &request.serving_addresses))?;
+        }
         Ok(pb::JoinAnswer {
             ca: self.shared.authority.bundle(),
-            certificate,
+            certificate: sign(Subject::Node { name: request.name.clone() })?,
+            serving_certificate,
             servers: self.shared.servers(),
             ..Default::default()
         })
@@ -253,7 +259,14 @@ impl NodeClients {
     async fn do_node_status(self, node: String, status: Value) -> Result<(), NodeApiError> {
         let merge = |object: &Value| Some(reports::node_status(&status, &object["status"]));
         let client = self.node(&node);
-        Self::change_status(&client, &*kind("nodes")?, &Key::new("", node), merge).await
+        Self::change_status(&client, &*kind("nodes")?, &Key::new("", &node), merge).await?;
+        // Nothing in Skiff needs the Lease, so it must not delay the node's other reports.
+        tokio::spawn(async move {
+            if let Err(status) = ensure_lease(&client, &node).await {
+                tracing::debug!(node, %status, "cannot create the node's Lease; its next status report retries");
+            }
+        });
+        Ok(())
     }
 
     async fn do_pod_status(self, node: String, report: pb::PodStatus) -> Result<(), NodeApiError> {
@@ -314,6 +327,21 @@ impl NodeClients {
         let expires = response["status"]["expirationTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
         Ok((token, expires.map_or(0, |t| t.as_second())))
     }
+}
+
+/// Creates a node's Lease if it is missing. The API server fills in `renewTime` from heartbeats.
+async fn ensure_lease(client: &Client, node: &str) -> Result<(), Status> {
+    let kind = |group, plural| kinds::by_resource(group, "v1", plural).ok_or_else(Status::no_such_resource);
+    let leases = kind("coordination.k8s.io", "leases")?;
+    if client.find(&leases, "kube-node-lease", node).await?.is_some() {
+        return Ok(());
+    }
+    let uid = client.get(&*kind("", "nodes")?, "", node).await?["metadata"]["uid"].take();
+    let lease = json!({
+        "metadata": {"name": node, "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]},
+        "spec": {"holderIdentity": node, "leaseDurationSeconds": 40, "renewTime": format!("{:.6}", Timestamp::now())},
+    });
+    client.create(&leases, "kube-node-lease", lease).await.map(drop)
 }
 
 /// The validity of a token.

@@ -5,13 +5,21 @@ use serde_json::json;
 use skiff_api::status::Status;
 use skiff_api::{bug, kinds};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
+use skiff_daemon::recorded::Durations;
 use skiff_daemon::supervise;
 use skiff_manager::LeaderContext;
 use skiff_reconcile::EventNote;
 use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+static ALGORITHM: Durations =
+    Durations::new("scheduler_scheduling_algorithm_duration_seconds", "Time to choose a node");
+static ATTEMPTS: Durations =
+    Durations::new("scheduler_scheduling_attempt_duration_seconds", "Time to write a decision");
+static END_TO_END: Durations =
+    Durations::new("scheduler_pod_scheduling_sli_duration_seconds", "Time from a pod's creation to its binding");
 
 /// When pods reserve one ResourceClaim concurrently, one succeeds per attempt. The rest are rescheduled after this many
 /// attempts.
@@ -72,7 +80,11 @@ impl Placer {
             pending.changes.iter().for_each(|changes| self.scheduler.update(&view, changes));
         }
         let outside = self.leading.api.outside();
+        let begun = Instant::now();
         let decisions = self.scheduler.place(elapsed, limit, &mut || outside.random());
+        // Pods are placed in batches, so each counts with the mean.
+        let mean = begun.elapsed().div_f64(decisions.len().max(1) as f64);
+        decisions.iter().for_each(|_| ALGORITHM.observe(&[], mean));
         self.releasing.retain(|(_, writes)| writes.strong_count() > 0);
         decisions.into_iter().filter_map(|decision| self.placement(decision, elapsed)).collect()
     }
@@ -115,6 +127,10 @@ impl Placer {
     }
 }
 
+pub fn metrics() -> String {
+    [&ALGORITHM, &ATTEMPTS, &END_TO_END].map(Durations::render).concat()
+}
+
 /// Returns the scheduler's API client, whose writes are fenced to this term.
 fn client(leading: &LeaderContext) -> Client {
     let user = UserInfo::system("system:kube-scheduler");
@@ -147,7 +163,17 @@ impl Placement {
         | Decision::Unschedulable { pod, uid, .. }
         | Decision::Failed { pod, uid, .. }) = &decision;
         let (pod, uid) = (pod.clone(), uid.clone());
+        let (begun, created) = (Instant::now(), leading.view.read().pods.get(&pod).and_then(|pod| pod.created));
         let done = supervise::catch_panic_async("scheduler", &pod, write(&leading, &client, &decision, &claims)).await;
+        let result = match (&done, &decision) {
+            (Ok(Ok(())), Decision::Bind { .. }) => "scheduled",
+            (Ok(Ok(())), Decision::Preempt { .. } | Decision::Unschedulable { .. }) => "unschedulable",
+            _ => "error",
+        };
+        ATTEMPTS.observe(&[("profile", "default-scheduler"), ("result", result)], begun.elapsed());
+        if let Some(created) = created.filter(|_| result == "scheduled") {
+            END_TO_END.observe(&[], leading.api.outside().now().duration_since(created).unsigned_abs());
+        }
         let reason = match done {
             Ok(Ok(())) => return PlacementOutcome::Done,
             Ok(Err(status)) => status.message,

@@ -46,6 +46,8 @@ pub enum Subject {
     Server { name: String, names: Vec<String>, addresses: Vec<IpAddr> },
     /// A node's agent: the user `system:node:NAME` in the group `system:nodes`.
     Node { name: String },
+    /// A node's kubelet API. Its certificate authenticates no client.
+    Kubelet { name: String, names: Vec<String>, addresses: Vec<IpAddr> },
     /// A user, in one group.
     User { name: String, group: Option<String> },
 }
@@ -149,11 +151,12 @@ impl Ca {
             Subject::Server { name: server, names, addresses } => {
                 name(&format!("system:skiff-server:{server}"), Some("system:skiff-servers"));
                 params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-                for name in names.iter().map(String::as_str).chain([SERVER_NAME]) {
-                    let name = name.try_into().map_err(|_| Error::BadName(name.to_owned()))?;
-                    params.subject_alt_names.push(SanType::DnsName(name));
-                }
-                params.subject_alt_names.extend(addresses.iter().map(|a| SanType::IpAddress(*a)));
+                params.subject_alt_names = alternative_names(&[&names[..], &[SERVER_NAME.into()]].concat(), addresses)?;
+            }
+            Subject::Kubelet { name: node, names, addresses } => {
+                name(&format!("system:node:{node}"), Some("system:nodes"));
+                params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+                params.subject_alt_names = alternative_names(names, addresses)?;
             }
             Subject::Node { name: node } => name(&format!("system:node:{node}"), Some("system:nodes")),
             Subject::User { name: user, group } => name(user, group.as_deref()),
@@ -169,7 +172,17 @@ impl Ca {
     }
 }
 
+fn alternative_names(names: &[String], addresses: &[IpAddr]) -> Result<Vec<SanType>, Error> {
+    let dns = |name: &String| name.as_str().try_into().map(SanType::DnsName).map_err(|_| Error::BadName(name.clone()));
+    names.iter().map(dns).chain(addresses.iter().map(|address| Ok(SanType::IpAddress(*address)))).collect()
+}
+
 impl CertPair {
+    /// The time until the certificate expires, in seconds; negative once it has.
+    pub fn seconds_left(&self) -> Option<i64> {
+        seconds_left(&x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?.1.contents)
+    }
+
     /// Whether half of the certificate's lifetime has passed. An unparsable certificate is due at once.
     pub fn renewal_due(&self) -> bool {
         self.renewal_due_at(Timestamp::now())
@@ -258,6 +271,20 @@ pub fn organization(der: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject().iter_organization().next()?.as_str().ok()?;
     Some(name.to_owned())
+}
+
+/// The user and the groups of a client certificate (DER). Of several common names the last is used, as in Go.
+pub fn user_and_groups(der: &[u8]) -> Option<(String, Vec<String>)> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let subject = certificate.subject();
+    let groups = subject.iter_organization().filter_map(|group| group.as_str().ok()).map(String::from).collect();
+    Some((subject.iter_common_name().last()?.as_str().ok()?.to_owned(), groups))
+}
+
+/// The time until a certificate (DER) expires, in seconds.
+pub fn seconds_left(der: &[u8]) -> Option<i64> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(certificate.validity().not_after.timestamp().saturating_sub(Timestamp::now().as_second()))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub mod user;
 
 pub use ca::{
     Ca, CertPair, LEAF_LIFE, SERVER_NAME, Subject, certificate_key_hash, common_name, hash, issuer_hash, organization,
-    request, request_key_hash, split_certificates, trust_fingerprint,
+    request, request_key_hash, seconds_left, split_certificates, trust_fingerprint, user_and_groups,
 };
 pub use crypto::install_crypto;
 pub use csr::CsrSubject;

@@ -7,5 +7,6 @@ pub mod address;
 pub mod limiter;
 pub mod metrics;
 pub mod process;
+pub mod recorded;
 pub mod supervise;
 pub mod upgrade;

@@ -83,7 +83,7 @@ impl Cgroup {
     pub fn enable_controllers(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|_| self.unified) {
             let have = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
-            let wanted = V2_CONTROLLERS.iter().chain(&["hugetlb"]);
+            let wanted = V2_CONTROLLERS.iter().chain(&["hugetlb", "io"]);
             for controller in wanted.filter(|name| have.split_whitespace().any(|have| have == **name)) {
                 write(&dir.join("cgroup.subtree_control"), &format!("+{controller}"))?;
             }
@@ -348,7 +348,10 @@ impl Cgroup {
             ["total_rss", "total_cache", "memory.limit_in_bytes"]
         };
         let limit = self.find("memory").map(|dir| read_number(&dir.join(limit)));
+        let swap = || self.find("memory").map_or(0, |dir| read_number(&dir.join("memory.swap.current")));
         DetailedStats {
+            swap_bytes: if self.unified { swap() } else { stat("memory", "total_swap") },
+            io_stat: self.find("io").and_then(|dir| fs::read_to_string(dir.join("io.stat")).ok()).unwrap_or_default(),
             rss_bytes: stat("memory", rss),
             cache_bytes: stat("memory", cache),
             // v1 reports "unlimited" as its maximum value.

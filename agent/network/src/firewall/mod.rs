@@ -42,11 +42,11 @@ const PERIOD: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Network {
-    /// Allows pod traffic, and traffic from other nodes and `servers` to the overlay, the API and the TCP port
-    /// `layer_port` (0 for none).
+    /// Allows pod traffic, and traffic from other nodes and `servers` to the overlay, the API and the node's
+    /// `tcp_ports` (0 for none).
     pub fn start_firewall(
         &self,
-        layer_port: u16,
+        tcp_ports: [u16; 2],
         servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
     ) -> Result<()> {
         self.spawn("net-firewall", move |inner| {
@@ -55,7 +55,7 @@ impl Network {
                 let servers = servers();
                 let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
                 let local = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
-                let tcp = local.map(SocketAddr::port).chain((layer_port != 0).then_some(layer_port));
+                let tcp = local.map(SocketAddr::port).chain(tcp_ports.into_iter().filter(|port| *port != 0));
                 let udp = match config.overlay {
                     Overlay::Auto | Overlay::Vxlan => Some(peers::UDP_PORT),
                     Overlay::Wireguard => Some(encrypted::UDP_PORT),

@@ -7,7 +7,6 @@
 //!
 //! The two sides may run different versions of Skiff, so messages may only gain fields.
 
-use super::ingress;
 use crate::tables::Tables;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize};
@@ -91,7 +90,7 @@ impl Update {
         update.add("ingresses", (&before.ingresses, &now.ingresses), |_, _| true);
         update.add(skiff_routing::RESOURCE, (&before.routing, &now.routing), |_, _| true);
         update.add("nodes", (&before.nodes, &now.nodes), |(_, name), _| name == node);
-        update.add("secrets", (&before.desired.secrets, &now.desired.secrets), |_, one| ingress::pair(one).is_some());
+        update.add("secrets", (&before.proxy_secrets, &now.proxy_secrets), |_, _| true);
         update
     }
 

@@ -9,7 +9,7 @@ use skiff_runtime::{DetailedStats, Stats};
 /// Name, help text and value. Names ending in `_total` are counters.
 type Metric = (&'static str, &'static str, fn(&Stats, &DetailedStats) -> f64);
 
-const CONTAINER_METRICS: [Metric; 11] = [
+const CONTAINER_METRICS: [Metric; 12] = [
     ("container_cpu_usage_seconds_total", "CPU time used", |s, _| seconds(s.cpu_usage_us)),
     ("container_cpu_cfs_periods_total", "Elapsed CFS enforcement periods", |_, d| d.periods as f64),
     ("container_cpu_cfs_throttled_periods_total", "Throttled CFS periods", |_, d| d.throttled_periods as f64),
@@ -18,6 +18,7 @@ const CONTAINER_METRICS: [Metric; 11] = [
     ("container_memory_working_set_bytes", "Working set, in bytes", |s, _| s.working_set_bytes as f64),
     ("container_memory_rss", "Anonymous memory, in bytes", |_, d| d.rss_bytes as f64),
     ("container_memory_cache", "Bytes of page cache", |_, d| d.cache_bytes as f64),
+    ("container_memory_swap", "Swapped-out memory, in bytes", |_, d| d.swap_bytes as f64),
     ("container_spec_memory_limit_bytes", "Memory limit in bytes; 0 if unlimited", |_, d| d.memory_limit_bytes as f64),
     ("container_oom_events_total", "Processes killed by the OOM killer", |_, d| d.oom_kills as f64),
     ("container_threads", "Processes and threads", |s, _| s.pids as f64),
@@ -34,6 +35,27 @@ const NETWORK_METRICS: [(&str, usize); 8] = [
     ("container_network_transmit_errors_total", 10),
     ("container_network_transmit_packets_dropped_total", 11),
 ];
+
+/// Disk metrics with their keys in `io.stat`.
+const DISK_METRICS: [(&str, &str); 4] = [
+    ("container_fs_reads_bytes_total", "rbytes="),
+    ("container_fs_reads_total", "rios="),
+    ("container_fs_writes_bytes_total", "wbytes="),
+    ("container_fs_writes_total", "wios="),
+];
+
+/// One counter of `io.stat` for each device, which is named by `MAJOR:MINOR`.
+fn disk_counts<'a>(io_stat: &'a str, key: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+    io_stat.lines().filter_map(move |line| {
+        let (device, counts) = line.split_once(' ')?;
+        Some((device, counts.split(' ').find_map(|count| count.strip_prefix(key))?.parse().ok()?))
+    })
+}
+
+fn device_path(number: &str) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{number}")).unwrap_or_default();
+    link.file_name().map_or_else(|| number.to_owned(), |name| format!("/dev/{}", name.display()))
+}
 
 /// Collects the metrics. Blocks on several file reads per container.
 pub fn gather(pods: &PodDirectory) -> String {
@@ -66,6 +88,13 @@ pub fn gather(pods: &PodDirectory) -> String {
             containers.iter().map(|(labels, stats, details)| (labels.clone(), value(stats, details))),
         );
     }
+    for (name, key) in DISK_METRICS {
+        let series = containers.iter().flat_map(|(labels, _, details)| {
+            let with_device = |number| [&labels[..], &[("device", device_path(number))]].concat();
+            disk_counts(&details.io_stat, key).map(move |(number, count)| (with_device(number), count))
+        });
+        out += &family(name, "Disk I/O of the container", series);
+    }
     for (name, column) in NETWORK_METRICS {
         let series = links.iter().flat_map(|(namespace, pod, table)| {
             let rows = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(link, _)| *link != "lo");
@@ -81,4 +110,15 @@ pub fn gather(pods: &PodDirectory) -> String {
     out += &single("machine_cpu_cores", "Processors", cores as f64);
     out += &single("machine_memory_bytes", "Memory", memory.capacity_bytes as f64);
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_io_stat() {
+        let text = "8:0 rbytes=4096 wbytes=512 rios=2 wios=1 dbytes=0 dios=0\n7:1 \n259:0 rbytes=1 wbytes=9\n";
+        assert_eq!(disk_counts(text, "wbytes=").collect::<Vec<_>>(), [("8:0", 512.0), ("259:0", 9.0)]);
+    }
 }

@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 use skiff_daemon::metrics::{family, labels};
 use skiff_pods::{DiskUsage, PodDirectory, PodSnapshot, claim_of};
-use skiff_volumes::VolumeStats;
+use skiff_volumes::{VolumeStats, VolumeUsage};
+use std::collections::BTreeMap;
 
 /// A volume's field in the summary, its metric, and its value.
 type VolumeMetric = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
@@ -18,12 +19,32 @@ const VOLUME_METRICS: [VolumeMetric; 6] = [
     ("inodesUsed", "kubelet_volume_stats_inodes_used", |it| Some(it.inodes?.used)),
 ];
 
+/// The usage of the file systems, or project quotas, behind the PVCs that are directories of this node.
+pub fn local_volumes(pods: &PodDirectory) -> Vec<VolumeStats> {
+    let mut paths = BTreeMap::new();
+    for (_, pod) in pods.all() {
+        let volumes = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        paths.extend(volumes.filter_map(|one| Some((claim_of(&pod.object, one)?.0, pod.volume_path(&one.name)?))));
+    }
+    let measure = |((namespace, claim), path): (_, std::path::PathBuf)| {
+        let disk = nix::sys::statvfs::statvfs(&path).ok()?;
+        let usage = |[total, free, available]: [u64; 3], size: u64| {
+            let [total, used, available] = [total, total.saturating_sub(free), available].map(|n| (n * size) as i64);
+            Some(VolumeUsage { total, used, available, ..Default::default() })
+        };
+        let bytes = usage([disk.blocks(), disk.blocks_free(), disk.blocks_available()], disk.fragment_size());
+        let inodes = usage([disk.files(), disk.files_free(), disk.files_available()], 1);
+        Some(VolumeStats { namespace, claim, bytes, inodes })
+    };
+    paths.into_iter().filter_map(measure).collect()
+}
+
 /// Formats volume metrics for `/metrics`.
 pub fn metrics(volumes: &[VolumeStats]) -> String {
     let of_claim = |one: &VolumeStats| labels(&[("namespace", &one.namespace), ("persistentvolumeclaim", &one.claim)]);
     let families = VOLUME_METRICS.map(|(_, name, of)| {
         let series = volumes.iter().filter_map(|one| Some((of_claim(one), of(one)? as f64)));
-        family(name, "Volume usage of a PVC, as its CSI driver reports it", series)
+        family(name, "Volume usage of a PVC, as its driver or file system reports it", series)
     });
     families.concat()
 }

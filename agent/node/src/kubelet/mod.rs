@@ -1,5 +1,5 @@
-//! The kubelet HTTP API: pods, logs and resource metrics. The agent opens no port for it; requests arrive through a
-//! server (`nodes/NAME/proxy`), which authorizes them.
+//! The kubelet HTTP API: pods, logs and resource metrics. Requests arrive through a server (`nodes/NAME/proxy`), which
+//! authorizes them, or on port 10250 (`listener`, `auth`).
 //!
 //! ```text
 //!   sample      cgroups and /proc ─► current usage of the node, its pods and containers
@@ -10,8 +10,10 @@
 //!   usage       sample ─► the servers, with heartbeats
 //! ```
 
+mod auth;
 mod cadvisor;
 mod io;
+mod listener;
 mod prometheus;
 mod sample;
 mod summary;
@@ -29,16 +31,18 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use sample::UsageSample;
 use serde_json::{Value, json};
+use skiff_identity::ReloadableCert;
 use skiff_pods::{LogRange, LogRequest, PodDirectory, PodsConfig, StreamError};
 use skiff_volumes::{VolumeManager, VolumeStats};
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use summary::CpuRates;
 use tokio::io::DuplexStream;
 use tokio_stream::wrappers::ReceiverStream;
 
+pub use listener::Listener;
 pub use usage::report as tell_usage;
 
 /// Buffer size of the in-memory connection.
@@ -69,6 +73,8 @@ struct Inner {
     mounts: Option<Arc<VolumeManager>>,
     settings: Value,
     rates: CpuRates,
+    /// The node's client certificate and that of the listener.
+    certificates: OnceLock<[ReloadableCert; 2]>,
 }
 
 /// Returns the node's pod settings as a KubeletConfiguration.
@@ -86,7 +92,9 @@ pub fn settings(config: &PodsConfig) -> Value {
         "evictionSoft": pressure.eviction_soft.thresholds.texts().collect::<HashMap<_, _>>(),
         "podPidsLimit": if config.pod_pids_max == 0 { -1 } else { i64::try_from(config.pod_pids_max).unwrap_or(i64::MAX) },
         "allowedUnsafeSysctls": config.allowed_unsafe_sysctls,
-        "podLogsDir": config.log_dir.display().to_string(),
+        "podLogsDir": "/var/log/pods",
+        "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true}},
+        "authorization": {"mode": "Webhook"},
         "evictionHard": pressure.eviction_hard.texts().collect::<HashMap<_, _>>(),
         "evictionPressureTransitionPeriod": format!("{}s", pressure.transition_period.as_secs_f64()),
         "imageGCHighThresholdPercent": pressure.image_gc.high_percent,
@@ -126,6 +134,7 @@ impl Kubelet {
             mounts,
             settings,
             rates,
+            certificates: OnceLock::new(),
         }))
     }
 
@@ -133,7 +142,19 @@ impl Kubelet {
         &self.0.pods
     }
 
+    /// Starts serving the API on a port.
+    pub fn listen(&self, listener: Listener) {
+        self.0.certificates.get_or_init(|| [listener.link.identity().1.clone(), listener.certificate.clone()]);
+        let routes = Self::kubelet_routes().with_state(self.clone());
+        tokio::spawn(skiff_daemon::supervise::forever("kubelet", move || listener.clone().run(routes.clone())));
+    }
+
+    /// The routes for servers, which include Skiff's own.
     pub fn routes(&self) -> Router {
+        Self::kubelet_routes().route("/drill", post(drill)).with_state(self.clone()).merge(self.0.extra_routes.clone())
+    }
+
+    fn kubelet_routes() -> Router<Kubelet> {
         Router::new()
             .route("/healthz", get(async || "ok"))
             .route("/healthz/ping", get(async || "ok"))
@@ -143,19 +164,20 @@ impl Kubelet {
             .route("/metrics", get(metrics))
             .route("/metrics/resource", get(resource_metrics))
             .route("/metrics/cadvisor", get(container_metrics))
+            .route("/metrics/probes", get(async || ([(CONTENT_TYPE, TEXT)], skiff_pods::metrics::render_probes())))
+            .route("/metrics/slis", get(async || ([(CONTENT_TYPE, TEXT)], prometheus::health())))
             .route("/stats/summary", get(stats))
             .route("/containerLogs/{namespace}/{pod}/{container}", get(logs))
             .route("/logs", any(machine_logs))
             .route("/logs/", any(machine_logs))
             .route("/logs/{*file}", any(machine_logs))
-            .route("/drill", post(drill))
-            .with_state(self.clone())
-            .merge(self.0.extra_routes.clone())
     }
 
     async fn volumes(&self) -> Vec<VolumeStats> {
         let Some(mounts) = &self.0.mounts else { return Vec::new() };
-        mounts.stats().await
+        let pods = self.0.pods.clone();
+        let local = tokio::task::spawn_blocking(move || io::local_volumes(&pods)).await;
+        [mounts.stats().await, local.unwrap_or_default()].concat()
     }
 
     /// Samples usage on a blocking thread, because cgroup files can be slow to read.
@@ -188,7 +210,10 @@ async fn metrics(State(kubelet): State<Kubelet>) -> Response {
     let response_counts = (kubelet.0.response_counts)().await;
     let text = prometheus::agent_metrics(&kubelet.0.node, &kubelet.0.pods.all(), response_counts);
     let volumes = io::metrics(&kubelet.volumes().await);
-    ([(CONTENT_TYPE, TEXT)], text + &volumes).into_response()
+    let certificates = kubelet.0.certificates.get().map(prometheus::certificates).unwrap_or_default();
+    let recorded =
+        [skiff_pods::metrics::render(), crate::metrics::render(), skiff_daemon::recorded::process()].concat();
+    ([(CONTENT_TYPE, TEXT)], [text, volumes, certificates, recorded].concat()).into_response()
 }
 
 async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, ErrorResponse> {

@@ -2,6 +2,7 @@
 
 use super::sample::UsageSample;
 use skiff_daemon::metrics::{family, labels, single};
+use skiff_identity::ReloadableCert;
 use skiff_pods::PodSnapshot;
 
 pub fn seconds(us: u64) -> f64 {
@@ -44,6 +45,33 @@ pub fn resources(sample: &UsageSample) -> String {
         + &single("resource_scrape_error", "1 if a measurement failed", 0.0)
 }
 
+/// `/metrics/slis`. The response itself is the result of the only check.
+pub fn health() -> String {
+    let ping = labels(&[("name", "ping"), ("type", "healthz")]);
+    family("kubernetes_healthcheck", "Whether a health check passes", [(ping, 1.0)])
+}
+
+/// The remaining lifetimes of the client and the serving certificate.
+pub fn certificates([client, server]: &[ReloadableCert; 2]) -> String {
+    let gauge = |role: &str, certificate: &ReloadableCert| {
+        let left = certificate.pair().seconds_left().unwrap_or_default() as f64;
+        single(&format!("kubelet_certificate_manager_{role}_ttl_seconds"), "Time until the certificate expires", left)
+    };
+    gauge("client", client) + &gauge("server", server)
+}
+
+/// The volumes that active pods name, and those of pods in which a container has started.
+fn volume_counts(pods: &[((String, String), PodSnapshot)]) -> String {
+    let count = |state: &str, is_counted: fn(&PodSnapshot) -> bool| {
+        let specs = pods.iter().filter(|(_, pod)| is_counted(pod)).filter_map(|(_, pod)| pod.object.spec.as_ref());
+        (labels(&[("state", state)]), specs.flat_map(|spec| spec.volumes.iter().flatten()).count() as f64)
+    };
+    let has_volumes = |pod: &PodSnapshot| pod.sandbox.is_some() && pod.containers.iter().any(|(_, c)| c.log.is_some());
+    let series =
+        [count("desired_state_of_world", |pod| !pod.is_terminating), count("actual_state_of_world", has_volumes)];
+    family("volume_manager_total_volumes", "Volumes of the node's pods", series)
+}
+
 /// The agent's own metrics.
 pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], answered: [u64; 6]) -> String {
     let sandboxes = pods.iter().filter(|(_, pod)| pod.sandbox.is_some()).count() as f64;
@@ -58,6 +86,7 @@ pub fn agent_metrics(node: &str, pods: &[((String, String), PodSnapshot)], answe
             "Containers by state",
             [(labels(&[("container_state", "running")]), running)],
         ),
+        volume_counts(pods),
         family("skiff_ingress_answers_total", "Ingress and Gateway responses, by status class", responses),
     ]
     .concat()

@@ -43,7 +43,10 @@ impl Link {
                         }
                         break;
                     }
-                    Err(e) => tracing::warn!("could not renew this node's certificate, retrying: {e:#}"),
+                    Err(e) => {
+                        crate::metrics::CLIENT_RENEW_ERRORS.add(&[], 1);
+                        tracing::warn!("could not renew this node's certificate, retrying: {e:#}");
+                    }
                 }
             }
         }

@@ -127,6 +127,7 @@ impl PodActor {
             actor.set_sandbox(sandbox);
         }
         actor.resume(alive);
+        actor.publish_logs();
         actor.restart_static_after_shutdown();
         if actor.observed.end.is_none() {
             // Register it before any new pod is admitted.
@@ -181,6 +182,7 @@ impl PodActor {
         }
         self.handle_disruption().await;
         loop {
+            let begun = std::time::Instant::now();
             self.observe().await;
             let now = now_ms();
             self.resize(now).await;
@@ -196,6 +198,7 @@ impl PodActor {
                 continue;
             }
             self.publish(now).await;
+            crate::metrics::POD_WORKER.observe(&[("operation_type", "sync")], begun.elapsed());
             if self.observed.cleaned {
                 return;
             }

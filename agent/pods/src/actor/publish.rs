@@ -1,15 +1,20 @@
 //! Publishes a pod's status, on-disk record and stream endpoints, and reports its removal.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::PodActor;
 use crate::desired::Report;
-use crate::life::observed::{Sandbox, Stage, container_id};
+use crate::life::observed::{Sandbox, Stage, container_id, public_id};
 use crate::life::record::PodRecord;
 use crate::life::restart::restarts;
 use crate::life::status::status;
+use crate::metrics;
 use crate::spec::ephemeral;
 use crate::spec::translate::identity;
+use crate::steps::start::{link_log, place_logs};
+use crate::storage::exposed;
 use crate::streams::directory::{ContainerSnapshot, PodSnapshot};
 
 impl PodActor {
@@ -23,7 +28,12 @@ impl PodActor {
             return;
         }
         let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
-        let status = status(self.pod(), &self.observed, &situation, &self.reported, now);
+        let mut status = status(self.pod(), &self.observed, &situation, &self.reported, now);
+        keep_old_ids(&mut status, &self.reported);
+        let is_pending = |status: &PodStatus| status.phase.as_deref().is_none_or(|phase| phase == "Pending");
+        if is_pending(&self.reported) && status.phase.as_deref() == Some("Running") {
+            metrics::POD_START.observe(&[], Duration::from_millis(now.saturating_sub(self.observed.start_ms)));
+        }
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             // The scheduler may reassign its resources as soon as it sees this status.
             self.occupant.release();
@@ -49,6 +59,16 @@ impl PodActor {
             tracing::error!(dir = %self.paths.dir.display(), "failed to save pod record: {error}");
         }
         self.saved = Some(record.observed);
+    }
+
+    /// Shows an adopted pod's logs to collectors. An older release may have started it.
+    pub(super) fn publish_logs(&self) {
+        for (name, seen) in &self.observed.containers {
+            if self.paths.log(name, seen.attempt).exists() {
+                place_logs(&self.ctx, &self.paths);
+                link_log(&self.ctx, self.pod(), &self.paths, name, seen.attempt);
+            }
+        }
     }
 
     fn show(&self) {
@@ -96,19 +116,33 @@ impl PodActor {
         let id = identity(self.pod());
         self.directory.remove(&self.key(), &id.uid);
         self.release_devices();
-        let dirs = [self.paths.dir.clone(), self.paths.logs.clone()];
+        metrics::PROBES.forget("pod_uid", &id.uid);
+        let (ctx, paths) = (self.ctx.clone(), self.paths.clone());
         let removed = tokio::task::spawn_blocking(move || {
-            for dir in &dirs {
-                match std::fs::remove_dir_all(dir) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        tracing::error!(dir = %dir.display(), "failed to remove pod files: {error}");
-                    }
-                    _ => {}
+            exposed::remove(&ctx.deps.mounts.dir, &paths.dir);
+            let (files, logs) = (std::fs::remove_dir_all(&paths.dir), ctx.config.var_log.remove(&paths.logs));
+            for (dir, removed) in [(&paths.dir, files), (&paths.logs, logs)] {
+                if let Some(error) = removed.err().filter(|error| error.kind() != std::io::ErrorKind::NotFound) {
+                    tracing::error!(dir = %dir.display(), "failed to remove pod files: {error}");
                 }
             }
         });
         let _ = removed.await;
         self.observed.cleaned = true;
         let _ = self.ctx.reports.send(Report::PodGone { namespace: id.namespace, name: id.name, uid: id.uid }).await;
+    }
+}
+
+/// Keeps the ID `skiff://UID/NAME-ATTEMPT` of a container that an older release started, because clients take a new ID
+/// for a restart.
+fn keep_old_ids(status: &mut PodStatus, reported: &PodStatus) {
+    let before = reported.container_statuses.iter().chain(&reported.init_container_statuses).flatten();
+    for old in before.filter_map(|container| container.container_id.as_ref()) {
+        let Some((uid, id)) = old.trim_start_matches("skiff://").split_once('/') else { continue };
+        let new = Some(format!("skiff://{}", public_id(uid, id)));
+        let mut all = status.container_statuses.iter_mut().chain(&mut status.init_container_statuses).flatten();
+        if let Some(same) = all.find(|container| container.container_id == new) {
+            same.container_id = Some(old.clone());
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::life::addresses::PodIps;
 use crate::life::allocation::ResizeRejection;
@@ -208,4 +209,9 @@ impl ContainerObserved {
 /// The runtime's id of an instance.
 pub fn container_id(name: &str, attempt: u32) -> String {
     format!("{name}-{attempt}")
+}
+
+/// The ID of an instance in pod status and log names: 64 hexadecimal digits, as log collectors expect.
+pub fn public_id(pod_uid: &str, container_id: &str) -> String {
+    hex::encode(Sha256::digest(format!("{pod_uid}/{container_id}")))
 }

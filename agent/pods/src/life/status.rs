@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use skiff_types::fencing::LEASED;
 
-use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, container_id};
+use crate::life::observed::{ContainerObserved, Exit, ObservedPod, Resize, Sandbox, Stage, container_id, public_id};
 use crate::life::plan::initialized;
 use crate::life::resize::{is_allocated, with_allocated};
 use crate::life::restart::{is_sidecar, restart_all_at_ms, restarts};
@@ -191,7 +191,7 @@ fn container_status(
     };
     let running = matches!(seen.stage, Stage::Running { .. });
     let known = running || seen.exit().is_some() || seen.last.is_some();
-    let attempt_id = format!("skiff://{uid}/{}", container_id(&container.name, seen.attempt));
+    let attempt_id = format!("skiff://{}", public_id(uid, &container_id(&container.name, seen.attempt)));
     // A regular init container is ready only after it succeeds.
     let ordinary_init = init && !is_sidecar(container);
     let completed_init = ordinary_init && seen.exit().is_some_and(|exit| exit.code == 0);
@@ -265,7 +265,7 @@ fn short(wait: std::time::Duration) -> String {
 
 fn terminated(uid: &str, exit: &Exit) -> ContainerState {
     let ended = ContainerStateTerminated {
-        container_id: Some(format!("skiff://{uid}/{}", exit.id)),
+        container_id: Some(format!("skiff://{}", public_id(uid, &exit.id))),
         exit_code: exit.code,
         signal: Some(exit.signal).filter(|signal| *signal != 0),
         reason: Some(exit.reason.clone()),

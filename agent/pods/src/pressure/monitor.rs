@@ -215,6 +215,7 @@ impl PressureMonitor {
         let message = ranking::message(&pod, shortage);
         tracing::warn!(namespace = pod.key.0, pod = pod.key.1, "evicted: {message}");
         self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
+        crate::metrics::EVICTIONS.add(&[("eviction_signal", shortage.signal.name())], 1);
         self.evicting = Some((pod.key, pod.uid.clone(), now + EVICTION_WAIT_MS));
         let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
         self.ctx.strain.send_modify(|strain| strain.evicted = Some(eviction));

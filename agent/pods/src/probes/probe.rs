@@ -9,6 +9,7 @@ use futures_util::future::join;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::sync::mpsc;
 
+use crate::metrics;
 use crate::probes::check::ProbeCheck;
 use crate::probes::target::ProbeTarget;
 
@@ -109,6 +110,20 @@ pub async fn run(
     join(liveness, readiness).await;
 }
 
+fn count(kind: ProbeKind, container: &Container, target: &ProbeTarget, success: bool) {
+    let spec = target.pod.spec();
+    let (namespace, pod) = spec.name.split_once('/').unwrap_or_default();
+    let labels = [
+        ("container", container.name.as_str()),
+        ("namespace", namespace),
+        ("pod", pod),
+        ("pod_uid", &spec.id),
+        ("probe_type", kind.label()),
+        ("result", if success { "successful" } else { "failed" }),
+    ];
+    metrics::PROBES.add(&labels, 1);
+}
+
 /// One probe's loop. A startup probe returns on its result, a liveness probe on failure, and a readiness probe (`ready`
 /// is set) never.
 async fn watch(
@@ -146,6 +161,7 @@ async fn watch(
         let counts = success || Instant::now() >= due;
         if counts {
             due = Instant::now() + period;
+            count(kind, container, target, success);
             match result {
                 Err(reason) => updates.send(ProbeUpdate::Failed(kind, reason)).await.ok()?,
                 Ok(Some(warning)) => updates.send(ProbeUpdate::Warning(kind, warning)).await.ok()?,

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_volumes::{MountSpec, Ownership};
+use skiff_volumes::{MountSpec, Ownership, Source};
 
 use crate::context::Context;
+use crate::metrics;
 use crate::spec::translate::identity;
+use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::storage::mount_options;
 use crate::storage::volumes::{ResolvedVolume, VolumeContent};
@@ -39,7 +41,10 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[ResolvedVolume]) -> Resu
             return Err(setup_error("another volume of the pod has the same name; rename it"));
         }
         let place = ResolvedVolume { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
-        mount(ctx, pod, wanted, place).await.map_err(|reason| setup_error(&reason))?;
+        let plugin = if matches!(wanted.source, Source::Nfs(..)) { "kubernetes.io/nfs" } else { "kubernetes.io/csi" };
+        let (begun, mounted) = (Instant::now(), mount(ctx, pod, wanted, place).await);
+        metrics::volume_mount(plugin, begun, mounted.is_err());
+        mounted.map_err(|reason| setup_error(&reason))?;
     }
     Ok(())
 }
@@ -59,6 +64,8 @@ async fn mount(ctx: &Context, pod: &Pod, wanted: &MountSpec, place: ResolvedVolu
 /// Unmounts volumes and unprepares claims, once nothing in the pod runs.
 pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let uid = identity(pod).uid;
+    let (kubelet, dir) = (ctx.deps.mounts.dir.clone(), ctx.config.root_dir.join(&uid));
+    let _ = tokio::task::spawn_blocking(move || exposed::remove(&kubelet, &dir)).await;
     let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
     let (unmounted, unprepared) = (unmounted.map_err(String::from), unprepared.map_err(String::from));
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {

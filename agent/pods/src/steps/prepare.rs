@@ -14,6 +14,7 @@ use skiff_runtime::{Pod as RuntimePod, private};
 use crate::context::{Context, now_ms};
 use crate::desired::DesiredState;
 use crate::life::addresses::PodIps;
+use crate::metrics;
 use crate::spec::admit;
 use crate::spec::critical::is_static;
 use crate::spec::fields::DownwardContext;
@@ -22,6 +23,7 @@ use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
 use crate::steps::{linger, mounts, sizes, volume_files};
 use crate::storage::atomic;
 use crate::storage::etc_files;
+use crate::storage::exposed;
 use crate::storage::fs_group::apply_fs_group_to_dir;
 use crate::storage::projection::{self, Sources, fs_group};
 use crate::storage::volumes::{self, ResolvedVolume, VolumeContent, VolumeRoots};
@@ -54,7 +56,9 @@ pub async fn sandbox(
     spec.user_ranges = admit::has_user_namespace(pod).then(|| ctx.config.user_ranges.clone());
     spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;
-    let runtime_pod = ctx.deps.runtime.create_pod(spec).await.map_err(|error| fail(error.to_string()))?;
+    let runtime_pod = metrics::runtime("run_podsandbox", ctx.deps.runtime.create_pod(spec))
+        .await
+        .map_err(|error| fail(error.to_string()))?;
     if host_network {
         return Ok((runtime_pod, None));
     }
@@ -108,7 +112,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, runtime_pod: Option<RuntimePod>
         if has_pod_network {
             linger::until_delivered(&runtime_pod).await;
         }
-        runtime_pod.delete().await.map_err(|error| error.to_string())?;
+        metrics::runtime("stop_podsandbox", runtime_pod.delete()).await.map_err(|error| error.to_string())?;
     }
     if has_pod_network {
         ctx.deps.network.detach(identity(pod).uid).await?;
@@ -156,6 +160,12 @@ pub async fn files(
         let own = paths.volumes();
         let at = ctx.places(&own, &desired);
         volume_files::write(&sources, &runtime_pod, at, first)?;
+        let places = volumes::resolve_all(&pod, at).unwrap_or_default();
+        for place in places.iter().filter(|_| ctx.config.exposes_volumes) {
+            if let Err(error) = exposed::add(&pod, &paths.dir, place, at) {
+                tracing::warn!(volume = %place.path.display(), "backup tools will not find this volume: {error}");
+            }
+        }
         if first { apply_fs_group(&pod, &desired, at) } else { Ok(()) }
     });
     written.await.map_err(|error| format!("the file writing task failed: {error}"))??;

@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::life::addresses::PodIps;
 use crate::life::lease;
-use crate::life::observed::container_id;
+use crate::life::observed::{container_id, public_id};
+use crate::metrics;
 use crate::probes::check::ProbeCheck;
 use crate::probes::http::HttpGet;
 use crate::probes::target::ProbeTarget;
@@ -108,7 +109,7 @@ impl ContainerStarter {
         let pull =
             ImagePull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
         let ensured = tokio::select! {
-            ensured = pull.run() => ensured,
+            ensured = metrics::runtime(if will_pull { "pull_image" } else { "image_status" }, pull.run()) => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
         };
         match ensured {
@@ -190,7 +191,7 @@ impl ContainerStarter {
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
         self.wait_for_lease().await?;
-        if let Err(error) = self.sandbox.start_container(spec).await {
+        if let Err(error) = metrics::runtime("start_container", self.sandbox.start_container(spec)).await {
             let _ = self.sandbox.remove_container(&id).await;
             return Err(match error {
                 // The image was removed after the check, so it is pulled again.
@@ -200,6 +201,7 @@ impl ContainerStarter {
                 error => failed(error.to_string()),
             });
         }
+        link_log(&self.ctx, &self.pod, &self.paths, &container.name, attempt);
         self.event(container, false, "Started", format!("Started container {}", container.name)).await;
         let mut started = Started { image_ref: image.image_ref.clone(), hook_failure: None };
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
@@ -215,6 +217,7 @@ impl ContainerStarter {
 
     /// Adds node-specific settings.
     async fn add_node_settings(&self, container: &Container, spec: &mut ContainerSpec) -> Result<(), StartError> {
+        self.ctx.config.var_log.add_mounts(&mut spec.mounts);
         spec.security.seccomp_profile =
             seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
         node_settings::confine(&self.ctx, &self.pod, &self.sandbox, container, spec)
@@ -248,6 +251,7 @@ impl ContainerStarter {
 
     /// Creates the termination message file, and removes logs older than the previous instance.
     fn prepare_files(&self, container: &Container, attempt: u32) -> std::io::Result<()> {
+        place_logs(&self.ctx, &self.paths);
         let message = self.paths.termination(&container.name, attempt);
         if let Some(dir) = message.parent() {
             fs::create_dir_all(dir)?;
@@ -263,12 +267,28 @@ impl ContainerStarter {
                 }
             }
             let _ = fs::remove_file(self.paths.termination(&container.name, attempt - 2));
+            self.ctx.config.var_log.remove_dead_links(&self.paths.logs);
         }
         Ok(())
     }
 
     async fn event(&self, container: &Container, warning: bool, reason: &str, message: String) {
         self.ctx.event(&self.pod, Some(&container.name), warning, reason, message).await;
+    }
+}
+
+/// Puts a pod's logs where collectors read them. The pod runs even if that fails.
+pub fn place_logs(ctx: &Context, paths: &PodPaths) {
+    if let Err(error) = ctx.config.var_log.place(&paths.logs) {
+        tracing::warn!(logs = %paths.logs.display(), "cannot keep these logs in /var/log/pods: {error}");
+    }
+}
+
+/// Links the log of a started instance into `/var/log/containers`.
+pub fn link_log(ctx: &Context, pod: &Pod, paths: &PodPaths, container: &str, attempt: u32) {
+    let id = public_id(&identity(pod).uid, &container_id(container, attempt));
+    if let Err(error) = ctx.config.var_log.link(&paths.logs, container, attempt, &id) {
+        tracing::warn!(logs = %paths.logs.display(), "cannot link a log into /var/log/containers: {error}");
     }
 }
 

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::Instant;
 
+use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::{EntryKind, Pod as RuntimePod};
 
+use crate::metrics;
 use crate::spec::budget::{Budget, FILES_BYTES_MAX};
 use crate::spec::resources::pod_limit;
 use crate::storage::atomic::{self, Files};
@@ -36,9 +39,28 @@ pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: VolumeRoots<'_>, firs
         make_mount_points(&dir, points.get(place.name.as_str()), &rendered)
     };
     let named = |place: &ResolvedVolume| {
-        write(place).map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
+        let (begun, written) = (Instant::now(), write(place));
+        if let Some(plugin) = plugin(sources.pod, place).filter(|_| first) {
+            metrics::volume_mount(plugin, begun, written.is_err());
+        }
+        written.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
     };
     places.iter().map(named).fold(Ok(()), Result::and)
+}
+
+/// The kubelet's name for the kind of a volume that is set up here.
+fn plugin(pod: &Pod, place: &ResolvedVolume) -> Option<&'static str> {
+    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == place.name)?;
+    Some(match place.content {
+        VolumeContent::Mounted(_) | VolumeContent::Image(_) => return None,
+        VolumeContent::Empty => "kubernetes.io/empty-dir",
+        VolumeContent::Host(_) => "kubernetes.io/host-path",
+        VolumeContent::Local(_) | VolumeContent::Device(_) | VolumeContent::Persistent => "kubernetes.io/local-volume",
+        VolumeContent::Files if volume.config_map.is_some() => "kubernetes.io/configmap",
+        VolumeContent::Files if volume.secret.is_some() => "kubernetes.io/secret",
+        VolumeContent::Files if volume.downward_api.is_some() => "kubernetes.io/downward-api",
+        VolumeContent::Files => "kubernetes.io/projected",
+    })
 }
 
 /// Renders all volumes within the pod's budget. In-memory volumes must also fit its memory limit.

@@ -3,6 +3,7 @@
 pub mod atomic;
 pub mod disk_usage;
 pub mod etc_files;
+pub mod exposed;
 pub mod fs_group;
 pub mod local_storage;
 pub mod mount_options;
@@ -10,4 +11,5 @@ pub mod mount_points;
 pub mod projection;
 pub mod quota;
 pub mod reclaim;
+pub mod var_log;
 pub mod volumes;

@@ -15,6 +15,7 @@ use skiff_types::quantity::Quantity;
 use skiff_volumes::{KubeletDir, MountSpec};
 
 use crate::objects::{Key, ObjectMap};
+use crate::storage::var_log::VarLog;
 
 /// The location and content source of a volume.
 #[derive(Debug, Clone, PartialEq)]
@@ -56,6 +57,7 @@ pub struct VolumeRoots<'a> {
     pub persistent: &'a Path,
     /// The kubelet directory, for CSI and NFS mounts.
     pub kubelet: &'a KubeletDir,
+    pub var_log: &'a VarLog,
     /// The node's name.
     pub node: &'a str,
     /// Bound volumes, keyed by PVC.
@@ -191,7 +193,7 @@ fn resolve(pod: &Pod, volume: &Volume, at: VolumeRoots<'_>) -> Result<ResolvedVo
         return Ok(ResolvedVolume {
             name: volume.name.clone(),
             options: Vec::new(),
-            path: at.kubelet.to_host_path(&source.path),
+            path: at.var_log.to_host_path(&source.path).unwrap_or_else(|| at.kubelet.to_host_path(&source.path)),
             tmpfs: None,
             content: VolumeContent::Host(source.clone()),
             read_only: false,
@@ -296,6 +298,7 @@ mod tests {
                 own: Path::new("/v"),
                 persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
+                var_log: &VarLog::Host("/l".into()),
                 node: "n1",
                 volumes: &ObjectMap::default(),
             };
@@ -323,6 +326,7 @@ mod tests {
                 own: Path::new("/own"),
                 persistent: Path::new("/kept"),
                 kubelet: &KubeletDir("/k".into()),
+                var_log: &VarLog::Host("/l".into()),
                 node: "n1",
                 volumes: &volumes,
             };

@@ -10,6 +10,7 @@ use skiff_runtime::Pod as RuntimePod;
 
 use crate::objects::Key;
 use crate::spec::translate::PodPaths;
+use crate::storage::exposed;
 use crate::storage::local_storage::StorageUsage;
 
 /// A read-only snapshot of a pod.
@@ -34,6 +35,11 @@ pub struct PodSnapshot {
 }
 
 impl PodSnapshot {
+    /// The mount point of an emptyDir or a node-local volume in the kubelet directory.
+    pub fn volume_path(&self, volume: &str) -> Option<PathBuf> {
+        exposed::find(&self.paths.dir, volume)
+    }
+
     /// Measures the pod's ephemeral storage by walking its files.
     pub fn disk_usage(&self) -> Option<StorageUsage> {
         let volumes = self.object.spec.as_ref()?.volumes.iter().flatten();

@@ -148,6 +148,9 @@ impl Node {
             user_ranges: dir.join("user-ranges"),
             cdi_dirs: Vec::new(),
             log_dir: dir.join("logs"),
+            var_log: skiff_pods::VarLog::Private { dir: dir.join("var-log"), pods: dir.join("logs") },
+            // These tests share the host's mount namespace.
+            exposes_volumes: false,
             node_name: "node-1".into(),
             host_ips: vec!["192.0.2.1".into()],
             cluster_dns: vec!["10.43.0.10".into()],

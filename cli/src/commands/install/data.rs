@@ -131,6 +131,7 @@ impl Data {
         let remover = Remover::new(&keep)?;
         if parts.contains(&"agent") {
             let logs = self.dir.join("logs");
+            self.remove_var_log(&remover)?;
             entries(&logs).iter().filter(|dir| is_pod_log(dir)).try_for_each(|dir| remover.remove(dir))?;
             remove_if_empty(&logs);
         }
@@ -148,6 +149,26 @@ impl Data {
         if !parts.is_empty() || self.dir == Path::new(DEFAULT_DATA_DIR) {
             remove_if_empty(&self.dir);
         }
+        Ok(())
+    }
+
+    /// Deletes this node's entries in `/var/log/pods` and `/var/log/containers`, which a kubelet may share.
+    fn remove_var_log(&self, remover: &Remover) -> anyhow::Result<()> {
+        if self.cgroup.trim_start_matches('/') != "skiff" {
+            return Ok(());
+        }
+        let [pods, containers] = ["/var/log/pods", "/var/log/containers"].map(Path::new);
+        let links = entries(containers);
+        for own in entries(&self.dir.join("logs")) {
+            let shared = pods.join(own.file_name().unwrap_or_default());
+            // One of the two is a link to the other.
+            let is_link = own.read_link().is_ok_and(|to| to == shared);
+            if is_link || shared.read_link().is_ok_and(|to| to == own) {
+                let of_pod = links.iter().filter(|link| link.read_link().is_ok_and(|to| to.starts_with(&shared)));
+                of_pod.chain([&shared]).chain(is_link.then_some(&own)).try_for_each(|path| remover.remove(path))?;
+            }
+        }
+        [pods, containers].into_iter().for_each(remove_if_empty);
         Ok(())
     }
 

@@ -1,10 +1,11 @@
 //! The APIService controller, which runs on the leader. It maintains the APIServices of local groups, the availability
-//! probes, and the `extension-apiserver-authentication` ConfigMap.
+//! probes, and the ConfigMaps `extension-apiserver-authentication` and `cluster-info`.
 
 use super::availability::{BACKOFF_MAX, BACKOFF_MIN, PROBE_INTERVAL, Probers, kind};
 use super::front_proxy;
 use crate::auth::remote;
 use crate::client::{Client, PatchType};
+use crate::cluster_info;
 use crate::verbs::delete_options::DeleteOptions;
 use serde_json::{Value, json};
 use skiff_api::aggregation::{self, ApiService};
@@ -49,7 +50,7 @@ pub async fn run(client: Client) {
         let mut succeeded = is_ready;
         if is_ready && leading.is_leader() {
             let client = client.fenced(leading.term);
-            probers.monitor(&client, leading.term, state.aggregator.services.aggregated());
+            probers.monitor(&client, leading.term, state.aggregator.services.delegated());
             succeeded = reconcile_once(&client).await;
         } else {
             probers = Probers::default();
@@ -72,7 +73,8 @@ async fn reconcile_once(client: &Client) -> bool {
         if let Some(trust) = &client.state.config.trust {
             publish_trust(client, trust).await?;
         }
-        sync_crd_services(client).await
+        sync_crd_services(client).await?;
+        cluster_info::publish(client).await
     };
     let done: Result<(), Status> = done.await;
     if let Err(status) = &done {

@@ -6,9 +6,18 @@ use crate::storage::watch_cache::{Index, WatchCache};
 use serde_json::Value;
 use skiff_api::aggregation::{self, ApiService};
 use skiff_api::status::Status;
+use skiff_daemon::metrics::{family, labels};
+use skiff_daemon::recorded::Counter;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+static OUTAGES: Counter = Counter::new("aggregator_unavailable_apiservice_total", "Outages of an APIService");
+
+/// Whether an extension server is meant to serve the group.
+fn is_delegated(service: &ApiService) -> bool {
+    service.backend.is_some() && service.group != aggregation::REGISTRATION_GROUP
+}
 
 #[derive(Default)]
 struct Table {
@@ -19,6 +28,7 @@ struct Table {
 
 impl Index for Table {
     fn apply(&mut self, name: &str, object: Option<&[u8]>) {
+        let was_available = self.all.get(name).is_some_and(|service| service.is_available);
         match object.map(serde_json::from_slice::<Value>) {
             None => drop(self.all.remove(name)),
             Some(Ok(object)) => drop(self.all.insert(name.to_owned(), Arc::new(ApiService::read(&object)))),
@@ -26,8 +36,14 @@ impl Index for Table {
                 return tracing::error!("failed to parse APIService {name}: {error}; keeping the previous version");
             }
         }
-        let is_aggregated =
-            |service: &&Arc<ApiService>| service.backend.is_some() && service.group != aggregation::REGISTRATION_GROUP;
+        match self.all.get(name).filter(|service| is_delegated(service)) {
+            Some(service) => OUTAGES.add(&[("name", name)], u64::from(was_available && !service.is_available)),
+            None => OUTAGES.forget("name", name),
+        }
+        // The built-in resource metrics stand in while metrics-server is unavailable.
+        let is_aggregated = |service: &&Arc<ApiService>| {
+            is_delegated(service) && (service.is_available || service.name != "v1beta1.metrics.k8s.io")
+        };
         self.aggregated = self.all.values().filter(is_aggregated).cloned().collect();
     }
 }
@@ -82,7 +98,18 @@ impl ApiServices {
         self.table.with(|table| table.all.values().cloned().collect())
     }
 
-    /// The APIServices of extension servers.
+    /// The APIServices that name an extension server, including one for which this server stands in.
+    pub fn delegated(&self) -> Vec<Arc<ApiService>> {
+        self.table.with(|table| table.all.values().filter(|service| is_delegated(service)).cloned().collect())
+    }
+
+    pub fn metrics(&self) -> String {
+        let series =
+            self.delegated().into_iter().map(|one| (labels(&[("name", &one.name)]), f64::from(!one.is_available)));
+        family("aggregator_unavailable_apiservice", "1 if an APIService is unavailable", series) + &OUTAGES.render()
+    }
+
+    /// The APIServices whose requests go to extension servers.
     pub fn aggregated(&self) -> Vec<Arc<ApiService>> {
         self.table.with(|table| table.aggregated.clone())
     }

@@ -233,12 +233,8 @@ fn constant_time_eq(a: &str, b: &str) -> bool {
 
 /// The user in a client certificate: the common name, with organizations as groups.
 pub fn user_of_certificate(der: &[u8]) -> Option<UserInfo> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let subject = certificate.subject();
-    // If there are several common names, the last one is used, as in Go.
-    let name = subject.iter_common_name().last()?.as_str().ok()?.to_string();
-    let mut user = UserInfo::new(name, []);
-    user.groups = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(String::from).collect();
+    let (name, groups) = skiff_identity::user_and_groups(der)?;
+    let mut user = UserInfo { groups, ..UserInfo::new(name, []) };
     user.groups.push(AUTHENTICATED.into());
     Some(user)
 }

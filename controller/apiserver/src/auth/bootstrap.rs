@@ -101,7 +101,13 @@ fn subject(text: &str) -> Option<Value> {
 }
 
 /// Creates the object if it is missing, and updates its rules if it has the auto-update annotation.
-async fn ensure(client: &Client, group: &str, resource: &str, namespace: &str, object: Value) -> Result<(), Status> {
+pub async fn ensure(
+    client: &Client,
+    group: &str,
+    resource: &str,
+    namespace: &str,
+    object: Value,
+) -> Result<(), Status> {
     let Some(kind) = kinds::by_resource(group, "v1", resource) else { return Ok(()) };
     let name = meta::name(&object).to_string();
     match client.get(&kind, namespace, &name).await {

@@ -35,7 +35,9 @@ pub async fn handle(state: &State, request: &PathRequest<'_>) -> Result<Response
         ["metrics"] => {
             let extra = state.config.extra_metrics.as_ref().map(|write| write.0()).unwrap_or_default();
             let audit = state.audit.as_ref().map(|audit| audit.metrics()).unwrap_or_default();
-            let parts = [state.metrics.render(), state.fairness.metrics(), audit, state.store.store().metrics(), extra];
+            let (store, aggregated) = (state.store.store().metrics(), state.aggregator.services.metrics());
+            let process = skiff_daemon::recorded::process();
+            let parts = [state.metrics.render(), state.fairness.metrics(), audit, store, aggregated, process, extra];
             Ok(respond::response(200, PROMETHEUS_TEXT, parts.concat()))
         }
         ["metrics", "slis"] => Ok(respond::response(200, PROMETHEUS_TEXT, health::metrics(state))),

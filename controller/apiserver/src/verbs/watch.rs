@@ -5,6 +5,7 @@
 
 use crate::call::Call;
 use crate::custom::{KindMonitor, convert};
+use crate::node_leases::{self, RENEW_INTERVAL};
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::errors::store_status;
@@ -15,7 +16,7 @@ use crate::verbs::selection::Selection;
 use crate::verbs::versions::{check_options, parse_version, wait_for_revision};
 use skiff_api::Kind;
 use skiff_api::status::Status;
-use skiff_store::{Event, RangeRequest, Revision, WatchBatch, WatchError as StoreWatchError, WatchRequest};
+use skiff_store::{Event, KeyRange, RangeRequest, Revision, WatchBatch, WatchError as StoreWatchError, WatchRequest};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +84,14 @@ pub struct WatchStream {
     seen: Revision,
     last_bookmark: Revision,
     failed: bool,
+    renewals: Option<Renewals>,
+}
+
+/// The source of the events that a watch of node Leases reports without a write.
+struct Renewals {
+    state: Arc<State>,
+    range: KeyRange,
+    due: Instant,
 }
 
 pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Status> {
@@ -151,6 +160,11 @@ pub async fn open(
             ready.push_back(WatchEvent::Bookmark { revision: from, initial_end: true });
         }
     }
+    let renewals = node_leases::applies(state, kind, namespace).then(|| Renewals {
+        state: state.clone(),
+        range: range.clone(),
+        due: Instant::now() + RENEW_INTERVAL,
+    });
     let watcher = state.store.watch(WatchRequest { range, start_revision: from.saturating_add(1) }).await;
     let (watcher, failed) = match watcher {
         Ok(watcher) => (Some(watcher), false),
@@ -176,6 +190,7 @@ pub async fn open(
         seen: from,
         last_bookmark: from,
         failed,
+        renewals,
     })
 }
 
@@ -204,7 +219,10 @@ impl WatchStream {
             }
             self.converted = self.converted.saturating_sub(1);
             match self.ready.pop_front() {
-                Some(WatchEvent::Change { change, object }) => {
+                Some(WatchEvent::Change { change, mut object }) => {
+                    if let Some(renewals) = &self.renewals {
+                        object = node_leases::current(&renewals.state, object);
+                    }
                     return Some(WatchEvent::Change { change, object: forms::as_kind(object, &self.kind) });
                 }
                 Some(watch_event) => return Some(watch_event),
@@ -212,6 +230,12 @@ impl WatchStream {
             }
             if self.failed {
                 return None;
+            }
+            // Checked first, because the timeout below never elapses while other Leases keep changing.
+            let due = self.renewals.as_ref().map(|renewals| renewals.due).filter(|_| self.watcher.is_some());
+            if due.is_some_and(|due| due <= Instant::now()) {
+                self.queue_renewals().await;
+                continue;
             }
             let watcher = self.watcher.as_mut()?;
             let wake = if self.bookmarks { self.deadline.min(self.next_bookmark) } else { self.deadline };
@@ -225,6 +249,7 @@ impl WatchStream {
                     self.drain_final_events();
                     continue;
                 }
+                () = tokio::time::sleep_until(due.unwrap_or(wake)), if due.is_some() => continue,
                 next = tokio::time::timeout_at(wake, watcher.next()) => next,
             };
             match next {
@@ -240,6 +265,19 @@ impl WatchStream {
                     return Some(WatchEvent::Bookmark { revision: self.seen, initial_end: false });
                 }
             }
+        }
+    }
+
+    /// Queues an event for each Lease whose node sent a heartbeat since the last call. The events carry the watch's
+    /// current revision, from which a client can resume.
+    async fn queue_renewals(&mut self) {
+        let Some(Renewals { state, range, due }) = &mut self.renewals else { return };
+        let request = RangeRequest { range: range.clone(), serializable: true, ..Default::default() };
+        let leases = state.store.range(request).await.map(|response| response.kvs).unwrap_or_default();
+        *due = Instant::now() + RENEW_INTERVAL;
+        for kv in leases.iter().filter(|kv| kv.mod_revision <= self.seen && self.selection.matches(kv)) {
+            let renewed = node_leases::renewed(state, &Stored::at(kv, self.seen), RENEW_INTERVAL);
+            self.ready.extend(renewed.map(|object| WatchEvent::Change { change: Change::Modified, object }));
         }
     }
 

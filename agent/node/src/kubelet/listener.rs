@@ -1,0 +1,138 @@
+//! The TLS listener of the kubelet API (port 10250), and the renewal of its certificate.
+
+use super::auth::Authorizer;
+use crate::link::Link;
+use crate::{enrol, metrics};
+use axum::Router;
+use axum::body::Body;
+use axum::response::IntoResponse as _;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use skiff_daemon::limiter::{Limiter, source_of};
+use skiff_identity::{CertPair, ReloadableCert};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
+
+const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_PER_SOURCE_MAX: usize = 32;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Also the idle timeout. It is longer than the usual scrape intervals.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
+const HEADER_BYTES_MAX: usize = 64 << 10;
+/// Interval of attempts to bind a taken port, and of checks of the certificate.
+const RETRY: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, usually caused by file descriptor exhaustion.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Clone)]
+pub struct Listener {
+    pub link: Link,
+    pub node: String,
+    pub addresses: Vec<IpAddr>,
+    pub port: u16,
+    /// The node's client certificate, until a server has issued one for serving.
+    pub certificate: ReloadableCert,
+}
+
+impl Listener {
+    /// Serves `routes` until the agent exits.
+    pub async fn run(self, routes: Router) {
+        let Ok(tls) = skiff_identity::server_with(self.link.identity().0, &self.certificate) else { return };
+        // HTTP/2 would need its own idle and stream limits, and every client falls back.
+        let mut tls = Arc::unwrap_or_clone(tls);
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let (tls, listener) = (TlsAcceptor::from(Arc::new(tls)), self.bind().await);
+        self.link.change_state(|state| state.kubelet_port = self.port);
+        let limiter = Limiter::new("kubelet API connections", CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX);
+        let authorizer = Arc::new(Authorizer::new(self.link.clone(), self.node.clone()));
+        let accept = async {
+            loop {
+                let Ok((tcp, from)) = listener.accept().await else {
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                };
+                let Some(slot) = limiter.try_acquire(source_of(from.ip())) else { continue };
+                let connection = serve(tcp, tls.clone(), authorizer.clone(), routes.clone());
+                tokio::spawn(async move {
+                    if let Err(error) = connection.await {
+                        tracing::debug!(%from, "kubelet API connection failed: {error:#}");
+                    }
+                    drop(slot);
+                });
+            }
+        };
+        tokio::join!(accept, self.renew());
+    }
+
+    /// Waits until the port is free. Pods do not need it.
+    async fn bind(&self) -> TcpListener {
+        let has_ipv6 = self.addresses.iter().any(IpAddr::is_ipv6);
+        let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+        let (port, mut has_warned) = (self.port, false);
+        loop {
+            match TcpListener::bind((any, port)).await {
+                Ok(listener) => return listener,
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    let message = format!(
+                        "cannot serve the kubelet API on port {port}: {error}; free the port or set --kubelet-port"
+                    );
+                    tracing::warn!("{message}");
+                    self.link.warn("KubeletPortUnavailable", message);
+                }
+                Err(_) => {}
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Requests a new certificate whenever the node's own changes, which covers expiry and CA rotation.
+    async fn renew(&self) {
+        let mut issued_with = String::new();
+        loop {
+            let own = self.link.identity().1.pair();
+            if own.certificate != issued_with {
+                match self.request(&own).await.map(|pair| self.certificate.replace(pair)) {
+                    Some(Ok(())) => issued_with = own.certificate,
+                    _ if issued_with.is_empty() => {}
+                    _ => metrics::SERVER_RENEW_ERRORS.add(&[], 1),
+                }
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn request(&self, own: &CertPair) -> Option<CertPair> {
+        // The address of `--server` is last. A server's own node needs that one: no other signs for its address.
+        let servers = self.link.addresses();
+        let local = servers.last().filter(|server| server.starts_with("127.0.0.1:"));
+        for server in local.map_or_else(|| self.link.servers(), |local| vec![local.clone()]) {
+            let Ok(channel) = self.link.channel(&server) else { continue };
+            match timeout(RETRY, enrol::serving_certificate(channel, &self.node, &own.key, &self.addresses)).await {
+                Ok(Ok(Some(pair))) => return Some(pair),
+                other => tracing::debug!(server, "got no certificate for the kubelet API: {other:?}"),
+            }
+        }
+        None
+    }
+}
+
+async fn serve(tcp: TcpStream, tls: TlsAcceptor, authorizer: Arc<Authorizer>, routes: Router) -> anyhow::Result<()> {
+    let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await??;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| Some(chain.first()?.to_vec()));
+    let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
+        let (head, _) = request.into_parts();
+        match authorizer.check(&head, certificate.as_deref()).await {
+            Ok(()) => routes.clone().oneshot(http::Request::from_parts(head, Body::empty())).await,
+            // A rejected caller does not get to hold a connection.
+            Err((code, message)) => Ok((code, [(http::header::CONNECTION, "close")], message).into_response()),
+        }
+    });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
+    Ok(http.serve_connection(TokioIo::new(stream), service).await?)
+}

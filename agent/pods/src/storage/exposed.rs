@@ -1,0 +1,71 @@
+//! Bind mounts of a pod's emptyDirs and node-local volumes under the kubelet's `pods/UID/volumes`, where backup tools
+//! read them. CSI and NFS volumes are mounted there anyway. Containers do not use these mounts.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::Pod;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skiff_volumes::KubeletDir;
+
+use crate::storage::volumes::{ResolvedVolume, VolumeContent, VolumeRoots, claim};
+
+/// A directory in the pod's own with a link to each mount point, which outlives the agent and the volume objects.
+const RECORDS: &str = "exposed";
+
+/// The kubelet's path for a volume, below `pods/UID/volumes`.
+fn path(pod: &Pod, place: &ResolvedVolume, at: VolumeRoots<'_>) -> Option<String> {
+    let bound = || {
+        let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == place.name)?;
+        at.volumes.get(&claim(pod, volume)?.0)?.metadata.name.clone()
+    };
+    match place.content {
+        VolumeContent::Empty if place.tmpfs.is_none() => Some(format!("kubernetes.io~empty-dir/{}", place.name)),
+        VolumeContent::Local(_) => Some(format!("kubernetes.io~local-volume/{}", bound()?)),
+        // The PersistentVolumes of `local-path` have a CSI source.
+        VolumeContent::Persistent => Some(format!("kubernetes.io~csi/{}/mount", bound()?)),
+        _ => None,
+    }
+}
+
+/// Mounts a volume, unless it is mounted. `dir` is the pod's directory.
+pub fn add(pod: &Pod, dir: &Path, place: &ResolvedVolume, at: VolumeRoots<'_>) -> io::Result<()> {
+    let (Some(path), Some(uid)) = (path(pod, place, at), &pod.metadata.uid) else { return Ok(()) };
+    let target = at.kubelet.0.join("pods").join(uid).join("volumes").join(path);
+    let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
+    if Some(inode(&place.path)?) == inode(&target).ok() {
+        return Ok(());
+    }
+    // Sharing the directory later would cover this mount with a copy.
+    at.kubelet.share().map_err(io::Error::other)?;
+    fs::create_dir_all(dir.join(RECORDS))?;
+    let record = dir.join(RECORDS).join(&place.name);
+    if !record.is_symlink() {
+        symlink(&target, record)?;
+    }
+    fs::create_dir_all(&target)?;
+    let none = None::<&str>;
+    mount(Some(&place.path), &target, none, MsFlags::MS_BIND, none)?;
+    // As a peer of its source, it would receive the mounts that containers make in the volume.
+    Ok(mount(none, &target, none, MsFlags::MS_PRIVATE, none)?)
+}
+
+/// Unmounts all of a pod's volumes. Only empty directories are deleted, so no data can be lost.
+pub fn remove(kubelet: &KubeletDir, dir: &Path) {
+    for record in fs::read_dir(dir.join(RECORDS)).into_iter().flatten().flatten() {
+        let Ok(target) = record.path().read_link() else { continue };
+        while umount2(&target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+        let pods = kubelet.0.join("pods");
+        for empty in target.ancestors().take_while(|dir| dir.starts_with(&pods) && *dir != pods) {
+            let _ = fs::remove_dir(empty);
+        }
+        let _ = fs::remove_file(record.path());
+    }
+}
+
+/// The mount point of a pod's volume, if it has one.
+pub fn find(dir: &Path, volume: &str) -> Option<PathBuf> {
+    dir.join(RECORDS).join(volume).read_link().ok()
+}
