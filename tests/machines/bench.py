@@ -1,6 +1,7 @@
 """Machines made of namespaces, on a bridge that has no route out.
 
-A machine has its own network, processes, mounts, cgroups, host name and boot id. Its /var/lib survives a power cut.
+A machine has its own network, processes, mounts, cgroups, host name and boot id. Its /var/lib and /var/log survive a
+power cut.
 """
 
 import base64
@@ -158,7 +159,9 @@ class Machine:
         self.var_lib = self.dir / "var-lib"
         self.data_dir = self.var_lib / "skiff"
         self.resolv_conf = self.dir / "resolv.conf"
+        self.var_log = self.dir / "var-log"
         self.var_lib.mkdir(parents=True)
+        self.var_log.mkdir()
         self.resolv_conf.write_text(f"nameserver {GATEWAY}\n")
         (self.dir / "log").touch()
         self.pid = self.service = self.arguments = self.binary = None
@@ -194,6 +197,7 @@ class Machine:
             # With cgroup v2, a cgroup that has processes cannot enable controllers for its children.
             "[ ! -e /sys/fs/cgroup/cgroup.procs ] || { mkdir /sys/fs/cgroup/init; echo 0 >/sys/fs/cgroup/init/cgroup.procs; }",
             f"mount --bind {self.var_lib} /var/lib; mount --bind {self.resolv_conf} /etc/resolv.conf",
+            f"mount --bind {self.var_log} /var/log",
             f"mount --bind {self.dir}/boot_id /proc/sys/kernel/random/boot_id",
             # The shell reaps orphans. The machine ends with its standard input, so it cannot outlive the tests.
             "echo up; read -r _",

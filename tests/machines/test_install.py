@@ -15,7 +15,7 @@ FIREWALL = """table inet filter {
 }"""
 # All that Skiff could leave behind. systemd keeps its own files in /run and its own cgroups.
 STATE = r"""
-find /etc /usr/local /usr/bin/.skiff* /var/lib /run /srv /root -path /run/systemd -prune -o -path /run/log -prune \
+find /etc /usr/local /usr/bin/.skiff* /var/lib /var/log /run /srv /root -path /run/systemd -prune -o -path /run/log -prune \
     -o -path /run/mount -prune -o -name xtables.lock -o -print 2>/dev/null | sort
 find /run/systemd/system /sys/fs/cgroup -path '*skiff*' -type d | sort
 ls /sys/class/net; ip -4 -o address | cut -d" " -f2-7; ip -4 route show table all; ip rule; nft list ruleset

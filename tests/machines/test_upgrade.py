@@ -96,4 +96,8 @@ def test_an_upgrade_stops_no_pod(bench, release, order, servers):
     assert cluster.kubectl("exec", "bare", "--", "cat", "/tmp/index.html").stdout == "bare\n"
     with network_of(bench.pid):
         assert http_get(cluster["a1"].address).startswith("web-")
+    (link,) = cluster["a2"].sh("ls /var/log/containers/bare_default_web-*.log").stdout.split()
+    cluster["a2"].sh(f"test -f {link}; ls /var/lib/kubelet/pods/*/volumes/kubernetes.io~empty-dir/scratch")
+    cluster.kubectl("logs", "bare")
     cluster.kubectl("delete", "pod", "bare", "--timeout=60s")
+    assert "bare" not in cluster["a2"].sh("ls /var/log/containers /var/log/pods /var/lib/skiff/logs").stdout

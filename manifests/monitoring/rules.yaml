@@ -1,0 +1,83 @@
+# Prometheus alert rules for Skiff's own metrics. See docs/tasks/monitoring.md.
+groups:
+  - name: skiff-store
+    rules:
+      - alert: SkiffNoLeader
+        expr: skiff_store_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Server {{ $labels.instance }} has no Raft leader.
+          description: Its API is unavailable until a majority of the servers is reachable. Run `skiff status` on each server.
+      - alert: SkiffFrequentElections
+        expr: sum without (instance) (increase(skiff_store_elections_won_total[15m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: The Raft leader changed more than 3 times in 15 minutes.
+          description: Check the servers' disk latency, their CPU load and the network between them.
+      - alert: SkiffStoreAlarm
+        expr: skiff_store_alarms > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The store on {{ $labels.instance }} has raised an alarm.
+          description: Writes may be rejected. `kubectl get --raw '/readyz?verbose'` names the cause.
+      - alert: SkiffMemberBehind
+        expr: max without (instance) (skiff_store_revision offset 5m) > min without (instance) (skiff_store_revision)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A server is more than 5 minutes behind the others.
+          description: Compare skiff_store_revision between the servers, and read the log of the one that lags.
+  - name: skiff-servers
+    rules:
+      - alert: SkiffBackupFailed
+        expr: skiff_backup_failed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The last scheduled backup on {{ $labels.instance }} failed.
+          description: "`skiff status` on that server shows the error."
+      - alert: SkiffBackupOverdue
+        expr: skiff_backup_overdue > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The scheduled backup on {{ $labels.instance }} is overdue.
+          description: "`skiff status` on that server shows the last backup."
+      - alert: SkiffControllerBacklog
+        expr: min_over_time(workqueue_depth[10m]) > 100 and skiff_controller_acting
+        labels: {severity: warning}
+        annotations:
+          summary: The controller {{ $labels.name }} has had more than 100 keys queued for 10 minutes.
+          description: Look for slow admission webhooks, and for errors in the leader's log.
+      - alert: SkiffTaskPanicked
+        expr: increase(skiff_panics_total[15m]) > 0 or skiff_panics_total > 0 unless skiff_panics_total offset 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The task {{ $labels.task }} panicked on {{ $labels.instance }}.
+          description: It was restarted. This is a bug; report it with the server's log.
+      - alert: SkiffAuditEventsLost
+        expr: increase(apiserver_audit_error_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Server {{ $labels.instance }} lost audit events.
+          description: Check the disk of the audit log and the audit webhook.
+  - name: skiff-nodes
+    rules:
+      - alert: SkiffNodeSilent
+        expr: min without (instance) (skiff_node_silence_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: No server receives heartbeats from node {{ $labels.node }}.
+          description: Run `skiff status` on the node.
+      - alert: SkiffIngressErrors
+        expr: |
+          sum without (status) (rate(skiff_ingress_answers_total{status="5xx"}[5m]))
+            / sum without (status) (rate(skiff_ingress_answers_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 5% of the Ingress responses on {{ $labels.instance }} are server errors.
+          description: Look for Services without ready endpoints.
