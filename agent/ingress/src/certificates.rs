@@ -29,6 +29,8 @@ pub struct Certificates {
     secrets: BTreeMap<String, Arc<Certificate>>,
     /// The error for each unusable Secret (`NAMESPACE/NAME`).
     pub invalid: BTreeMap<String, String>,
+    /// The unusable Secrets that exist.
+    pub(crate) broken: Vec<String>,
     pub(crate) trust: Trust,
 }
 
@@ -76,11 +78,13 @@ impl Certificates {
         let mut all = Certificates::default();
         for secret_key in routes.secrets() {
             let pair = secret_key.split_once('/').and_then(|(namespace, name)| secret(namespace, name));
+            let exists = pair.is_some();
             let certificate = match (pair, self.secrets.get(secret_key)) {
                 (None, _) => Err("it does not exist, or lacks tls.crt and tls.key".into()),
                 (Some(pair), Some(known)) if known.pair == pair => Ok(known.clone()),
                 (Some(pair), _) => read(&pair).map(|ready| Arc::new(Certificate { pair, ready: ready.into() })),
             };
+            all.broken.extend((exists && certificate.is_err()).then(|| secret_key.clone()));
             match certificate {
                 Ok(certificate) => drop(all.secrets.insert(secret_key.clone(), certificate)),
                 Err(reason) => drop(all.invalid.insert(secret_key.clone(), reason)),

@@ -1,4 +1,4 @@
-//! Backend TLS client (BackendTLSPolicy).
+//! Backend TLS client (BackendTLSPolicy, and an Ingress's `backend-protocol`).
 //!
 //! The SAN to verify may differ from the SNI name and may be a URI such as a SPIFFE ID. Names are therefore checked
 //! here, and rustls checks only the chain.
@@ -15,7 +15,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use skiff_routing::{AltName, BackendTls};
+use skiff_routing::{AltName, Authorities, BackendTls};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -32,6 +32,7 @@ impl Connector {
     /// Returns `None` if the hostname is invalid.
     pub fn new(tls: &BackendTls, roots: Arc<RootCertStore>, own: Option<Arc<CertifiedKey>>) -> Option<Connector> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let roots = Some(roots).filter(|_| tls.authorities != Authorities::Any);
         let check =
             BackendVerifier { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
@@ -55,7 +56,8 @@ impl Connector {
 
 #[derive(Debug)]
 struct BackendVerifier {
-    roots: Arc<RootCertStore>,
+    /// `None` accepts any certificate.
+    roots: Option<Arc<RootCertStore>>,
     names: Vec<AltName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -80,8 +82,9 @@ impl ServerCertVerifier for BackendVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
         let is_for =
             |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
         let fits = |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || has_exact_san(own, name);

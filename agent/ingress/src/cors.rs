@@ -1,7 +1,8 @@
 //! CORS filter. If a route configures CORS, the pod's CORS headers are dropped.
 //!
 //! Source: Gateway API reference, `HTTPCORSFilter`; the Fetch standard, "CORS protocol". Browsers ignore `*` on
-//! requests with credentials, so it is expanded for them.
+//! requests with credentials, so it is expanded for them. Ingresses follow ingress-nginx instead, where `*` stays as it is
+//! and so never admits credentials, although those are allowed by default.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -17,6 +18,8 @@ pub struct CorsRequest {
     /// The requested method, if this is a preflight request.
     method: Option<HeaderValue>,
     headers: Option<HeaderValue>,
+    /// The origin is already checked, and every response lists the allowed methods and headers.
+    is_of_ingress: bool,
 }
 
 impl CorsRequest {
@@ -25,7 +28,21 @@ impl CorsRequest {
         let origin = header(ORIGIN);
         let may_be_preflight = origin.is_some() && request.method() == Method::OPTIONS;
         let method = header(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| may_be_preflight);
-        CorsRequest { origin, method, headers: header(ACCESS_CONTROL_REQUEST_HEADERS) }
+        CorsRequest { origin, method, headers: header(ACCESS_CONTROL_REQUEST_HEADERS), is_of_ingress: false }
+    }
+
+    /// For an Ingress, every `OPTIONS` request is a preflight, and a wildcard stands for one label.
+    pub fn for_ingress<B>(request: &Request<B>, cors: &Cors) -> CorsRequest {
+        let (own, any) = (CorsRequest::from_request(request), HeaderValue::from_static("*"));
+        let is_listed = |origin: &str| {
+            let labels = |text: &str| text.matches('.').count();
+            let fits = |one: &String| one == origin || (labels(one) == labels(origin) && allows(one, origin));
+            cors.allow_origins.iter().any(fits)
+        };
+        let origin = own.origin.filter(|origin| origin.to_str().is_ok_and(is_listed));
+        let origin = origin.or_else(|| cors.allow_origins.iter().any(|one| one == "*").then(|| any.clone()));
+        let method = (request.method() == Method::OPTIONS).then(|| own.method.unwrap_or(any));
+        CorsRequest { origin, method, headers: own.headers, is_of_ingress: true }
     }
 
     /// Preflight requests are not forwarded to pods.
@@ -44,14 +61,14 @@ impl CorsRequest {
         let is_allowed = |origin: &HeaderValue| {
             origin.to_str().is_ok_and(|origin| cors.allow_origins.iter().any(|allowed| allows(allowed, origin)))
         };
-        let Some(origin) = self.origin.filter(is_allowed) else { return };
+        let Some(origin) = self.origin.filter(|origin| self.is_of_ingress || is_allowed(origin)) else { return };
         let spelled_out = cors.allow_credentials.then(|| list(headers.keys().map(HeaderName::as_str)));
         let mut set = |name: HeaderName, value: Option<HeaderValue>| value.map(|value| headers.insert(name, value));
         set(ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
         set(ACCESS_CONTROL_ALLOW_CREDENTIALS, cors.allow_credentials.then(|| HeaderValue::from_static("true")));
         let any = spelled_out.unwrap_or(Some(HeaderValue::from_static("*")));
         set(ACCESS_CONTROL_EXPOSE_HEADERS, listed(&cors.expose_headers, any));
-        if self.method.is_some() {
+        if self.method.is_some() || self.is_of_ingress {
             set(ACCESS_CONTROL_ALLOW_METHODS, listed(&cors.allow_methods, self.method));
             set(ACCESS_CONTROL_ALLOW_HEADERS, listed(&cors.allow_headers, self.headers));
             set(ACCESS_CONTROL_MAX_AGE, Some(cors.max_age.unwrap_or(Cors::MAX_AGE_SECONDS).into()));

@@ -1,8 +1,7 @@
-//! Matches the URL paths that the proxy blocks because their Ingress requests an access restriction that Skiff does not
-//! enforce.
+//! Matches the URL paths of Ingresses with an access restriction, whether the proxy enforces it or denies the path.
 //!
 //! Another rule of the host often leads to the same pods, and servers read `//admin`, `/%61dmin` or `/Admin;x` as
-//! `/admin`. So a denied path matches in every such spelling, and only a longer rule overrides it.
+//! `/admin`. So a restricted path matches in every such spelling, and only a longer rule overrides it.
 
 use percent_encoding::percent_decode_str;
 
@@ -30,7 +29,12 @@ impl DeniedPath {
                 _ => DeniedPath::Beginning(normalize(path)),
             };
         }
-        let (literal, rest) = path.split_at(path.find(|c| c == '.' || PATTERN.contains(&c)).unwrap_or_default());
+        DeniedPath::of_regex(path)
+    }
+
+    /// Every path that a regular expression could match.
+    pub fn of_regex(path: &str) -> DeniedPath {
+        let (literal, rest) = path.split_at(path.find(|c| c == '.' || PATTERN.contains(&c)).unwrap_or(path.len()));
         let mut literal = literal.chars();
         // These make the character before them optional.
         if rest.starts_with(['*', '?', '{']) {
@@ -40,17 +44,21 @@ impl DeniedPath {
         DeniedPath::Beginning(if has_alternatives { String::new() } else { normalize(literal.as_str()) })
     }
 
-    /// Whether it denies a normalized path, for which the best served rule is `served`.
-    pub fn denies(&self, path: &str, served: &str) -> bool {
-        let (own, matches) = match self {
-            DeniedPath::All => return true,
-            DeniedPath::Exact(own) => (own, own == path),
-            DeniedPath::Below(own) => {
-                (own, path.strip_prefix(own).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
-            }
-            DeniedPath::Beginning(own) => (own, path.starts_with(own)),
-        };
-        matches && own.len() >= served.len()
+    /// The normalized text that every matching path begins with.
+    pub fn literal(&self) -> &str {
+        match self {
+            DeniedPath::All => "",
+            DeniedPath::Exact(own) | DeniedPath::Below(own) | DeniedPath::Beginning(own) => own,
+        }
+    }
+
+    /// Whether it matches a normalized path.
+    pub fn matches(&self, path: &str) -> bool {
+        path.strip_prefix(self.literal()).is_some_and(|rest| match self {
+            DeniedPath::Exact(_) => rest.is_empty(),
+            DeniedPath::Below(_) => rest.is_empty() || rest.starts_with('/'),
+            DeniedPath::All | DeniedPath::Beginning(_) => true,
+        })
     }
 }
 

@@ -120,6 +120,15 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &ClientInfo, host: &HeaderValue) 
     }
 }
 
+/// Removes a header, also where it is spelled with `_` for `-`.
+pub fn remove_spellings(headers: &mut HeaderMap, name: &str) {
+    let fold = |letter: u8| if letter == b'_' { b'-' } else { letter.to_ascii_lowercase() };
+    let found = headers.keys().filter(|one| one.as_str().bytes().map(fold).eq(name.bytes().map(fold)));
+    for one in found.cloned().collect::<Vec<_>>() {
+        headers.remove(one);
+    }
+}
+
 /// Rewrites response headers for the client.
 pub fn to_client(headers: &mut HeaderMap) {
     strip(headers, |_| false);

@@ -7,21 +7,23 @@
 //! [`skiff_routing::ownership`] decides which namespace owns a host. A host never uses the rules, default backend or
 //! certificate of another namespace's wildcard or hostless Ingress, unless the wildcard's owner shared it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
+use skiff_routing::annotations::{Behavior, FULL_SPEC, Piece, Settings, Template, literal_path};
 use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
-use skiff_routing::restrictions::{Restriction, Scope};
-use skiff_routing::{Action, Match, Port, ProxyOptions, Target, WeightedBackend};
+use skiff_routing::restrictions::Scope;
+use skiff_routing::{Action, Match, Port, Target, WeightedBackend};
 
+use crate::annotated::{Annotated, unverified};
 use crate::denied::DeniedPath;
 use crate::hosts::{self, key, single_label_keys};
 use crate::site::{Fallbacks, HostRules, RouteRule, Site};
 
-/// Prefix of Skiff's Ingress annotations.
-const PREFIX: &str = "ingress.skiff.dev/";
+/// ACME HTTP-01 challenge path (RFC 8555, section 8.3).
+pub const CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// Certificates of one host. The first usable one is served.
 const SECRETS_MAX: usize = 8;
 
@@ -41,13 +43,50 @@ struct Source<'i> {
     name: &'i str,
     paths: BTreeMap<String, Vec<&'i HTTPIngressPath>>,
     tls: BTreeMap<String, Option<&'i str>>,
-    denies: Option<Scope>,
+    settings: Settings,
+    behavior: Arc<Behavior>,
+}
+
+/// The backends of canary Ingresses by namespace, host and path. A default backend has no path.
+type Canaries<'s> = BTreeMap<(&'s str, &'s str, Option<&'s str>), Vec<(&'s Settings, &'s IngressBackend)>>;
+
+/// Restores the backends that servers hide from older agents. Hosts are never taken from the annotation, because an
+/// older server passes on whatever a user wrote there.
+fn restored(ingress: &Ingress) -> Cow<'_, Ingress> {
+    let full = ingress.metadata.annotations.as_ref().and_then(|all| all.get(FULL_SPEC));
+    let Some(full) = full.and_then(|json| serde_json::from_str::<IngressSpec>(json).ok()) else {
+        return Cow::Borrowed(ingress);
+    };
+    let mut ingress = ingress.clone();
+    if let Some(spec) = &mut ingress.spec {
+        spec.default_backend = full.default_backend;
+        spec.rules.iter_mut().flatten().zip(full.rules.into_iter().flatten()).for_each(|(to, of)| to.http = of.http);
+    }
+    Cow::Owned(ingress)
+}
+
+fn canaries<'s>(sources: &'s [Source<'_>]) -> Canaries<'s> {
+    let mut all = Canaries::new();
+    for source in sources.iter().filter(|source| source.settings.canary.is_some()) {
+        for (host, paths) in &source.paths {
+            let backends = paths.iter().map(|path| (Some(text(path)), &path.backend));
+            for (path, backend) in backends.chain(source.default_backend().map(|backend| (None, backend))) {
+                all.entry((source.namespace, host, path)).or_default().push((&source.settings, backend));
+            }
+        }
+    }
+    all
+}
+
+fn text(path: &HTTPIngressPath) -> &str {
+    path.path.as_deref().unwrap_or("/")
 }
 
 /// Merges the Ingresses into sites, by host key.
 pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<String, Site> {
-    let sources: Vec<_> = ingresses.into_iter().filter(|one| one.spec.is_some()).map(Source::new).collect();
-    let mut claims = Vec::new();
+    let ingresses: Vec<_> = ingresses.into_iter().filter(|one| one.spec.is_some()).map(restored).collect();
+    let sources: Vec<_> = ingresses.iter().map(|one| Source::new(one)).collect();
+    let (canaries, mut claims, mut twins) = (canaries(&sources), Vec::new(), Vec::new());
     for source in &sources {
         let created = source.ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
         let times = ClaimTimes::new(created, source.annotation(CLAIMED_AT));
@@ -60,7 +99,18 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
         let claim = HostClaim { host, namespace: source.namespace, is_gateway: false, share_with };
         if let Ok(tenant) = owners.claim(claim) {
             let first = || Host { tenant, paths: HostRules::new(since), ..Host::default() };
-            source.add_to(hosts.entry(key(host)).or_insert_with(first), host);
+            source.add_to(hosts.entry(key(host)).or_insert_with(first), host, &canaries);
+            twins.extend(source.www_twin(host).filter(|_| tenant == source.namespace).map(|twin| (twin, source, host)));
+        }
+    }
+    for (twin, source, host) in &twins {
+        if owners.owner(twin).is_none_or(|owner| owner == source.namespace) && !hosts.contains_key(twin.as_str()) {
+            let to = Template(vec![Piece::Scheme, Piece::Text(format!("://{host}")), Piece::RequestUri]);
+            // This is no claim, so it yields to any Gateway that names the host.
+            let mut paths = HostRules::new(i64::MAX - 1);
+            Arc::make_mut(&mut paths).add(source.redirect(Match::default(), (308, to)));
+            let (has_tls, secrets) = hosts.get(*host).map(|of| (of.has_tls, of.secrets.clone())).unwrap_or_default();
+            hosts.insert(twin, Host { tenant: source.namespace, has_tls, secrets, paths });
         }
     }
     let site = |key: &str, host: &Host<'_>| {
@@ -87,14 +137,16 @@ impl<'i> Source<'i> {
             paths.entry(hosts::of_rule(rule)).or_default().extend(rule.http.iter().flat_map(|http| &http.paths));
         }
         let meta = &ingress.metadata;
-        let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let settings = Settings::of(namespace, meta.annotations.as_ref());
         Source {
             ingress,
-            namespace: meta.namespace.as_deref().unwrap_or_default(),
+            namespace,
             name: meta.name.as_deref().unwrap_or_default(),
             paths,
             tls: hosts::with_tls(ingress),
-            denies: Restriction::find(annotations).map(|found| found.scope),
+            behavior: Arc::new(settings.behavior.clone()),
+            settings,
         }
     }
 
@@ -102,60 +154,118 @@ impl<'i> Source<'i> {
         self.ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str)
     }
 
-    fn add_to(&self, merged: &mut Host<'_>, host: &str) {
-        let (namespace, source) = (self.namespace, format!("Ingress {}/{}", self.namespace, self.name));
+    fn default_backend(&self) -> Option<&'i IngressBackend> {
+        self.ingress.spec.as_ref()?.default_backend.as_ref()
+    }
+
+    /// The host with `www.` added or removed, if that should redirect here.
+    fn www_twin(&self, host: &str) -> Option<String> {
+        let is_wanted = self.settings.redirect_www && !host.is_empty() && !host.starts_with('*');
+        is_wanted.then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
+    }
+
+    fn action(&self, shares: Vec<WeightedBackend>) -> Arc<Action> {
+        let source = format!("Ingress {}/{}", self.namespace, self.name);
+        Arc::new(Action { source, shares, terms: self.settings.terms.clone(), ..Action::default() })
+    }
+
+    fn redirect(&self, when: Match, to: (u16, Template)) -> Arc<RouteRule> {
+        let behavior = Behavior { redirect: Some(to), force_https: self.behavior.force_https, ..Behavior::default() };
+        let annotated = Annotated::new(&Arc::new(behavior), Vec::new());
+        Arc::new(RouteRule { annotated, ..RouteRule::plain(when, self.action(Vec::new())) })
+    }
+
+    fn add_to(&self, merged: &mut Host<'_>, host: &str, canaries: &Canaries<'_>) {
+        let is_guest = merged.tenant != self.namespace;
         merged.has_tls |= self.tls.contains_key(host);
-        let secret = self.tls.get(host).copied().flatten().map(|name| format!("{namespace}/{name}"));
+        let secret = self.tls.get(host).copied().flatten().map(|name| format!("{}/{name}", self.namespace));
         merged.secrets.extend(secret.filter(|new| merged.secrets.len() < SECRETS_MAX && !merged.secrets.contains(new)));
+        if self.settings.canary.is_some() {
+            return;
+        }
         let (paths, own) = (Arc::make_mut(&mut merged.paths), self.paths.get(host).into_iter().flatten());
-        let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
-        if let Some(scope) = self.denies {
-            let denial = RouteRule::denial(source);
-            let closed = own.map(|path| DeniedPath::new(path.path.as_deref().unwrap_or("/"), &path.path_type));
-            let closed = closed.chain((scope == Scope::Hosts).then_some(DeniedPath::All));
-            paths.denied.extend(closed.map(|path| (path, denial.clone())));
-            if default.is_some() {
-                paths.default = Some(denial);
+        let denial = || {
+            Arc::new(RouteRule { action: self.action(Vec::new()), is_denied: true, is_guest, ..RouteRule::default() })
+        };
+        if let Some(scope) = self.settings.denial.as_ref().map(|denial| denial.scope) {
+            let closed = own.map(|path| self.restricted_path(path));
+            let closed = closed.chain((scope == Scope::Hosts && !is_guest).then_some(DeniedPath::All));
+            paths.restricted.extend(closed.map(|path| (path, denial())));
+            if self.default_backend().is_some() && (!is_guest || paths.default.is_none()) {
+                paths.default = Some(denial());
             }
             return;
         }
-        let terms = terms(self.ingress);
-        let choice = |when: Match, backend: &IngressBackend| {
-            let shares = vec![WeightedBackend {
-                weight: 1,
-                target: Some(target(namespace, backend)?),
-                ..WeightedBackend::default()
-            }];
-            let action =
-                Action { source: source.clone(), shares, terms: ProxyOptions::clone(&terms), ..Action::default() };
-            Some(RouteRule::new(when, Arc::new(action)))
+        let rule = |path: Option<&HTTPIngressPath>, backend| {
+            let canaries = canaries.get(&(self.namespace, host, path.map(text))).map_or(&[][..], Vec::as_slice);
+            self.rule(path, backend, canaries).map(|rule| Arc::new(RouteRule { is_guest, ..rule }))
         };
-        paths.default = paths.default.take().or_else(|| choice(Match::default(), default?));
+        paths.default = paths.default.take().or_else(|| rule(None, self.default_backend()?));
+        if let Some(root) = self.settings.app_root.clone().filter(|_| !is_guest) {
+            paths.add(self.redirect(Match { path: "/".into(), is_exact: true, ..Match::default() }, (302, root)));
+        }
         for path in own {
-            // `ImplementationSpecific` is treated as `Prefix`.
-            let is_exact = path.path_type == "Exact";
-            let when = Match { path: path.path.clone().unwrap_or_else(|| "/".into()), is_exact, ..Match::default() };
-            if let Some(choice) = choice(when, &path.backend) {
-                paths.add(choice);
+            match rule(Some(path), &path.backend) {
+                Some(rule) => {
+                    let is_restricted = rule.is_guarded() && rule.pattern.is_none();
+                    paths.restricted.extend(is_restricted.then(|| (self.restricted_path(path), rule.clone())));
+                    paths.add(rule);
+                }
+                // Another rule may lead to the same pods.
+                None if !self.behavior.access.is_open() => {
+                    paths.restricted.push((self.restricted_path(path), denial()))
+                }
+                None => {}
             }
         }
     }
-}
 
-fn terms(ingress: &Ingress) -> ProxyOptions {
-    let annotation = |name: &str| ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
-    let number = |name: &str| annotation(name).and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
-    // The second name of each pair is an alias from earlier releases.
-    let timeout = number("response-timeout-seconds")
-        .or(number("answer-timeout-seconds"))
-        .map_or(ProxyOptions::default().answer_timeout, Duration::from_secs);
-    ProxyOptions {
-        to_https: annotation("ssl-redirect").is_none_or(|text| text != "false"),
-        body_bytes_max: number("max-body-size-mib")
-            .or(number("body-mib-max"))
-            .map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20)),
-        answer_timeout: timeout.min(ProxyOptions::TIMEOUT_MAX),
-        whole_timeout: None,
+    fn restricted_path(&self, path: &HTTPIngressPath) -> DeniedPath {
+        match self.settings.pattern(text(path), &path.path_type) {
+            Some(_) => DeniedPath::of_regex(text(path)),
+            None => DeniedPath::new(literal_path(text(path), &path.path_type), &path.path_type),
+        }
+    }
+
+    /// The rule for a path, or for the default backend. `None` if the path or the backend cannot be served.
+    fn rule(
+        &self,
+        path: Option<&HTTPIngressPath>,
+        backend: &IngressBackend,
+        canaries: &[(&Settings, &IngressBackend)],
+    ) -> Option<RouteRule> {
+        let (path, kind) = path.map_or(("", ""), |path| (text(path), path.path_type.as_str()));
+        let mut behavior = self.behavior.clone();
+        // cert-manager can add its challenge to the Ingress itself, and the CA must reach that as it is.
+        let is_token = |token: &str| token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let is_challenge = path.strip_prefix(CHALLENGES).is_some_and(is_token);
+        if is_challenge {
+            let mut only_ranges = Behavior::default();
+            only_ranges.access.allowed.clone_from(&behavior.access.allowed);
+            only_ranges.access.denied.clone_from(&behavior.access.denied);
+            behavior = Arc::new(only_ranges);
+        } else if behavior.rewrite.is_some() && (path.is_empty() || !self.settings.rewrites(path)) {
+            Arc::make_mut(&mut behavior).rewrite = None;
+        }
+        let pattern = self.settings.pattern(path, kind).filter(|_| !is_challenge && !path.is_empty());
+        let pattern = pattern.transpose().ok()?;
+        let share = |weight, backend| {
+            let target = target(self.namespace, backend)?;
+            let tls = behavior.backend_tls.then(|| unverified(&target));
+            Some(WeightedBackend { weight, target: Some(target), tls, ..WeightedBackend::default() })
+        };
+        let canaries = canaries.iter().filter(|(canary, _)| self.settings.accepts_canary(canary));
+        let canaries = canaries.filter_map(|(canary, backend)| Some((canary.canary.clone()?, share(0, *backend)?)));
+        let (canaries, mut shares): (Vec<_>, Vec<_>) = canaries.unzip();
+        shares.insert(0, share(1, backend)?);
+        // `ImplementationSpecific` is treated as `Prefix`.
+        let literal = if pattern.is_some() { path } else { literal_path(path, kind) };
+        let when = Match { path: literal.into(), is_exact: kind == "Exact", ..Match::default() };
+        let mut rule = RouteRule::plain(when, self.action(shares));
+        if pattern.is_some() {
+            rule.path = DeniedPath::of_regex(path).literal().into();
+        }
+        Some(RouteRule { pattern, annotated: Annotated::new(&behavior, canaries), ..rule })
     }
 }
 
@@ -173,6 +283,7 @@ mod tests {
     use super::*;
     use crate::routes::{ListenPort, Routes};
     use serde_json::{Value, json};
+    use skiff_routing::ProxyOptions;
 
     /// An Ingress in namespace `d`, created at `second`. Each rule is `HOST TYPE PATH SERVICE`, with `-` for no host.
     fn ingress(second: u32, rules: &[&str], default: Option<&str>) -> Ingress {
@@ -328,7 +439,7 @@ mod tests {
     fn annotations_set_route_options() {
         let check = |annotations: Value, expect: (bool, u64, u64)| {
             let ingress: Ingress = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
-            let terms = terms(&ingress);
+            let terms = Source::new(&ingress).settings.terms;
             assert_eq!((terms.to_https, terms.body_bytes_max, terms.answer_timeout.as_secs()), expect, "{annotations}");
         };
         check(json!({}), (true, u64::MAX, 60));
@@ -403,7 +514,7 @@ mod tests {
             let shared = (0..paths).map(|n| format!("{} Exact /{n} shared", ["-", "*.x"][n % 2]));
             let rules: Vec<_> = named.chain(shared).collect();
             let all = [with_secret(ingress(1, &rules.iter().map(String::as_str).collect::<Vec<_>>(), None))];
-            let visited: usize = sites(&all).values().map(|site| site.actions().count()).sum();
+            let visited: usize = sites(&all).values().map(|site| site.rules().count()).sum();
             assert_eq!(visited, hosts + paths);
             assert_eq!(
                 ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| backend_for(&served(&all), url)),

@@ -8,10 +8,12 @@
 //! |---|---|
 //! | `hosts` | Ingress host matching. Pure |
 //! | `site`, `ingresses` | rule matching for one owner, and conversion of Ingresses to rules. Pure |
-//! | `denied` | paths that are closed because their access restriction is not enforced. Pure |
+//! | `denied` | paths with an access restriction, in every spelling. Pure |
 //! | [`routes`] | site lookup by port and host. Pure |
 //! | `request_target` | a request's host and path. Pure |
 //! | `filters`, `cors` | request and response filters |
+//! | `annotated`, `variables`, `changes` | Ingress annotations: canaries, affinity, rewrites and redirects |
+//! | `access`, `passwords`, `clients` | Ingress annotations: source ranges, authentication and rate limits |
 //! | [`certificates`] | certificate selection by server name. Pure |
 //! | `trust`, `connector` | trusted CAs, and TLS to pods |
 //! | [`table`] | routes, certificates and backend endpoints |
@@ -32,8 +34,12 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 
+mod access;
 mod activity;
+mod annotated;
 pub mod certificates;
+mod changes;
+mod clients;
 mod connection;
 mod connector;
 mod cors;
@@ -46,6 +52,7 @@ mod ingresses;
 mod limiter;
 mod listen;
 mod mirror;
+mod passwords;
 mod pool;
 mod proxy;
 mod proxy_protocol;
@@ -62,6 +69,7 @@ mod trust;
 mod tunnel;
 mod udp;
 mod upload;
+mod variables;
 
 pub use certificates::Certificates;
 pub use limiter::ClientLimits;

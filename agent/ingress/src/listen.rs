@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::clients::IngressStates;
 use crate::connection::{ConnectionHandler, HANDSHAKE_TIMEOUT};
 use crate::flows::Flows;
 use crate::limiter::{ClientLimits, ClientStream, ConnectionLimiter};
@@ -99,6 +100,7 @@ impl Server {
             pool,
             mirrors,
             quota,
+            states: IngressStates::default(),
             upgrade_idle_timeout,
             https_port,
             response_counts,
@@ -138,6 +140,7 @@ async fn prune_pool(proxy: Arc<Proxy>) {
     loop {
         let now = table.borrow_and_update().clone();
         proxy.pool.prune(now.endpoints(), now.certificates.trust.connectors());
+        proxy.states.prune(now.routes.annotated().map(|(rule, _)| rule.action.source.as_str()));
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(POOL_PRUNE_INTERVAL) => {}
@@ -209,7 +212,10 @@ async fn reconcile_ports(
     }
     let secrets = table.routes.listeners().flat_map(Site::all_secrets);
     let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.invalid.contains_key(*secret)).collect();
-    now.gateways.unusable = unusable.into_iter().cloned().collect();
+    // Those of Gateways come first, because the report is cut short and their status depends on it.
+    let others = table.certificates.broken.iter().filter(|secret| !unusable.contains(secret));
+    now.gateways.unusable = unusable.iter().copied().chain(others).cloned().collect();
+    now.gateways.passwords = table.unusable_passwords();
     now
 }
 

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use crate::clients::Slot;
 use crate::connector::Connector;
 use crate::table::BackendProtocol;
 use crate::trust::WithId;
@@ -61,7 +62,19 @@ pub struct PodEndpoint {
 }
 
 /// Counts a request as in flight until dropped.
-pub struct InFlightGuard(Arc<PodEndpoint>);
+pub struct InFlightGuard {
+    pub pod: Arc<PodEndpoint>,
+    /// Also counts it against its client's limit.
+    pub _slot: Option<Slot>,
+}
+
+/// A request extension that replaces the connect timeout.
+#[derive(Clone, Copy)]
+pub struct ConnectTimeout(pub Duration);
+
+fn connect_timeout(request: &Request<Upload>) -> Duration {
+    request.extensions().get::<ConnectTimeout>().map_or(CONNECT_TIMEOUT, |limit| limit.0)
+}
 
 /// The reason that a request to a pod failed.
 pub enum SendError {
@@ -71,6 +84,13 @@ pub enum SendError {
     Lost { reason: String },
 }
 
+impl SendError {
+    pub fn into_reason(self) -> String {
+        let (SendError::NotSent { reason, .. } | SendError::Lost { reason }) = self;
+        reason
+    }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -78,13 +98,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl InFlightGuard {
     pub fn new(pod: Arc<PodEndpoint>) -> InFlightGuard {
         pod.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlightGuard(pod)
+        InFlightGuard { pod, _slot: None }
     }
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.pod.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -144,7 +164,11 @@ impl PodEndpoint {
 
     /// Opens a new connection. `protocol` is the ALPN protocol, if TLS is used.
     pub async fn dial(&self, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.at)).await;
+        self.dial_within(CONNECT_TIMEOUT, protocol).await
+    }
+
+    async fn dial_within(&self, limit: Duration, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+        let stream = timeout(limit, TcpStream::connect(self.at)).await;
         let stream = stream.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
@@ -184,7 +208,7 @@ impl PodEndpoint {
             let is_pooled = pooled.is_some();
             let mut connection = match pooled {
                 Some(pooled) => pooled,
-                None => match Box::pin(self.dial_http1()).await {
+                None => match Box::pin(self.dial_http1(connect_timeout(&request))).await {
                     Ok(new) => new,
                     Err(reason) => return Err(SendError::NotSent { request: Box::new(request), reason }),
                 },
@@ -213,8 +237,8 @@ impl PodEndpoint {
         }
     }
 
-    async fn dial_http1(&self) -> Result<http1::SendRequest<Upload>, String> {
-        let stream = TokioIo::new(self.dial(Some("http/1.1")).await?);
+    async fn dial_http1(&self, limit: Duration) -> Result<http1::SendRequest<Upload>, String> {
+        let stream = TokioIo::new(self.dial_within(limit, Some("http/1.1")).await?);
         let (sender, connection) = http1::handshake(stream).await.map_err(|error| error.to_string())?;
         // Connection errors reach the caller that awaits the response.
         tokio::spawn(async move { drop(connection.with_upgrades().await) });
@@ -253,7 +277,7 @@ impl PodEndpoint {
             let is_pooled = pooled.is_some();
             let mut connection = match pooled {
                 Some(pooled) => pooled,
-                None => match Box::pin(self.dial_http2()).await {
+                None => match Box::pin(self.dial_http2(connect_timeout(&request))).await {
                     Ok(new) => new,
                     Err(reason) => return Err(SendError::NotSent { request: Box::new(request), reason }),
                 },
@@ -277,8 +301,8 @@ impl PodEndpoint {
         Uri::from_parts(parts).ok()
     }
 
-    async fn dial_http2(&self) -> Result<http2::SendRequest<Upload>, String> {
-        let stream = TokioIo::new(self.dial(Some("h2")).await?);
+    async fn dial_http2(&self, limit: Duration) -> Result<http2::SendRequest<Upload>, String> {
+        let stream = TokioIo::new(self.dial_within(limit, Some("h2")).await?);
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).adaptive_window(true);
         let (sender, connection) = builder.handshake(stream).await.map_err(|error| error.to_string())?;

@@ -1,11 +1,12 @@
 //! HTTP reverse proxy: routes one request, applies filters and forwards it to a pod.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
@@ -13,9 +14,14 @@ use hyper_util::rt::TokioIo;
 use skiff_routing::{BackendTls, Filters, Protocol, ProxyOptions, Redirect, Target, Transport, WeightedBackend};
 use tokio::sync::watch;
 
+use crate::access::Check;
+use crate::annotated::Annotated;
+use crate::changes::Changes;
+use crate::clients::IngressStates;
 use crate::cors::CorsRequest;
 use crate::filters;
 use crate::headers::{self, ClientInfo};
+use crate::ingresses::CHALLENGES;
 use crate::mirror::{self, Mirrors};
 use crate::pool::{ATTEMPTS_MAX, BackendConnector, InFlightGuard, PodEndpoint, Pool, SendError};
 use crate::quota::{Charge, Quota};
@@ -25,6 +31,7 @@ use crate::site::{RouteRule, Site};
 use crate::table::{Backend, BackendProtocol, Table};
 use crate::tunnel;
 use crate::upload::{Progress, Upload, with_head_of};
+use crate::variables::Variables;
 
 /// State shared by all requests.
 pub struct Proxy {
@@ -32,6 +39,7 @@ pub struct Proxy {
     pub pool: Pool,
     pub mirrors: Mirrors,
     pub quota: Quota,
+    pub states: IngressStates,
     pub upgrade_idle_timeout: Duration,
     /// The port for HTTPS redirects, or `None` if HTTPS is disabled.
     pub https_port: Option<u16>,
@@ -48,6 +56,8 @@ struct RouteDecision<'t> {
     choice: &'t RouteRule,
     /// `None` if all backend weights are zero.
     share: Option<&'t WeightedBackend>,
+    /// Only for Ingresses with annotations.
+    changes: Option<&'t Changes<'t>>,
 }
 
 /// A Service's endpoints, with the protocol and TLS settings for this request.
@@ -55,6 +65,14 @@ struct Upstream<'t> {
     backend: &'t Backend,
     app_protocol: BackendProtocol,
     tls: BackendConnector<'t>,
+    /// The pod to try first.
+    preferred: Option<SocketAddr>,
+}
+
+impl Upstream<'_> {
+    fn candidates(&self, tried: &[SocketAddr]) -> &[SocketAddr] {
+        if self.preferred.is_some() && tried.is_empty() { self.preferred.as_slice() } else { &self.backend.endpoints }
+    }
 }
 
 impl<'t> RouteDecision<'t> {
@@ -73,7 +91,9 @@ impl<'t> RouteDecision<'t> {
             .table
             .backend_connector(self.site, tls)
             .ok_or_else(|| unavailable("TLS to the service cannot be set up"))?;
-        Ok(Upstream { backend, app_protocol: if is_grpc { BackendProtocol::Http2 } else { backend.protocol }, tls })
+        let is_http2 = is_grpc || self.changes.is_some_and(|changes| changes.behavior.backend_http2);
+        let app_protocol = if is_http2 { BackendProtocol::Http2 } else { backend.protocol };
+        Ok(Upstream { backend, app_protocol, tls, preferred: self.changes.and_then(|changes| changes.pod) })
     }
 }
 
@@ -90,6 +110,10 @@ impl Proxy {
             }
             let decision = self.choose(&table, origin, requested, &request)?;
             route = &decision.choice.action.source;
+            if let Some(annotated) = &decision.choice.annotated {
+                // Boxed, so that other requests do not pay for the size of this future.
+                return Ok(Box::pin(self.serve_annotated(annotated, &decision, (origin, requested), request)).await);
+            }
             let cors = decision.filters().rev().find_map(|filters| filters.cors.as_ref());
             let cors = cors.map(|cors| (cors, Box::new(CorsRequest::from_request(&request))));
             let mut response = match cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight()) {
@@ -111,6 +135,40 @@ impl Proxy {
             let url = requested.map(|requested| format!("{}{}", requested.host, requested.path));
             let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);
             tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
+        }
+        response
+    }
+
+    async fn serve_annotated(
+        &self,
+        annotated: &Annotated,
+        decision: &RouteDecision<'_>,
+        (origin, target): (&ClientInfo, &RequestTarget),
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody> {
+        let (&RouteDecision { table, site, choice: rule, .. }, behavior) = (decision, &*annotated.behavior);
+        let cors = behavior.cors.as_ref().map(|cors| (cors, CorsRequest::for_ingress(&request, cors)));
+        // Browsers send no credentials with a preflight, so it comes before authentication.
+        let is_preflight = cors.as_ref().is_some_and(|(_, cors_request)| cors_request.is_preflight());
+        let response = async {
+            if is_preflight {
+                let mut response = Response::new(ResponseBody::Local(None));
+                *response.status_mut() = StatusCode::NO_CONTENT;
+                return Ok(response);
+            }
+            let ((head, body), state) = (request.into_parts(), &*self.states.get(&rule.action.source));
+            let (scheme, client) = (headers::scheme(origin.entry), origin.client.to_canonical());
+            let (method, headers, pattern) = (&head.method, &head.headers, rule.pattern.as_ref());
+            let request = Variables { scheme, client, method, target, headers, pattern };
+            let check = Check { table, pool: &self.pool, site, rule, annotated, state, origin, request };
+            let changes = Changes::decide(behavior, check).await?;
+            let share = rule.action.shares.get(changes.backend);
+            let decision = RouteDecision { table, site, choice: rule, share, changes: Some(&changes) };
+            self.apply_rule(&decision, (origin, target), Request::from_parts(head, body)).await
+        };
+        let mut response = response.await.unwrap_or_else(LocalReply::response);
+        if let Some((cors, cors_request)) = cors {
+            cors_request.apply(cors, response.headers_mut());
         }
         response
     }
@@ -151,8 +209,10 @@ impl Proxy {
             let message = "this route's namespace has too many connections on this node; try again later";
             return Err(LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
-        let is_exposed = site.has_tls && choice.action.terms.to_https && origin.entry.transport == Transport::Plain;
-        if is_exposed && self.https_port.is_some() {
+        let is_forced = choice.annotated.as_ref().is_some_and(|annotated| annotated.behavior.force_https);
+        let wants_https = is_forced || (site.has_tls && choice.action.terms.to_https && self.https_port.is_some());
+        // An ACME challenge comes before there is a certificate.
+        if wants_https && origin.entry.transport == Transport::Plain && !requested.path.path().starts_with(CHALLENGES) {
             let to = Redirect {
                 scheme: Some("https".into()),
                 port: self.https_port,
@@ -161,7 +221,7 @@ impl Proxy {
             };
             return Err(redirect(&to, choice, (origin, requested)));
         }
-        Ok(RouteDecision { table, site, choice, share: filters::pick_weighted(&choice.action.shares) })
+        Ok(RouteDecision { table, site, choice, share: filters::pick_weighted(&choice.action.shares), changes: None })
     }
 
     /// Applies the selected rule.
@@ -214,18 +274,25 @@ impl Proxy {
             headers::set_upgrade(&mut parts.headers, protocol);
         }
         parts.uri = rewritten(decision, requested, &mut parts.headers)?;
+        decision.changes.inspect(|changes| changes.edit_request(&mut parts));
         let mut request = Request::from_parts(parts, body);
         // Upgraded connections are not mirrored.
         if client.is_none() {
             self.mirror(decision, &mut request);
         }
         let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        let (response, busy) = tokio::select! {
+        let (mut response, mut busy) = tokio::select! {
             biased;
             sent = self.send(request, &progress, to, terms) => sent?,
             Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(gateway_timeout(limit)),
         };
-        let client = client.map(|client| (client, origin.charge.clone(), self.upgrade_idle_timeout));
+        let mut idle_timeout = self.upgrade_idle_timeout;
+        if let Some(changes) = decision.changes {
+            changes.edit_response(&mut response, busy.pod.at, &decision.choice.when.path);
+            busy._slot.clone_from(&changes.slot);
+            idle_timeout = idle_timeout.max(changes.behavior.read_timeout.unwrap_or_default());
+        }
+        let client = client.map(|client| (client, origin.charge.clone(), idle_timeout));
         Ok(to_client_response(response, busy, client, deadline))
     }
 
@@ -250,7 +317,7 @@ impl Proxy {
         let mut retry = retry_copy(&request, progress);
         let (mut tried, mut last) = (Vec::new(), String::new());
         while tried.len() < ATTEMPTS_MAX
-            && let Some(pod) = self.pool.next(&to.backend.endpoints, &tried, to.tls)
+            && let Some(pod) = self.pool.next(to.candidates(&tried), &tried, to.tls)
         {
             let busy = InFlightGuard::new(pod.clone());
             let to_client_response = progress
@@ -282,9 +349,8 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
 fn redirect(to: &Redirect, choice: &RouteRule, (origin, requested): (&ClientInfo, &RequestTarget)) -> LocalReply {
     let path = filters::path(&requested.path, &choice.path, to.path.as_ref());
     let location = filters::location(to, (headers::scheme(origin.entry), &requested.host, origin.entry.port), &path);
-    let Ok(location) = HeaderValue::try_from(location) else { return bad_request("invalid path") };
     let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
-    LocalReply { location: Some(location), ..LocalReply::new(status, "redirecting") }
+    LocalReply::redirect(status, location)
 }
 
 fn gateway_timeout(limit: Duration) -> LocalReply {
@@ -300,7 +366,9 @@ fn bad_gateway(reason: &str) -> LocalReply {
 }
 
 fn body_too_large(terms: &ProxyOptions) -> LocalReply {
-    let message = format!("the request body exceeds the limit of {} MiB", terms.body_bytes_max >> 20);
+    let bytes = terms.body_bytes_max;
+    let limit = if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
+    let message = format!("the request body exceeds the limit of {limit}");
     LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 

@@ -21,7 +21,7 @@ pub fn bad_request(message: &str) -> LocalReply {
 
 /// A path with dot segments could match one route and be served as another. Clients resolve them before sending (RFC
 /// 3986, section 5.2.4).
-fn has_dot_segments(path: &str) -> bool {
+pub fn has_dot_segments(path: &str) -> bool {
     if !path.bytes().any(|byte| matches!(byte, b'.' | b'%')) {
         return false;
     }

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
@@ -75,22 +75,31 @@ impl Body for ResponseBody {
 pub struct LocalReply {
     pub status: StatusCode,
     pub message: String,
-    /// The redirect target.
-    pub location: Option<HeaderValue>,
+    headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl LocalReply {
     pub fn new(status: StatusCode, message: impl Into<String>) -> LocalReply {
-        LocalReply { status, message: message.into(), location: None }
+        LocalReply { status, message: message.into(), headers: Vec::new() }
+    }
+
+    pub fn redirect(status: StatusCode, location: String) -> LocalReply {
+        match HeaderValue::try_from(location) {
+            Ok(location) => LocalReply::new(status, "redirecting").with(LOCATION, [location]),
+            Err(_) => LocalReply::new(StatusCode::BAD_REQUEST, "invalid path"),
+        }
+    }
+
+    pub fn with(mut self, name: HeaderName, values: impl IntoIterator<Item = HeaderValue>) -> LocalReply {
+        self.headers.extend(values.into_iter().map(|value| (name.clone(), value)));
+        self
     }
 
     pub fn response(self) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::Local(Some(format!("{}\n", self.message).into())));
         *response.status_mut() = self.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        if let Some(location) = self.location {
-            response.headers_mut().insert(LOCATION, location);
-        }
+        response.headers_mut().extend(self.headers);
         response
     }
 }

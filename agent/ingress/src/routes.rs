@@ -9,12 +9,10 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
 
+use crate::annotated::Annotated;
 use crate::hosts::{key, keys, single_label_keys};
-use crate::ingresses;
+use crate::ingresses::{self, CHALLENGES};
 use crate::site::{HostRules, RouteRule, Site};
-
-/// ACME HTTP-01 challenge path (RFC 8555, section 8.3).
-const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// A port of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +109,15 @@ impl Routes {
         self.listeners.values().flat_map(|(_, sites)| sites.values())
     }
 
+    pub(crate) fn sites(&self) -> impl Iterator<Item = &Site> {
+        self.ingresses.values().chain(self.listeners())
+    }
+
+    /// The rules of Ingresses with annotations that act on requests.
+    pub(crate) fn annotated(&self) -> impl Iterator<Item = (&RouteRule, &Annotated)> {
+        self.ingresses.values().flat_map(Site::rules).filter_map(|rule| Some((rule, &**rule.annotated.as_ref()?)))
+    }
+
     /// The Gateway listener ports.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
         self.listeners.iter().map(|(socket, (transport, _))| (socket.port, *transport))
@@ -118,13 +125,14 @@ impl Routes {
 
     /// The referenced TLS Secrets, as `NAMESPACE/NAME`.
     pub fn secrets(&self) -> BTreeSet<&String> {
-        self.ingresses.values().chain(self.listeners()).flat_map(Site::all_secrets).collect()
+        self.sites().flat_map(Site::all_secrets).collect()
     }
 
     /// All backends that any route references.
     pub fn targets(&self) -> BTreeSet<&Target> {
-        let actions = self.ingresses.values().chain(self.listeners()).flat_map(Site::actions);
-        actions.flat_map(|action| action.backends()).map(|(target, _)| target).collect()
+        let backends = self.sites().flat_map(Site::rules).flat_map(|rule| rule.action.backends());
+        let for_auth = self.annotated().filter_map(|(_, annotated)| annotated.auth_target.as_ref());
+        backends.map(|(target, _)| target).chain(for_auth).collect()
     }
 
     pub fn has_ingresses(&self) -> bool {

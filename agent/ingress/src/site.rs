@@ -2,7 +2,8 @@
 //! single owner. A request never falls through to another site.
 //!
 //! Precedence: most specific host, exact path, path regex, longest prefix, method, most headers, most query parameters,
-//! then insertion order. Source: Gateway API reference, `HTTPRouteRule.matches`. Ingress rules match on paths only.
+//! then insertion order. Source: Gateway API reference, `HTTPRouteRule.matches`. Ingress rules match on paths only,
+//! and their regular expressions rank among the prefixes by length, as in ingress-nginx.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,10 +12,12 @@ use std::sync::Arc;
 
 use http::Request;
 use percent_encoding::percent_decode_str;
-use skiff_routing::{Action, Match, Pair, Pattern, Protocol, Subject};
+use skiff_routing::{Action, BackendTls, Match, Pair, Pattern, Protocol, Subject};
 
+use crate::annotated::Annotated;
 use crate::denied::{DeniedPath, normalize};
 use crate::hosts::keys;
+use crate::variables::decoded;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Site {
@@ -54,30 +57,79 @@ pub struct HostRules {
     exact: BTreeMap<Arc<str>, Vec<Arc<RouteRule>>>,
     patterned: Vec<Arc<RouteRule>>,
     below: BTreeMap<Arc<str>, Vec<Arc<RouteRule>>>,
+    /// The regular expressions of Ingresses, longest first.
+    regexes: Vec<Arc<RouteRule>>,
     /// Used when no path of any host matches.
     pub default: Option<Arc<RouteRule>>,
-    pub denied: Vec<(DeniedPath, Arc<RouteRule>)>,
+    /// Denied and protected paths, which match in any spelling.
+    pub restricted: Vec<(DeniedPath, Arc<RouteRule>)>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct RouteRule {
-    /// Prefix paths have no trailing slash.
+    /// Prefix paths have no trailing slash. For an Ingress's regular expression, its literal beginning.
     pub path: Arc<str>,
-    when: Match,
+    pub when: Match,
     pub action: Arc<Action>,
     /// The request gets 403.
     pub is_denied: bool,
+    /// The regular expression of an Ingress's path.
+    pub pattern: Option<Pattern>,
+    pub annotated: Option<Box<Annotated>>,
+    /// The host belongs to another namespace, which shares it.
+    pub is_guest: bool,
 }
 
 impl RouteRule {
     pub fn new(when: Match, action: Arc<Action>) -> Arc<RouteRule> {
-        let path = when.path.strip_suffix('/').filter(|_| !when.is_exact).unwrap_or(&when.path).into();
-        Arc::new(RouteRule { path, when, action, is_denied: false })
+        Arc::new(RouteRule::plain(when, action))
     }
 
-    pub fn denial(source: String) -> Arc<RouteRule> {
-        let action = Arc::new(Action { source, ..Action::default() });
-        Arc::new(RouteRule { path: "".into(), when: Match::default(), action, is_denied: true })
+    pub fn plain(when: Match, action: Arc<Action>) -> RouteRule {
+        let path = when.path.strip_suffix('/').filter(|_| !when.is_exact).unwrap_or(&when.path).into();
+        RouteRule { path, when, action, ..RouteRule::default() }
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.action.source.split([' ', '/']).nth(1).unwrap_or_default()
+    }
+
+    /// Whether some clients may not use the rule.
+    pub fn is_guarded(&self) -> bool {
+        self.is_denied || self.annotated.as_ref().is_some_and(|annotated| !annotated.behavior.access.is_open())
+    }
+
+    pub fn backend_tls(&self) -> impl Iterator<Item = &BackendTls> {
+        let for_auth = self.annotated.as_ref().and_then(|annotated| annotated.auth_tls.as_ref());
+        self.action.backends().filter_map(|(_, tls)| tls).chain(for_auth)
+    }
+
+    /// Whether this regular expression takes a normalized path from another rule that matches it. Between namespaces
+    /// only the literal beginning counts, so that padding an expression gains nothing.
+    fn outranks(&self, other: &RouteRule, path: &str) -> bool {
+        if other.when.is_exact && other.pattern.is_none() {
+            return false;
+        }
+        if self.namespace() == other.namespace() {
+            return self.when.path.len() > other.when.path.len();
+        }
+        let rank = |rule: &RouteRule| {
+            let literal = normalize(&rule.path);
+            (path.starts_with(&literal).then_some(literal.len()), !rule.is_guest)
+        };
+        rank(self) > rank(other)
+    }
+
+    /// Whether this restricted rule, which begins with `literal`, takes a request from another rule that matches it.
+    fn overrides(&self, literal: &str, other: &RouteRule) -> bool {
+        let wins_tie = match self.is_denied {
+            true => !self.is_guest || self.namespace() == other.namespace(),
+            false => {
+                let is_duplicate = other.pattern.is_none() && other.when.is_exact == self.when.is_exact;
+                is_duplicate && !other.is_guarded() && self.namespace() == other.namespace()
+            }
+        };
+        literal.len() + usize::from(wins_tie) > normalize(&other.path).len()
     }
 
     fn count(&self, is_meant: impl Fn(&Subject) -> bool) -> usize {
@@ -131,6 +183,10 @@ impl HostRules {
     }
 
     pub fn add(&mut self, choice: Arc<RouteRule>) {
+        if choice.pattern.is_some() {
+            let at = self.regexes.partition_point(|rival| rival.when.path.len() >= choice.when.path.len());
+            return self.regexes.insert(at, choice);
+        }
         let is_patterned = choice.count(|of| matches!(of, Subject::Path | Subject::Service | Subject::Method)) > 0;
         let paths = if choice.when.is_exact { &mut self.exact } else { &mut self.below };
         let candidates = if is_patterned { &mut self.patterned } else { paths.entry(choice.path.clone()).or_default() };
@@ -143,15 +199,35 @@ impl HostRules {
         let candidates = self.exact.get(path).into_iter().chain([&self.patterned]);
         let candidates = candidates.chain(above.filter_map(|path| self.below.get(path)));
         let found = candidates.flatten().find(|choice| choice.matches_request(request));
-        if self.denied.is_empty() {
-            return found;
+        if self.restricted.is_empty() && self.regexes.is_empty() { found } else { self.refine(path, found) }
+    }
+
+    /// Lets regular expressions and restricted paths take a request from the best plain rule.
+    fn refine<'s>(&'s self, path: &str, mut found: Option<&'s Arc<RouteRule>>) -> Option<&'s Arc<RouteRule>> {
+        let (decoded, path) = (decoded(path), normalize(path));
+        for rule in &self.regexes {
+            let matches = |pattern: &Pattern| {
+                pattern.is_match(&decoded) || (rule.is_guarded() && pattern.is_match(path.as_bytes()))
+            };
+            if found.is_none_or(|other| rule.outranks(other, &path)) && rule.pattern.as_ref().is_some_and(matches) {
+                found = Some(rule);
+            }
         }
-        let (path, served) = (normalize(path), found.map(|choice| normalize(&choice.path)).unwrap_or_default());
-        self.denied.iter().find(|(denied, _)| denied.denies(&path, &served)).map(|(_, denial)| denial).or(found)
+        let matching = self.restricted.iter().filter(|(own, rule)| {
+            let wins = || found.is_none_or(|other| rule.overrides(own.literal(), other));
+            *own == DeniedPath::All || (own.matches(&path) && wins())
+        });
+        let rank = |(own, rule): &&(DeniedPath, Arc<RouteRule>)| {
+            let is_exact = matches!(own, DeniedPath::Exact(_));
+            (*own == DeniedPath::All, own.literal().len(), !rule.is_guest, rule.is_denied, is_exact)
+        };
+        // Reversed, so that the oldest of equals wins.
+        matching.rev().max_by_key(rank).map(|(_, rule)| rule).or(found)
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<RouteRule>> {
-        self.exact.values().chain([&self.patterned]).chain(self.below.values()).flatten().chain(&self.default)
+        let all = self.exact.values().chain([&self.patterned, &self.regexes]).chain(self.below.values());
+        all.flatten().chain(&self.default)
     }
 }
 
@@ -165,8 +241,8 @@ impl Site {
         self.secrets.iter().chain(&self.client_secret)
     }
 
-    pub fn actions(&self) -> impl Iterator<Item = &Action> {
-        self.hosts.values().flat_map(|paths| paths.choices()).map(|choice| &*choice.action)
+    pub fn rules(&self) -> impl Iterator<Item = &RouteRule> {
+        self.hosts.values().flat_map(|paths| paths.choices()).map(Arc::as_ref)
     }
 
     /// `host` is in lower case and without a port.

@@ -1,14 +1,18 @@
 //! Immutable snapshot of the ingress proxy's configuration: routes, TLS certificates and backends. Clones share
 //! unchanged data.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use k8s_openapi::api::core::v1::Secret;
+use skiff_routing::annotations::BasicAuth;
 use skiff_routing::{BackendTls, Target};
 
 use crate::certificates::Certificates;
 use crate::connector::Connector;
+use crate::passwords::Passwords;
 use crate::routes::Routes;
 use crate::site::Site;
 use crate::trust::WithId;
@@ -46,6 +50,8 @@ pub struct Table {
     pub routes: Arc<Routes>,
     pub certificates: Arc<Certificates>,
     backends: OrdMap<Target, Arc<Backend>>,
+    /// Keyed by Secret (`NAMESPACE/NAME`) and by whether it is read as a map.
+    passwords: Arc<BTreeMap<(String, bool), Passwords>>,
 }
 
 impl Table {
@@ -62,6 +68,28 @@ impl Table {
         tls: Option<&BackendTls>,
     ) -> Option<Option<&Arc<WithId<Connector>>>> {
         tls.map_or(Some(None), |tls| self.certificates.trust.connector(site, tls).map(Some))
+    }
+
+    /// Loads the passwords that the routes reference. `secret` looks up a Secret by namespace and name.
+    pub fn load_passwords<'s>(&mut self, secret: impl Fn(&str, &str) -> Option<&'s Secret>) {
+        let mut all = BTreeMap::new();
+        for (rule, annotated) in self.routes.annotated() {
+            let Some(BasicAuth { secret: name, is_map, .. }) = &annotated.behavior.access.basic else { continue };
+            if let Some(found) = secret(rule.namespace(), name) {
+                let key = (format!("{}/{name}", rule.namespace()), *is_map);
+                all.entry(key).or_insert_with(|| Passwords::new(found, *is_map));
+            }
+        }
+        self.passwords = Arc::new(all);
+    }
+
+    pub(crate) fn passwords(&self, namespace: &str, auth: &BasicAuth) -> Option<&Passwords> {
+        self.passwords.get(&(format!("{namespace}/{}", auth.secret), auth.is_map))
+    }
+
+    /// The Secrets without users or with an unsupported hash.
+    pub(crate) fn unusable_passwords(&self) -> Vec<String> {
+        self.passwords.iter().filter(|(_, one)| one.has_problem).map(|((secret, _), _)| secret.clone()).collect()
     }
 
     pub fn set_backend(&mut self, target: &Target, backend: Option<Backend>) {

@@ -17,7 +17,7 @@ use skiff_routing::{Authorities, BackendTls};
 
 use crate::connector::Connector;
 use crate::routes::Routes;
-use crate::site::Site;
+use crate::site::{RouteRule, Site};
 
 /// The system roots, loaded on first use.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
@@ -101,7 +101,7 @@ impl Trust {
     /// Builds the trust configuration for `routes`. `key` looks up the certificate in a Secret.
     pub fn next(&self, routes: &Routes, key: impl Fn(&str) -> Option<Arc<CertifiedKey>>) -> Trust {
         let mut all = Trust::default();
-        for site in routes.listeners() {
+        for site in routes.sites() {
             if let Some(names) = site.clients.as_ref().filter(|names| !all.client_verifiers.contains_key(*names)) {
                 let verifier = TrustInputs::new(routes, names, None).make(self.client_verifiers.get(names), |from| {
                     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -110,7 +110,7 @@ impl Trust {
                 all.client_verifiers.extend(verifier.map(|verifier| (names.clone(), verifier)));
             }
             let secret = site.client_secret.as_deref().unwrap_or_default();
-            for tls in site.actions().flat_map(|action| action.backends()).filter_map(|(_, tls)| tls) {
+            for tls in site.rules().flat_map(RouteRule::backend_tls) {
                 if all.connector(site, tls).is_some() {
                     continue;
                 }

@@ -75,6 +75,11 @@ impl Upload {
         Upload::of(Source::Client(body), bytes_max)
     }
 
+    /// The body of a request that the proxy itself makes.
+    pub fn empty() -> Upload {
+        Upload::none(Progress::new())
+    }
+
     /// An empty body, for a retried request.
     pub fn none(progress: Arc<Progress>) -> Upload {
         Upload { source: Source::None, left: 0, progress, taps: Vec::new() }
@@ -109,6 +114,7 @@ pub fn with_head_of(request: &Request<Upload>, body: Upload) -> Request<Upload> 
     *new.method_mut() = request.method().clone();
     *new.uri_mut() = request.uri().clone();
     *new.headers_mut() = request.headers().clone();
+    *new.extensions_mut() = request.extensions().clone();
     new
 }
 

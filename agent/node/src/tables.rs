@@ -5,12 +5,13 @@
 //! the version they last applied.
 
 use imbl::OrdSet;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use skiff_api::network_policy::NetworkPolicy;
 use skiff_pods::{DesiredState, Key, ObjectMap};
 use skiff_proto::fleet::Object;
+use skiff_routing::annotations::Settings;
 use skiff_types::read::Decode;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ pub struct Tables {
     pub nodes: ObjectMap<Node>,
     /// The Ingresses that this cluster's nodes serve.
     pub ingresses: ObjectMap<Ingress>,
+    /// The Secrets that the proxy may need: those with a certificate, and those with the passwords of an Ingress.
+    pub proxy_secrets: ObjectMap<Secret>,
     /// Gateways and their routes, as compiled by the servers.
     pub routing: ObjectMap<skiff_routing::Part>,
     /// The NetworkPolicies that isolate pods on this node.
@@ -34,6 +37,8 @@ pub struct Tables {
     pub peers: ObjectMap<Vec<String>>,
     /// Index of (Service, EndpointSlice name) pairs.
     slices_of: OrdSet<(Key, String)>,
+    /// Index of (Secret with passwords, Ingress name) pairs.
+    password_users: OrdSet<(Key, String)>,
 }
 
 /// Inserts or removes an object. An unchanged object retains its `Arc`, so a repeated update wakes no consumer.
@@ -88,7 +93,7 @@ impl Tables {
 
     /// Applies an update. The first one of a session is a snapshot, which removes unlisted objects.
     pub fn apply(&mut self, objects: &[Object], revision: u64, is_snapshot: bool) {
-        let slices = self.slices.clone();
+        let (slices, ingresses, known) = (self.slices.clone(), self.ingresses.clone(), self.desired.secrets.clone());
         let DesiredState { pods, config_maps, secrets, services, volumes, removals, revision: reached, synced } =
             &mut self.desired;
         if is_snapshot {
@@ -129,12 +134,38 @@ impl Tables {
             }
         }
         (*synced, *reached) = (true, revision);
+        self.select_proxy_secrets(&ingresses, &known);
         for ((namespace, name), before, after) in slices.differences(&self.slices) {
             if let Some(service) = before.and_then(|slice| service_of(slice, namespace)) {
                 self.slices_of.remove(&(service, name.clone()));
             }
             if let Some(service) = after.and_then(|slice| service_of(slice, namespace)) {
                 self.slices_of.insert((service, name.clone()));
+            }
+        }
+    }
+
+    /// Updates `proxy_secrets` and its index from the earlier Ingresses and Secrets.
+    fn select_proxy_secrets(&mut self, ingresses: &ObjectMap<Ingress>, secrets: &ObjectMap<Secret>) {
+        let mut changed: Vec<Key> = secrets.differences(&self.desired.secrets).map(|(key, ..)| key.clone()).collect();
+        for ((namespace, name), before, after) in ingresses.differences(&self.ingresses) {
+            let [before, after] = [before, after].map(|ingress| {
+                let settings = Settings::of(namespace, ingress?.metadata.annotations.as_ref());
+                Some(((namespace.clone(), settings.behavior.access.basic?.secret), name.clone()))
+            });
+            changed.extend(before.iter().chain(&after).map(|(secret, _)| secret.clone()));
+            before.and_then(|entry| self.password_users.remove(&entry));
+            self.password_users.extend(after);
+        }
+        for key in changed {
+            let has_user =
+                self.password_users.range((key.clone(), String::new())..).next().is_some_and(|one| one.0 == key);
+            let is_pair = |secret: &Secret| {
+                secret.data.as_ref().is_some_and(|data| data.contains_key("tls.crt") && data.contains_key("tls.key"))
+            };
+            match self.desired.secrets.get(&key).filter(|secret| has_user || is_pair(secret)) {
+                Some(secret) => self.proxy_secrets.insert(key, secret.clone()),
+                None => self.proxy_secrets.remove(&key),
             }
         }
     }

@@ -52,11 +52,20 @@ impl Pattern {
     }
 
     pub fn is_match(&self, input: &[u8]) -> bool {
+        self.regex().is_some_and(|regex| regex.is_match(input))
+    }
+
+    /// The text of a capture group, if the pattern and the group match.
+    pub fn group<'i>(&self, input: &'i [u8], number: usize) -> Option<&'i [u8]> {
+        Some(self.regex()?.captures(input)?.get(number)?.as_bytes())
+    }
+
+    fn regex(&self) -> Option<&Regex> {
         let compiled = self.compiled.get_or_init(|| {
             let mut builder = RegexBuilder::new(&anchored(&self.text));
             builder.unicode(false).size_limit(COMPILED_BYTES_MAX).dfa_size_limit(CACHE_BYTES_MAX).build().ok()
         });
-        compiled.as_ref().is_some_and(|regex| regex.is_match(input))
+        compiled.as_ref()
     }
 }
 

@@ -1,10 +1,11 @@
-//! Formats and parses the message of a Node's `IngressReady` condition, which lists its Gateway ports and unusable TLS
-//! Secrets. Users read it, and the Gateway status controller parses it.
+//! Formats and parses the message of a Node's `IngressReady` condition, which lists its Gateway ports and unusable
+//! Secrets. Users read it, and the Gateway and Ingress status controllers parse it.
 
 use crate::socket::Socket;
 
 const PORTS: &str = "Gateways are served on ";
 const UNUSABLE: &str = "no usable certificate is in ";
+const PASSWORDS: &str = "unusable passwords are in ";
 /// Maximum Secrets listed, so that tenant mistakes cannot grow the Node object without bound.
 const UNUSABLE_MAX: usize = 32;
 
@@ -13,13 +14,16 @@ pub struct Report {
     pub ports: Vec<Socket>,
     /// Secrets, `NAMESPACE/NAME`.
     pub unusable: Vec<String>,
+    /// The same for basic authentication.
+    pub passwords: Vec<String>,
 }
 
 impl Report {
     /// The report's clauses, to be joined with `; `.
     pub fn clauses(&self) -> impl Iterator<Item = String> {
         let ports: Vec<_> = self.ports.iter().map(Socket::to_string).collect();
-        let lists = [(PORTS, ports), (UNUSABLE, self.unusable.iter().take(UNUSABLE_MAX).cloned().collect())];
+        let first = |secrets: &[String]| secrets.iter().take(UNUSABLE_MAX).cloned().collect();
+        let lists = [(PORTS, ports), (UNUSABLE, first(&self.unusable)), (PASSWORDS, first(&self.passwords))];
         lists
             .into_iter()
             .filter(|(_, list)| !list.is_empty())
@@ -31,6 +35,7 @@ impl Report {
             message.split("; ").filter_map(move |clause| clause.strip_prefix(prefix)).flat_map(|list| list.split(", "))
         };
         let ports = list(PORTS).filter_map(|port| port.parse().ok()).collect();
-        Report { ports, unusable: list(UNUSABLE).map(str::to_owned).collect() }
+        let [unusable, passwords] = [UNUSABLE, PASSWORDS].map(|prefix| list(prefix).map(str::to_owned).collect());
+        Report { ports, unusable, passwords }
     }
 }

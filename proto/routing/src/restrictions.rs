@@ -1,8 +1,7 @@
-//! Access-restricting annotations of other Ingress controllers, which Skiff does not enforce.
+//! Recognizes the annotations of other Ingress controllers that can restrict access.
 //!
-//! Serving such an Ingress would expose what its author meant to protect, so its routes are denied. The API server's
-//! warning, the controller's event and the proxy all use this list. To implement an annotation, enforce it in the proxy
-//! and exempt it in [`scope`].
+//! Serving an Ingress without such a restriction would expose what its author meant to protect. Unless
+//! [`annotations`](crate::annotations) reads the annotation, the Ingress's routes are denied.
 
 /// The requests that an unenforced annotation causes to be denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,13 +99,15 @@ const HARMLESS: [&str; 9] = [
     "loadbalancerpolicy",
 ];
 
+/// Whether an annotation is addressed to a known Ingress controller.
+pub(crate) fn is_of_controller(key: &str) -> bool {
+    let (prefix, _) = key.split_once('/').unwrap_or_default();
+    CONTROLLERS.iter().any(|domain| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.')))
+}
+
 /// The scope that an annotation restricts, or `None` if it restricts nothing.
 pub fn scope(key: &str, value: &str) -> Option<Scope> {
-    let (prefix, name) = key.split_once('/')?;
-    let is_of = |domain: &&str| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.'));
-    if !CONTROLLERS.iter().any(is_of) {
-        return None;
-    }
+    let (_, name) = key.split_once('/').filter(|_| is_of_controller(key))?;
     let name: String = name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect();
     let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
     match (name.as_str(), value.trim().to_ascii_lowercase().as_str()) {

@@ -25,12 +25,14 @@ pub enum Authorities {
     System,
     /// Names of [`Part::Authority`](crate::Part::Authority).
     Named(Vec<String>),
+    /// No verification. Only nodes create this, for Ingresses, so older agents never receive it.
+    Any,
 }
 
 impl Authorities {
     pub fn names(&self) -> &[String] {
         match self {
-            Authorities::System => &[],
+            Authorities::System | Authorities::Any => &[],
             Authorities::Named(names) => names,
         }
     }

@@ -1,5 +1,6 @@
-//! Tests of Gateway API proxy features, with real clients and mock pods on loopback.
+//! Tests of Gateway API features and Ingress annotations, with real clients and mock pods on loopback.
 
+mod annotations;
 mod filters;
 mod fixture;
 mod tls;

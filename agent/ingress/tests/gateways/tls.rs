@@ -17,10 +17,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::fixture::{Client, Fixture, ProxyConfig, pod, rule, serve, soon};
 
-struct TestCa(CertifiedIssuer<'static, KeyPair>);
+pub struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
 impl TestCa {
-    fn new(name: &str) -> TestCa {
+    pub fn new(name: &str) -> TestCa {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut own = CertificateParams::default();
         own.distinguished_name.push(DnType::CommonName, name);
@@ -64,7 +64,7 @@ fn read(pair: PemKeyPair) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'stati
 
 /// A pod with a certificate from `own`, optionally requiring one from `clients`. It reports the SNI and ALPN of each
 /// successful handshake.
-async fn tls_pod(own: &TestCa, clients: Option<&TestCa>) -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
+pub async fn tls_pod(own: &TestCa, clients: Option<&TestCa>) -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
     let verifier = clients.map(|clients| WebPkiClientVerifier::builder(clients.roots()).build().unwrap());
     let builder = ServerConfig::builder()
         .with_client_cert_verifier(verifier.unwrap_or_else(WebPkiClientVerifier::no_client_auth));

@@ -1,5 +1,5 @@
-//! Builds the Ingress and Gateway proxy's routing table (routes, backends and certificates) from the node's cached API
-//! objects.
+//! Builds the Ingress and Gateway proxy's routing table (routes, backends, certificates and passwords) from the node's
+//! cached API objects.
 
 use crate::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
@@ -29,6 +29,7 @@ pub fn update_table(table: &mut Table, before: &Tables, now: &Tables, services: 
     if is_rerouted || before.desired.secrets.differences(&now.desired.secrets).next().is_some() {
         let secret = |namespace: &str, name: &str| pair(now.desired.secrets.get(&(namespace.into(), name.into()))?);
         table.certificates = Arc::new(table.certificates.next(&table.routes, secret));
+        table.load_passwords(|namespace, name| Some(now.desired.secrets.get(&(namespace.into(), name.into()))?));
     }
     let routes = table.routes.clone();
     for target in routes.targets() {

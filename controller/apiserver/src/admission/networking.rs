@@ -1,5 +1,5 @@
 //! Admission checks for Services, NetworkPolicies and Ingresses: size limits, external IPs that are assigned elsewhere,
-//! and unenforced annotations.
+//! and Ingress annotations that are ignored or close a route.
 //!
 //! Only what a write changes is checked, so an object that was stored before a limit can still be labelled, finalized
 //! and deleted.
@@ -11,7 +11,7 @@ use serde_json::Value;
 use skiff_api::meta::{self, list_at, str_at};
 use skiff_api::network_policy::NetworkPolicy;
 use skiff_api::status::Status;
-use skiff_routing::restrictions::Restriction;
+use skiff_routing::annotations::Settings;
 use skiff_routing::service_limits;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,18 +34,25 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
             NetworkPolicy::new("", &object["spec"]).excess()
         }
         ("networking.k8s.io", "Ingress") => {
-            let annotations = meta::annotations(object).into_iter().flatten();
-            let found = Restriction::find(annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))));
-            if let Some(restriction) = found
-                && is_own_ingress(&admission.chain.context, object).await?
-            {
-                admission.call.warn(restriction.to_string());
+            let warnings = ingress_warnings(admission.call.key_namespace(), object);
+            if !warnings.is_empty() && is_own_ingress(&admission.chain.context, object).await? {
+                warnings.into_iter().for_each(|warning| admission.call.warn(warning));
             }
             None
         }
         _ => None,
     };
     denial.map_or(Ok(()), |why| Err(admission.forbidden(meta::name(object), &why)))
+}
+
+fn ingress_warnings(namespace: &str, ingress: &Value) -> Vec<String> {
+    let annotations = meta::annotations(ingress).into_iter().flatten();
+    let settings =
+        Settings::new(namespace, annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))));
+    let paths = list_at(ingress, &["spec", "rules"]).iter().flat_map(|rule| list_at(rule, &["http", "paths"]));
+    let paths = paths.filter_map(|path| settings.path_problem(str_at(path, &["path"]), str_at(path, &["pathType"])));
+    let denial = settings.denial.iter().map(|denial| denial.message.clone());
+    denial.chain(settings.ignored.iter().cloned()).chain(paths).collect()
 }
 
 fn external_ips(service: &Value) -> BTreeSet<IpAddr> {

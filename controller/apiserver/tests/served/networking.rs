@@ -94,7 +94,7 @@ async fn unenforced_restriction_gets_a_warning() -> anyhow::Result<()> {
     let cluster = with_class().await?;
     for (class, expect) in [("own", true), ("nginx", false)] {
         let mut ingress = named(class, json!({"ingressClassName": class, "rules": [{"host": "a.example"}]}));
-        meta::set_annotation(&mut ingress, "nginx.ingress.kubernetes.io/auth-url", "https://login.example");
+        meta::set_annotation(&mut ingress, "nginx.ingress.kubernetes.io/auth-url", "ldap://login.example");
         let reply = write(&cluster, "default/ingresses", ingress).await?;
         assert_eq!((reply.code, reply.warnings.concat().contains("auth-url")), (201, expect), "{}", reply.text);
     }

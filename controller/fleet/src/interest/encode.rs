@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use skiff_api::reads::{self, PodReferences};
 use skiff_proto::fleet::Object;
 use skiff_proto::object_updates::Encoded;
+use skiff_routing::annotations::{FULL_SPEC, Settings};
 use skiff_routing::restrictions::Restriction;
 use skiff_types::keys::WIREGUARD_KEY;
 use skiff_view::{Identity, Key, without_metadata_fields};
@@ -65,11 +66,22 @@ pub fn peer_summary(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
 }
 
 /// The parts of an Ingress that are needed to serve it. Its status is omitted, because it changes with the nodes.
-pub fn ingress(identity: &Identity, ingress: &Ingress) -> Arc<Encoded> {
+pub fn ingress(identity: &Identity, ingress: &Ingress, settings: &Settings) -> Arc<Encoded> {
     let (meta, mut spec) = (&ingress.metadata, ingress.spec.clone());
     let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
-    if let Some(spec) = spec.as_mut().filter(|_| Restriction::find(annotations).is_some()) {
-        // Older agents do not deny these routes. Without a Service they respond with 503.
+    let is_restricted = Restriction::find(annotations).is_some() || settings.denial.is_some();
+    let mut annotations = meta.annotations.clone();
+    annotations.as_mut().and_then(|all| all.remove(FULL_SPEC));
+    if let Some(spec) = spec.as_mut().filter(|_| is_restricted || settings.canary.is_some()) {
+        if settings.denial.is_none() {
+            annotations.get_or_insert_default().insert(FULL_SPEC.into(), json!(spec).to_string());
+        }
+        if settings.canary.is_some() {
+            // Older agents would let a canary replace its main Ingress.
+            spec.default_backend = None;
+            spec.rules.iter_mut().flatten().for_each(|rule| rule.http = None);
+        }
+        // Older agents neither enforce a restriction nor deny its routes. Without a Service they respond with 503.
         let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
         let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
         backends.flat_map(|backend| &mut backend.service).for_each(|service| service.name.clear());
@@ -77,7 +89,7 @@ pub fn ingress(identity: &Identity, ingress: &Ingress) -> Arc<Encoded> {
     let part = json!({
         "metadata": {
             "name": identity.key.name, "namespace": identity.key.namespace,
-            "creationTimestamp": meta.creation_timestamp, "annotations": meta.annotations,
+            "creationTimestamp": meta.creation_timestamp, "annotations": annotations,
         },
         "spec": spec,
     });

@@ -1,10 +1,11 @@
-//! Tracks the Ingresses that nodes serve. All nodes get the Ingresses, but only the serving nodes get their TLS
-//! Secrets.
+//! Tracks the Ingresses that nodes serve. All nodes get the Ingresses, but only the serving nodes get their
+//! certificates and passwords.
 
 use super::encode;
 use skiff_api::ingress;
 use skiff_api::reads::PodReferences;
 use skiff_proto::object_updates::Encoded;
+use skiff_routing::annotations::Settings;
 use skiff_view::{Key, Resource, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,15 +32,17 @@ impl Ingresses {
     /// Handles a change to an Ingress or its class. Returns the object for agents, and the changed Secret reads.
     pub fn sync_ingress(&mut self, view: &View, key: &Key) -> (Option<Arc<Encoded>>, Vec<Readers>) {
         let now = view.ingresses.get(key).filter(|now| view.is_served(now));
-        let secrets = |now| ingress::secrets(now).map(|name| ("secrets", name.to_owned())).collect::<PodReferences>();
-        let has = now.map(|now| secrets(now));
+        let settings = Settings::of(&key.namespace, now.and_then(|now| now.metadata.annotations.as_ref()));
+        let passwords = settings.behavior.access.basic.as_ref().map(|basic| basic.secret.as_str());
+        let secrets = now.map(|now| ingress::secrets(now).chain(passwords));
+        let has = secrets.map(|all| all.map(|name| ("secrets", name.to_owned())).collect::<PodReferences>());
         let had = match &has {
             Some(has) => self.served.insert(key.clone(), has.clone()),
             None => self.served.remove(key),
         };
         let (had, has) = (had.unwrap_or_default(), has.unwrap_or_default());
         let identity = view.identity_at(&Resource::new("networking.k8s.io", "v1", "ingresses"), key);
-        let encoded = now.zip(identity).map(|(now, identity)| encode::ingress(identity, now));
+        let encoded = now.zip(identity).map(|(now, identity)| encode::ingress(identity, now, &settings));
         let differs = had != has;
         let readers = Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), had, has };
         (encoded, differs.then_some(readers).into_iter().collect())
@@ -136,6 +139,18 @@ mod tests {
             put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
             let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
             assert_eq!(String::from_utf8_lossy(&sent.json).contains("admin"), expect);
+        }
+        // Older agents read only the spec.
+        for (name, value, expect) in
+            [("whitelist-source-range", "10.0.0.0/8", json!("")), ("canary", "true", json!(null))]
+        {
+            let spec = json!({"ingressClassName": "c", "defaultBackend": {"service": {"name": "admin"}}});
+            let metadata = json!({"uid": "u", "annotations": {format!("nginx.ingress.kubernetes.io/{name}"): value}});
+            put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
+            let sent = Ingresses::default().sync_ingress(&view, &key).0.unwrap();
+            let sent: Value = serde_json::from_slice(&sent.json).unwrap();
+            assert_eq!(sent["spec"]["defaultBackend"]["service"]["name"], expect);
+            assert!(sent["metadata"]["annotations"].to_string().contains("admin"), "{sent}");
         }
     }
 }

@@ -1,18 +1,16 @@
-//! Ingress status controller: lists the addresses of the nodes that report serving Ingresses.
+//! Ingress status controller: lists the addresses of the nodes that report serving Ingresses, and records an
+//! event for whatever they cannot serve.
 
+use super::ingress_problems::{self, EVENTS_MAX, Problem, backends, missing_class};
 use super::ports::{PortConflict, grants};
 use super::{addresses, claims, is_true, serving_nodes};
 use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus};
-use skiff_api::ingress::{READY, ports, secrets};
+use skiff_api::ingress::{READY, ports};
 use skiff_routing::ownership::SHARE_WITH;
-use skiff_routing::restrictions::Restriction;
 use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
-
-/// Maximum events per reason for one Ingress.
-const EVENTS_MAX: usize = 10;
 
 pub(crate) struct Ingresses;
 
@@ -40,7 +38,13 @@ impl Controller for Ingresses {
                 let serving = view.nodes.values().filter(|node| is_true(node, "Ready") && is_true(node, READY));
                 let listed =
                     serving.filter(|node| !ports(node).is_empty()).flat_map(|node| addresses(node)).count().max(1);
-                let waiting = view.served_ingresses().filter(|(_, ingress)| status_addresses(ingress).len() < listed);
+                let uses = |key: &Key, ingress: &Ingress| {
+                    let mut services = backends(ingress).flat_map(|backend| &backend.service);
+                    key.namespace == change.key.namespace && services.any(|service| service.name == change.key.name)
+                };
+                let waiting = view.served_ingresses();
+                let waiting =
+                    waiting.filter(|(key, ingress)| status_addresses(ingress).len() < listed || uses(key, ingress));
                 waiting.map(|(key, _)| key.clone()).collect()
             }
             _ => self.all(view),
@@ -48,14 +52,20 @@ impl Controller for Ingresses {
     }
 
     fn all(&self, view: &View) -> Vec<Key> {
-        view.served_ingresses().map(|(key, _)| key.clone()).collect()
+        let own = view.ingresses.iter().filter(|(_, one)| view.is_served(one) || missing_class(view, one).is_some());
+        own.map(|(key, _)| key.clone()).collect()
     }
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
-        let found = c.view.ingresses.get(key).filter(|ingress| c.view.is_served(ingress));
+        let found = c.view.ingresses.get(key);
         let Some((ingress, identity)) = found.zip(c.view.identity_at(&claims::ingresses(), key)) else { return plan };
         if identity.deleting || c.liveness.is_partitioned() {
+            return plan;
+        }
+        let event = |(reason, message): Problem| EventNote::warning(identity, "Ingress", reason, message).once(c.view);
+        if !c.view.is_served(ingress) {
+            plan.actions.extend(missing_class(c.view, ingress).and_then(event));
             return plan;
         }
         let taken = grants(c.view, BTreeSet::new()).ingresses;
@@ -64,11 +74,7 @@ impl Controller for Ingresses {
             .into_iter()
             .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
         let wanted: Vec<_> = nodes.map(|(address, _)| address).collect();
-        let warnings = problems(c.view, key, ingress, &taken).into_iter();
-        plan.actions.extend(
-            warnings
-                .filter_map(|(reason, message)| EventNote::warning(identity, "Ingress", reason, message).once(c.view)),
-        );
+        plan.actions.extend(problems(c.view, key, ingress, &taken).into_iter().filter_map(event));
         if status_addresses(ingress) != wanted {
             let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
             let places: Vec<_> = wanted.into_iter().map(place).collect();
@@ -86,12 +92,10 @@ impl Controller for Ingresses {
 }
 
 /// The event reasons and messages for parts of an Ingress that are not served.
-fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -> Vec<(&'static str, String)> {
+fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -> Vec<Problem> {
     let ports = taken
         .iter()
         .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));
-    let annotations = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
-    let restriction = Restriction::find(annotations).map(|found| ("RestrictionNotEnforced", found.to_string()));
     let (_, rejected) = claims::resolve_owners(claims::of_ingresses(view));
     let hosts = rejected.iter().filter(|(claim, _)| *claim.by.key == *key).map(|(claim, owner)| {
         let host = if claim.host.is_empty() { "any host" } else { claim.host };
@@ -100,11 +104,11 @@ fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[PortConflict]) -
         );
         ("HostTaken", message)
     });
-    let missing = secrets(ingress).filter(|name| view.secrets.get(&Key::new(&key.namespace, *name)).is_none());
-    let missing = missing.map(|name| {
-        ("SecretMissing", format!("Secret {name:?} with a certificate not found: its hosts are not served over https"))
-    });
-    ports.take(EVENTS_MAX).chain(restriction).chain(hosts.take(EVENTS_MAX)).chain(missing.take(EVENTS_MAX)).collect()
+    ports
+        .take(EVENTS_MAX)
+        .chain(hosts.take(EVENTS_MAX))
+        .chain(ingress_problems::of_served(view, key, ingress))
+        .collect()
 }
 
 /// The addresses in an Ingress's status.

@@ -16,6 +16,7 @@ mod gateway_status;
 mod gateway_tests;
 #[cfg(test)]
 mod gateway_tls_tests;
+mod ingress_problems;
 mod ingresses;
 mod pools;
 mod ports;

@@ -199,7 +199,8 @@ fn ingress_status_lists_serving_nodes() {
     check("one of two", vec![node(1, json!({})), node(2, ready("False"))], json!({}), &[one]);
     let known = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
     check("it is known", vec![node(1, json!({}))], known, &[]);
-    check("of another class", vec![node(1, json!({}))], json!({"spec": {"ingressClassName": "other"}}), &[]);
+    let other = object("networking.k8s.io/v1", "IngressClass", "other", json!({"spec": {"controller": "a.example/b"}}));
+    check("of another class", vec![node(1, json!({})), other], json!({"spec": {"ingressClassName": "other"}}), &[]);
     let taken = "warning Ingress d/i PortTaken: port 80/TCP of the nodes is taken by the Service d/a; nodes that use it serve no Ingress until it is free";
     check("a Service has the port", vec![node(1, json!({})), service("a", 1, 80, &["192.0.2.1"])], json!({}), &[taken]);
     let missing = r#"warning Ingress d/i SecretMissing: Secret "s" with a certificate not found: its hosts are not served over https"#;
@@ -269,6 +270,44 @@ fn host_under_a_wildcard_or_added_by_an_edit_is_taken() {
     check("*.shop", json!({}), [false, true]);
     check("*.shop", json!({SHARE_WITH: "e"}), [false, false]);
     check("login.shop", json!({CLAIMED_AT: "login.shop=9"}), [true, false]);
+}
+
+#[test]
+fn parts_of_an_ingress_that_are_not_served_get_events() {
+    let check = |rest: Value, expect: &[&str]| {
+        let web = object("v1", "Service", "web", json!({"spec": {"ports": [{"name": "http", "port": 80}]}}));
+        let alias = object("v1", "Service", "alias", json!({"spec": {"type": "ExternalName"}}));
+        let report = json!({"type": ingress::READY, "status": "True", "message": "no usable certificate is in d/p521"});
+        let others = [
+            web,
+            alias,
+            object("v1", "Secret", "p521", json!({})),
+            node(1, json!({"status": {"conditions": [report]}})),
+        ];
+        let plan = planned(own_ingress(rest).into_iter().chain(others).collect(), &Ingresses, "d/i");
+        assert_eq!(plan.matches("warning Ingress").count(), expect.len(), "{plan}");
+        assert!(expect.iter().all(|part| plan.contains(part)), "{plan}");
+    };
+    let to = |name: &str, port: Value| json!({"spec": {"defaultBackend": {"service": {"name": name, "port": port}}}});
+    check(to("web", json!({"name": "http"})), &[]);
+    check(to("web", json!({"number": 8080})), &["has no TCP port 8080"]);
+    check(to("gone", json!({"number": 80})), &["does not exist"]);
+    check(to("alias", json!({"number": 80})), &["ExternalName"]);
+    check(json!({"spec": {"defaultBackend": {"resource": {"kind": "Bucket", "name": "b"}}}}), &["is a resource"]);
+    check(json!({"spec": {"ingressClassName": "nginx"}}), &["spec.controller skiff.dev/ingress"]);
+    let tls = |entry: Value| json!({"spec": {"rules": [{"host": "a.x"}], "tls": [entry]}});
+    check(tls(json!({"hosts": ["*.x"]})), &["no secretName"]);
+    check(tls(json!({"hosts": ["a.x", "b.x"], "secretName": "p521"})), &["no usable certificate", "\"b.x\""]);
+    let with = |all: &[(&str, &str)]| {
+        let mut rest = to("web", json!({"number": 80}));
+        for (name, value) in all {
+            rest["metadata"]["annotations"][format!("nginx.ingress.kubernetes.io/{name}")] = json!(value);
+        }
+        rest
+    };
+    check(with(&[("proxy-buffer-size", "8k"), ("proxy-body-size", "8m")]), &["AnnotationIgnored"]);
+    check(with(&[("canary", "true")]), &["CanaryNotServed"]);
+    check(with(&[("auth-type", "basic"), ("auth-secret", "users")]), &["passwords not found"]);
 }
 
 #[test]
