@@ -13,6 +13,11 @@ use skiff_reconcile::gateway::{CONTROLLER, GROUP};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// The ValidatingAdmissionPolicy in upstream's bundle. It rejects other CRDs of the group.
+const UPSTREAM_POLICY: &str = "safe-upgrades.gateway.networking.k8s.io";
+/// Nothing can be served without these.
+const REQUIRED: [&str; 2] = ["gatewayclasses", "gateways"];
 /// How long to wait for a new CRD to be served.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -35,8 +40,13 @@ enum Verb {
 pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow::Result<ExitCode> {
     let (api, mut paths) = (cluster.api()?, vec![format!("/apis/{GROUP}/v1/gatewayclasses")]);
     for definition in definitions::all() {
-        if create(&api, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await? {
-            paths.push(format!("/apis/{GROUP}/v1/{}", meta::str_at(&definition, &["spec", "names", "plural"])));
+        let (name, plural) = (meta::name(&definition), meta::str_at(&definition, &["spec", "names", "plural"]));
+        match create(&api, CRDS, &definition).await {
+            Ok(is_new) => paths.extend(is_new.then(|| format!("/apis/{GROUP}/v1/{plural}"))),
+            Err(error) if format!("{error:#}").contains(UPSTREAM_POLICY) && !REQUIRED.contains(&plural) => eprintln!(
+                "warning: {name} is not installed, because the policy {UPSTREAM_POLICY} admits only upstream's CRDs; to use this kind, install its CRD from upstream"
+            ),
+            Err(error) => return Err(error),
         }
     }
     let (begun, mut period) = (Instant::now(), tokio::time::interval(Duration::from_millis(50)));
@@ -55,10 +65,12 @@ pub async fn run(Options { verb: Verb::Install { cluster } }: Options) -> anyhow
 /// Creates an object. Returns false if it already existed.
 async fn create(api: &Api, path: &str, object: &Value) -> anyhow::Result<bool> {
     let name = format!("{}/{}", meta::kind(object).to_lowercase(), meta::name(object));
-    let is_new = match api.post(path, object).await {
-        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api_error| api_error.code == 409) => false,
-        other => other.map(|_| true).with_context(|| format!("creating {name}"))?,
-    };
+    // Admission runs before the check for a conflict, so a policy could reject the creation of an existing object.
+    let is_new = api.get(&format!("{path}/{}", meta::name(object))).await.is_err()
+        && match api.post(path, object).await {
+            Err(error) if error.downcast_ref::<ApiError>().is_some_and(|api_error| api_error.code == 409) => false,
+            other => other.map(|_| true).with_context(|| format!("creating {name}"))?,
+        };
     print_text(&format!("{name} {}\n", if is_new { "created" } else { "already exists, unchanged" }))?;
     Ok(is_new)
 }
