@@ -4,8 +4,9 @@
 
 pub mod grpc;
 pub mod join;
+mod kubeconfig;
 pub mod registries;
 mod rest;
 pub mod transfer;
 
-pub use rest::{Api, ApiConnection, ApiError, LOCAL_CLUSTER_DIR, Socket, kubeconfig, response_value};
+pub use rest::{Api, ApiConnection, ApiError, ConfigSource, LOCAL_CLUSTER_DIR, Socket, kubeconfig, response_value};

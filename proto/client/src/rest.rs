@@ -1,17 +1,19 @@
 //! HTTPS client of the Kubernetes API for CLI commands, with streaming (logs, watches) and WebSocket upgrades.
 
+use crate::kubeconfig::files::{self, ConfigFile, Selected};
+use crate::kubeconfig::server::{self, Server};
+use crate::kubeconfig::user;
 use anyhow::Context as _;
 use base64::Engine as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Incoming};
 use serde_json::{Value, json};
-use skiff_identity::CertPair;
-use skiff_identity::kubeconfig::Kubeconfig;
+use skiff_identity::{CertPair, ReloadableCert};
 use skiff_proto::fleet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{handshake::client::generate_key, protocol::Role};
 
@@ -41,79 +43,103 @@ pub fn kubeconfig(server: &str, ca: &str, own: &CertPair) -> String {
     text
 }
 
+/// The kubeconfig and context to load.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigSource {
+    /// Defaults to the files in `KUBECONFIG`, or else to the kubeconfig of the local cluster, this host's server or the
+    /// user, in that order.
+    pub file: Option<PathBuf>,
+    /// Defaults to the current context.
+    pub context: Option<String>,
+    /// Fail instead of running an exec plugin, which may prompt for a login.
+    pub no_plugins: bool,
+}
+
+impl ConfigSource {
+    fn files(&self) -> anyhow::Result<Vec<ConfigFile>> {
+        if let Some(file) = &self.file {
+            return Ok(vec![ConfigFile::read(file)?]);
+        }
+        if let Some(list) = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+            return files::read_list(&list);
+        }
+        let has_context = |path: &Path| {
+            let has = |name: &String| ConfigFile::read(path).is_ok_and(|file| file.has_context(name));
+            self.context.as_ref().is_none_or(has)
+        };
+        let own = [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), "/var/lib/skiff/server/admin.kubeconfig".into()];
+        let users = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
+        let mut own = own.into_iter().filter(|path| path.exists());
+        let path = own.find(|path| !users.exists() || has_context(path));
+        Ok(vec![ConfigFile::read(&path.unwrap_or(users))?])
+    }
+}
+
 /// An API server address and credentials. Each request opens a connection, since CLI commands send few.
 #[derive(Clone)]
 pub struct Api {
-    host: String,
+    server: Server,
     tls: Arc<rustls::ClientConfig>,
-    /// The bearer token of a user without a certificate.
+    /// The bearer token.
     token: Option<String>,
     /// The `Impersonate-*` headers.
     impersonation: Vec<(String, String)>,
     certificate: Option<String>,
-    /// The cluster's CA, PEM.
+    /// The cluster's CA, PEM; empty if the kubeconfig has none.
     pub ca: String,
     pub namespace: String,
 }
 
 impl Api {
-    /// Reads a kubeconfig's current context. Certificates may be inline or in files.
+    /// Reads a kubeconfig's current context.
     pub fn from_kubeconfig(path: &Path) -> anyhow::Result<Api> {
-        let text = std::fs::read_to_string(path).with_context(|| {
-            format!("reading the kubeconfig {} (set KUBECONFIG, or start a cluster with `skiff up`)", path.display())
-        })?;
-        Api::from_text(&text, path)
+        Api::load(&ConfigSource { file: Some(path.to_owned()), ..ConfigSource::default() })
     }
 
-    /// Parses kubeconfig text. `path` is used only in error messages.
+    /// Parses kubeconfig text. `path` is for relative file names and error messages.
     pub fn from_text(text: &str, path: &Path) -> anyhow::Result<Api> {
-        Api::parse(text, path.parent().unwrap_or(path)).with_context(|| format!("in the kubeconfig {}", path.display()))
+        Api::new(files::select(&[ConfigFile::parse(text, path)?], None)?)
     }
 
-    fn parse(text: &str, folder: &Path) -> anyhow::Result<Api> {
-        let config = Kubeconfig::parse(text, folder)?;
-        let Kubeconfig { context, cluster, user, .. } = &config;
-        let pem = |entry: &Value, field: &str| -> anyhow::Result<String> {
-            let data = config.data(entry, field)?;
-            anyhow::ensure!(!data.is_empty(), "{field} is missing");
-            Ok(String::from_utf8(data)?)
-        };
-        let token = config.token()?;
-        let own = match token {
-            Some(_) => None,
-            None => Some(CertPair { certificate: pem(user, "client-certificate")?, key: pem(user, "client-key")? }),
-        };
-        let ca = pem(cluster, "certificate-authority")?;
-        let server = config.server()?;
-        let host = server.strip_prefix("https://").with_context(|| format!("{server:?} is not an https:// address"))?;
-        Ok(Api {
-            host: host.trim_end_matches('/').to_owned(),
-            tls: Arc::new(skiff_identity::client(&ca, own.as_ref())?),
-            token,
-            impersonation: impersonation_headers(user),
-            certificate: own.map(|own| own.certificate),
-            ca,
-            namespace: context["namespace"].as_str().unwrap_or("default").to_owned(),
-        })
-    }
-
-    /// Loads `KUBECONFIG`, or else the kubeconfig of the local cluster, this host's server or the user, in that order.
+    /// Loads the default kubeconfig of [`ConfigSource`].
     pub fn from_environment() -> anyhow::Result<Api> {
-        let path = match std::env::var_os("KUBECONFIG") {
-            Some(path) => path.into(),
-            None => {
-                let home = std::path::PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
-                let server = std::path::Path::new("/var/lib/skiff/server/admin.kubeconfig").to_owned();
-                let candidates = [Path::new(LOCAL_CLUSTER_DIR).join("kubeconfig"), server];
-                candidates.into_iter().find(|p| p.exists()).unwrap_or_else(|| home.join(".kube/config"))
-            }
-        };
-        Api::from_kubeconfig(&path)
+        Api::load(&ConfigSource::default())
+    }
+
+    /// Loads a context, running its exec plugin if it has one.
+    pub fn load(source: &ConfigSource) -> anyhow::Result<Api> {
+        let selected = files::select(&source.files()?, source.context.as_deref())?;
+        anyhow::ensure!(!source.no_plugins || selected.user.value["exec"].is_null(), "the user has an exec plugin");
+        Api::new(selected)
+    }
+
+    fn new(Selected { context, cluster, user }: Selected) -> anyhow::Result<Api> {
+        let (server, ca) = (Server::of(&cluster)?, cluster.pem("certificate-authority")?);
+        // As in kubectl, credentials are never sent without TLS.
+        let credentials = if server.is_plain { Default::default() } else { user::credentials(&user, &cluster)? };
+        let user::Credentials { token, certificate } = credentials;
+        let own = certificate.clone().map(ReloadableCert::new).transpose();
+        let own = own.map_err(|error| user.error("client-certificate and client-key", error))?;
+        Ok(Api {
+            server,
+            tls: Arc::new(server::tls(&cluster, ca.as_deref(), own.as_ref())?),
+            token,
+            impersonation: impersonation_headers(&user.value),
+            certificate: certificate.map(|own| own.certificate),
+            ca: ca.unwrap_or_default(),
+            namespace: context.text("namespace").unwrap_or_else(|| "default".into()),
+        })
     }
 
     /// A gRPC channel to the same server, with the same certificate.
     pub fn grpc(&self) -> anyhow::Result<tonic::transport::Channel> {
-        crate::grpc::with_tls(&self.host, (*self.tls).clone(), crate::grpc::SLOW_KEEPALIVE)
+        let is_direct = !self.server.is_plain && self.server.prefix.is_empty();
+        anyhow::ensure!(is_direct, "this command needs a kubeconfig with the https:// address of a Skiff server");
+        let server = self.server.clone();
+        Ok(crate::grpc::with_dialer((*self.tls).clone(), crate::grpc::SLOW_KEEPALIVE, move |tls| {
+            let (server, tls) = (server.clone(), tokio_rustls::TlsConnector::from(tls));
+            async move { tls.connect(skiff_identity::server_name(), server.dial().await?).await }
+        }))
     }
 
     /// Uploads an image archive (`docker save` or OCI) to the cluster. Returns one record per image name, at least one.
@@ -157,7 +183,7 @@ impl Api {
         let stream = tokio_stream::wrappers::ReceiverStream::new(chunks);
         let stream = futures_util::StreamExt::inspect(stream, move |chunk| on_bytes(chunk.data.len() as u64));
         let response_value = crate::grpc::client(self.grpc()?).put_image(stream).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().images)
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().images)
     }
 
     /// Has a server pull an image from its registry and store it for the cluster. `docker_config` may be empty.
@@ -169,7 +195,7 @@ impl Api {
     ) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::PullRequest { reference: reference.to_owned(), docker_config: docker_config.into() };
         let response_value = crate::grpc::client(self.grpc()?).pull_image(request).await;
-        let explain = |status| crate::grpc::status_to_error(&self.host, &status);
+        let explain = |status| crate::grpc::status_to_error(self.host(), &status);
         let mut updates = response_value.map_err(explain)?.into_inner();
         loop {
             let progress = updates
@@ -187,34 +213,34 @@ impl Api {
     /// Lists the images stored in the cluster.
     pub async fn images(&self) -> anyhow::Result<Vec<fleet::ImageRecord>> {
         let response_value = crate::grpc::client(self.grpc()?).images(fleet::ImageRequest::default()).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().images)
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().images)
     }
 
     /// Removes an image name from the cluster.
     pub async fn remove_image(&self, reference: &str) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::ImageRequest { reference: reference.to_owned(), ..Default::default() };
         let response_value = crate::grpc::client(self.grpc()?).remove_image(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner())
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner())
     }
 
     /// Lists the cluster's servers.
     pub async fn members(&self) -> anyhow::Result<Vec<fleet::Member>> {
         let response_value = crate::grpc::client(self.grpc()?).members(fleet::MembersRequest {}).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().members)
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().members)
     }
 
     /// Removes a server from the cluster and returns the remaining members.
     pub async fn remove_member(&self, name: &str) -> anyhow::Result<Vec<fleet::Member>> {
         let request = fleet::MemberName { name: name.to_owned() };
         let response_value = crate::grpc::client(self.grpc()?).remove_member(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner().members)
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner().members)
     }
 
     /// Runs a CA rotation step (none if `step` is empty) and returns the rotation status.
     pub async fn rotation(&self, step: &str) -> anyhow::Result<fleet::Rotation> {
         let request = fleet::RotationStep { step: step.to_owned() };
         let response_value = crate::grpc::client(self.grpc()?).rotate_authority(request).await;
-        Ok(response_value.map_err(|s| crate::grpc::status_to_error(&self.host, &s))?.into_inner())
+        Ok(response_value.map_err(|s| crate::grpc::status_to_error(self.host(), &s))?.into_inner())
     }
 
     /// Returns the client certificate chain as PEM, or `None` with token authentication.
@@ -231,34 +257,32 @@ impl Api {
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let tcp =
-            TcpStream::connect(&self.host).await.with_context(|| format!("connecting to the API at {}", self.host))?;
-        tcp.set_nodelay(true)?;
-        let name = self.host.rsplit_once(':').map_or(self.host.as_str(), |(h, _)| h);
-        let name = rustls::pki_types::ServerName::try_from(name.trim_matches(['[', ']']).to_owned())?;
-        let tls = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, tcp).await?;
-        let (sender, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(tls)).await?;
-        tokio::spawn(async move {
-            let _ = connection.with_upgrades().await;
-        });
-        Ok(sender)
+        let about = || format!("connecting to the API at {}", self.host());
+        let tcp = self.server.dial().await.with_context(about)?;
+        if self.server.is_plain {
+            return handshake(tcp).await;
+        }
+        let tls = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(self.server.tls_name()?, tcp);
+        handshake(tls.await.with_context(about)?).await
     }
 
     /// Returns a client with the same credentials for another server of the cluster.
     pub fn at(&self, host: String) -> Api {
-        Api { host, ..self.clone() }
+        let mut api = self.clone();
+        api.server.host = host;
+        api
     }
 
     /// `host:port` of the server.
     pub fn host(&self) -> &str {
-        &self.host
+        &self.server.host
     }
 
     fn request(&self, method: &str, path: &str, accept: &str) -> http::request::Builder {
         let request = http::Request::builder()
             .method(method)
-            .uri(path)
-            .header("host", &self.host)
+            .uri(format!("{}{path}", self.server.prefix))
+            .header("host", self.host())
             .header("accept", accept)
             .header("user-agent", concat!("skiff/", env!("CARGO_PKG_VERSION")));
         let request = self.impersonation.iter().fold(request, |request, (name, value)| request.header(name, value));
@@ -349,6 +373,19 @@ impl Api {
     }
 }
 
+async fn handshake<B>(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> anyhow::Result<hyper::client::conn::http1::SendRequest<B>>
+where
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let (sender, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
+    tokio::spawn(async move {
+        let _ = connection.with_upgrades().await;
+    });
+    Ok(sender)
+}
+
 /// A persistent connection for clients that send many requests.
 pub struct ApiConnection {
     api: Api,
@@ -405,7 +442,7 @@ fn impersonation_headers(user: &Value) -> Vec<(String, String)> {
         let list = value.as_array().cloned().unwrap_or_default();
         list.iter().filter_map(Value::as_str).map(String::from).collect()
     };
-    let one = |field: &str, header: &str| user[field].as_str().map(|text| (header.to_owned(), text.to_owned()));
+    let one = |field: &str, header: &str| files::scalar(&user[field]).map(|text| (header.to_owned(), text));
     let mut headers: Vec<_> = one("as", "impersonate-user").into_iter().collect();
     headers.extend(one("as-uid", "impersonate-uid"));
     headers.extend(texts(&user["as-groups"]).into_iter().map(|group| ("impersonate-group".to_owned(), group)));

@@ -1,4 +1,4 @@
-//! Parses kubeconfig files, for the command line and for webhook configurations.
+//! Parses the kubeconfig files of webhook configurations.
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -33,7 +33,13 @@ impl Kubeconfig {
         match (self.user["token"].as_str(), self.user["tokenFile"].as_str()) {
             (None, Some(file)) => {
                 let token = String::from_utf8(self.file("tokenFile", file)?);
-                Ok(Some(token.with_context(|| format!("reading tokenFile {file}"))?.trim().to_owned()))
+                Ok(Some(
+                    token
+                        .with_context(|| format!("reading tokenFile {file}"))?
+                        .trim_start_matches('\u{feff}')
+                        .trim()
+                        .to_owned(),
+                ))
             }
             (token, _) => Ok(token.map(String::from)),
         }

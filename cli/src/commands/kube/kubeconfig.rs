@@ -101,6 +101,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// Issues the certificate, binds the role and returns the kubeconfig.
 async fn create(api: &Api, args: &CreateArgs) -> anyhow::Result<String> {
+    anyhow::ensure!(!api.ca.is_empty(), "your kubeconfig has no certificate-authority to copy into the new one");
     let server = match &args.server {
         Some(text) => skiff_client::grpc::server_address(text).context("--server")?,
         None => default_server(api).await,

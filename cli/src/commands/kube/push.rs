@@ -96,12 +96,27 @@ pub fn counter(step: &Step) -> impl Fn(u64) + Clone + Send + Sync + use<> {
     move |count| bytes.inc(count)
 }
 
-/// Reads the Docker config. An explicit path must exist; the default may be absent.
+/// Reads the Docker config. An explicit path must exist; the default may be absent, and is skipped with a warning if it is
+/// invalid.
 pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
-    if let Some(path) = named {
-        return std::fs::read(&path).with_context(|| format!("reading the Docker configuration {}", path.display()));
-    }
-    let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let is_named = named.is_some();
+    let folder = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = folder.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
-    Ok(folder.and_then(|f| std::fs::read(f.join("config.json")).ok()).unwrap_or_default())
+    let Some(path) = named.or(folder.map(|folder| folder.join("config.json"))) else { return Ok(Vec::new()) };
+    let read = || {
+        let text = skiff_runtime::text::read(&path)?;
+        if !text.trim().is_empty() {
+            serde_json::from_str::<serde::de::IgnoredAny>(&text).context("it is not JSON")?;
+        }
+        anyhow::Ok(text.into_bytes())
+    };
+    match read().with_context(|| format!("reading the Docker configuration {}", path.display())) {
+        Err(error) if !is_named => {
+            if path.exists() {
+                eprintln!("warning: {error:#}; continuing without registry credentials");
+            }
+            Ok(Vec::new())
+        }
+        read => read,
+    }
 }

@@ -1,38 +1,81 @@
 //! Cluster and namespace selection for CLI commands, and query string encoding.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use skiff_client::Api;
+use skiff_client::{Api, ConfigSource};
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
+
+/// Flags that select a cluster and a user.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct KubeconfigArgs {
+    /// Path to the kubeconfig [default: $KUBECONFIG, then the local cluster's, then this server's, then ~/.kube/config]
+    #[arg(long, help_heading = "Connection")]
+    kubeconfig: Option<PathBuf>,
+    /// Context of the kubeconfig [default: its current context]
+    #[arg(long, help_heading = "Connection")]
+    context: Option<String>,
+}
+
+impl KubeconfigArgs {
+    /// As in kubectl, an empty value counts as unset.
+    pub fn source(&self) -> ConfigSource {
+        let context = self.context.clone().filter(|name| !name.is_empty());
+        ConfigSource { file: self.kubeconfig.clone(), context, no_plugins: false }
+    }
+
+    /// Returns `--kubeconfig` and `--context` for a child process.
+    pub fn arguments(&self) -> Vec<String> {
+        let file = self.kubeconfig.iter().map(|path| format!("--kubeconfig={}", path.display()));
+        file.chain(self.context.iter().map(|name| format!("--context={name}"))).collect()
+    }
+}
 
 /// Connection flags shared by all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ClusterArgs {
-    /// Path to the kubeconfig [default: $KUBECONFIG, then the local cluster's, then this server's, then ~/.kube/config]
-    #[arg(long, help_heading = "Connection")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    config: KubeconfigArgs,
     /// Namespace [default: the kubeconfig's, or "default"]
     #[arg(short, long, help_heading = "Connection")]
     pub namespace: Option<String>,
 }
 
 impl ClusterArgs {
-    /// Whether the user named a kubeconfig.
+    /// Whether the user named a kubeconfig or a context.
     pub fn is_named(&self) -> bool {
-        self.kubeconfig.is_some() || std::env::var_os("KUBECONFIG").is_some()
+        self.config.kubeconfig.is_some() || self.config.context.is_some() || std::env::var_os("KUBECONFIG").is_some()
     }
 
     /// Returns the API client with the requested namespace.
     pub fn api(&self) -> anyhow::Result<Api> {
-        let mut api = match &self.kubeconfig {
-            Some(path) => Api::from_kubeconfig(path)?,
-            None => Api::from_environment()?,
-        };
+        let mut api = Api::load(&self.config.source())?;
         if let Some(namespace) = &self.namespace {
             api.namespace.clone_from(namespace);
         }
         Ok(api)
     }
+}
+
+/// Moves connection flags that precede the subcommand, where kubectl also accepts them, behind its arguments.
+pub fn move_leading_flags(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut end = 1;
+    while let Some(word) = arguments.get(end).and_then(|word| word.to_str())
+        && ["--kubeconfig", "--context", "--namespace", "-n"].contains(&word.split('=').next().unwrap_or_default())
+    {
+        end += if word.contains('=') { 1 } else { 2 };
+    }
+    if end < arguments.len() {
+        let dashes = arguments.iter().skip(end).position(|word| word == "--").map_or(arguments.len(), |at| end + at);
+        // The last arguments of `run` belong to the container.
+        let stop = match arguments[end].to_str() {
+            Some("run") => end + 1,
+            Some("container") => dashes.min(end + 2),
+            _ => dashes,
+        };
+        arguments[1..stop].rotate_left(end - 1);
+    }
+    arguments
 }
 
 /// Builds a query string with its leading `?`, omitting empty values. It is empty if all are omitted.
@@ -59,6 +102,19 @@ pub fn flag(on: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leading_connection_flags_move_behind_the_arguments() {
+        let check = |line: &str, expect: &str| {
+            let moved = move_leading_flags(line.split(' ').map(OsString::from).collect());
+            assert_eq!(moved.join(" ".as_ref()), expect);
+        };
+        check("skiff --context a -n=b get pods", "skiff get pods --context a -n=b");
+        check("skiff -n b exec web -- ls -n", "skiff exec web -n b -- ls -n");
+        check("skiff get -n b pods", "skiff get -n b pods");
+        check("skiff --context a run web ls", "skiff run --context a web ls");
+        check("skiff -n", "skiff -n");
+    }
 
     #[test]
     fn queries() {

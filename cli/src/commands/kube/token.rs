@@ -69,6 +69,10 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         Verb::Create { server, ttl, cluster } => {
             let (lifetime, api) = (lifetime(&ttl)?, cluster.api()?);
             let role = if server { Role::Server } else { Role::Agent };
+            anyhow::ensure!(
+                !api.ca.is_empty(),
+                "a token pins the CA, but your kubeconfig has no certificate-authority"
+            );
             let token = join::write_token(&api, &api.ca, role, lifetime).await?;
             print_text(&format!("{token}\n"))?;
             let command = if server { "server --join" } else { "agent --server" };

@@ -81,7 +81,7 @@ fn delete(config: &mut Value, name: &str, previous: &str) {
 }
 
 fn read(path: &Path) -> anyhow::Result<Value> {
-    match fs::read_to_string(path) {
+    match skiff_runtime::text::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => parse(""),
         text => parse(&text?),
     }

@@ -1,0 +1,8 @@
+//! Loads the kubeconfigs that kubectl accepts. Errors name the file and the field.
+
+pub mod files;
+pub mod server;
+pub mod user;
+
+#[cfg(test)]
+mod tests;
