@@ -1,7 +1,8 @@
 //! `skiff apply`: server-side apply of manifests, with the field manager `skiff`.
 //!
 //! Three passes prevent a partial apply: all files are read, all kinds are resolved, and (for several objects) each is
-//! validated with a server dry run. Only then are the objects written, in file order.
+//! validated with a server dry run. Only then are the objects written, in file order, with custom
+//! resources after their CRDs.
 
 use super::discovery::{Discovery, Resource};
 use super::documents;
@@ -14,6 +15,10 @@ use skiff_api::manifest::{Document, field_errors};
 use skiff_client::{Api, ApiError};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long to wait for the server to serve the kind of a new CRD.
+const DEFINITION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Create or update objects from files
 #[derive(clap::Args, Debug)]
@@ -33,8 +38,9 @@ pub struct Options {
     /// Name of the field manager
     #[arg(long, default_value = "skiff")]
     field_manager: String,
-    /// With "server", submit the request without persisting it
-    #[arg(long, default_value = "none", value_parser = ["none", "server"])]
+    /// With "server", submit the request without persisting it; with "client", only read the files and resolve kinds
+    #[arg(long, default_value = "none", value_parser = ["none", "client", "server"])]
+    #[arg(num_args = 0..=1, default_missing_value = "client")]
     dry_run: String,
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -46,13 +52,26 @@ struct ResolvedDocument<'d> {
     resource: &'d Resource,
     namespace: String,
     name: String,
+    /// A CRD in the same files defines its kind.
+    has_definition: bool,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let documents = documents::read_all(&options.filename, options.recursive)?;
     let api = options.cluster.api()?;
-    let discovery = Discovery::load(&api).await?;
-    let ready = prepare(&documents, &discovery, &api, options.cluster.namespace.as_deref())?;
+    let mut discovery = Discovery::load(&api).await?;
+    let definitions = documents.iter().map(|one| &one.value).filter(|one| one["kind"] == "CustomResourceDefinition");
+    definitions.clone().for_each(|definition| discovery.add_definition(definition));
+    let mut ready = prepare(&documents, &discovery, &api, options.cluster.namespace.as_deref())?;
+    for one in &mut ready {
+        let name = format!("{}.{}", one.resource.plural, one.resource.group);
+        one.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
+    }
+    ready.sort_by_key(|one| one.has_definition);
+    if options.dry_run == "client" {
+        let lines = ready.iter().map(|one| format!("{}/{} read (dry run)\n", one.resource.qualified(), one.name));
+        return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
+    }
     let is_dry_run = options.dry_run == "server";
     if ready.len() > 1 || is_dry_run {
         dry_run_all(&api, &options, &ready).await?;
@@ -107,26 +126,58 @@ fn prepare_one<'d>(
         let error = anyhow!("metadata.namespace is {own:?}, but --namespace is {requested:?}; omit one of them");
         return Err(("metadata.namespace", error));
     }
-    Ok(ResolvedDocument { document, resource, namespace: own.unwrap_or(default).to_owned(), name })
+    Ok(ResolvedDocument {
+        document,
+        resource,
+        namespace: own.unwrap_or(default).to_owned(),
+        name,
+        has_definition: false,
+    })
 }
 
-/// Validates all objects with a server dry run, except those in a namespace that this batch creates.
+/// Validates all objects with a server dry run, except those that may need another object of this batch.
 async fn dry_run_all(api: &Api, options: &Options, ready: &[ResolvedDocument<'_>]) -> anyhow::Result<()> {
     let new_namespaces: Vec<&str> =
         ready.iter().filter(|r| r.resource.kind == "Namespace").map(|r| r.name.as_str()).collect();
+    let admits_pods = |kind: &str| ["ServiceAccount", "PriorityClass", "RuntimeClass"].contains(&kind);
+    let skips_pods = ready.iter().any(|one| admits_pods(&one.resource.kind));
     let mut errors = Vec::new();
     for one in ready {
-        if one.resource.namespaced && new_namespaces.contains(&one.namespace.as_str()) {
+        let in_new_namespace = one.resource.namespaced && new_namespaces.contains(&one.namespace.as_str());
+        if in_new_namespace || one.has_definition || (skips_pods && one.resource.kind == "Pod") {
             continue;
         }
-        if let Err(error) = patch(api, options, one, "All").await {
+        let has_version = ["uid", "resourceVersion"].iter().any(|key| !one.document.value["metadata"][key].is_null());
+        let live = if has_version { read(api, one).await? } else { None };
+        if let Err(error) = patch(api, options, one, live.as_ref(), "All").await {
             errors.push(format!("{error:#}"));
         }
     }
     if errors.is_empty() { Ok(()) } else { bail!("{}\nnothing was changed", errors.join("\n")) }
 }
 
-async fn patch(api: &Api, options: &Options, one: &ResolvedDocument<'_>, dry_run: &str) -> anyhow::Result<Value> {
+/// Removes the metadata that a server wrote into an exported object. Its `resourceVersion` remains a precondition only
+/// while the object that it was exported from is `live`.
+fn without_server_fields(mut object: Value, live: Option<&Value>) -> Value {
+    let uid = &object["metadata"]["uid"];
+    let is_same = live.is_some_and(|live| uid.is_null() || live["metadata"]["uid"] == *uid);
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|key, _| match key.as_str() {
+            "managedFields" | "creationTimestamp" | "generation" | "selfLink" => false,
+            "uid" | "resourceVersion" => is_same,
+            _ => true,
+        });
+    }
+    object
+}
+
+async fn patch(
+    api: &Api,
+    options: &Options,
+    one: &ResolvedDocument<'_>,
+    live: Option<&Value>,
+    dry_run: &str,
+) -> anyhow::Result<Value> {
     // Without --server-side, the file overrides concurrent scaling and edits, as with kubectl.
     let force = options.force_conflicts || !options.server_side;
     let pairs = [
@@ -136,7 +187,16 @@ async fn patch(api: &Api, options: &Options, one: &ResolvedDocument<'_>, dry_run
         ("dryRun", dry_run),
     ];
     let path = format!("{}{}", one.resource.path(Some(&one.namespace), &one.name), query(&pairs));
-    let response = api.patch(&path, "application/apply-patch+yaml", &one.document.value).await;
+    let object = without_server_fields(one.document.value.clone(), live);
+    let deadline = Instant::now() + DEFINITION_TIMEOUT;
+    let response = loop {
+        match api.patch(&path, "application/apply-patch+yaml", &object).await {
+            Err(error) if one.has_definition && is_missing(&error) && Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            response => break response,
+        }
+    };
     response.map_err(|error| match error.downcast_ref::<ApiError>() {
         Some(api_error) => {
             let name = format!("{}/{}", one.resource.qualified(), one.name);
@@ -149,15 +209,20 @@ async fn patch(api: &Api, options: &Options, one: &ResolvedDocument<'_>, dry_run
     })
 }
 
+async fn read(api: &Api, one: &ResolvedDocument<'_>) -> anyhow::Result<Option<Value>> {
+    match api.get(&one.resource.path(Some(&one.namespace), &one.name)).await {
+        Ok(object) => Ok(Some(object)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("reading {}/{}", one.resource.qualified(), one.name)),
+    }
+}
+
 /// Applies one object and returns the outcome.
 async fn write(api: &Api, options: &Options, one: &ResolvedDocument<'_>) -> anyhow::Result<&'static str> {
-    let before = match api.get(&one.resource.path(Some(&one.namespace), &one.name)).await {
-        Ok(object) => Some(object),
-        Err(error) if is_missing(&error) => None,
-        Err(error) => return Err(error).with_context(|| format!("reading {}/{}", one.resource.qualified(), one.name)),
-    };
-    let after = patch(api, options, one, "").await?;
-    let part = |object: &Value| applied(object, &one.document.value, &options.field_manager);
+    let before = read(api, one).await?;
+    let after = patch(api, options, one, before.as_ref(), "").await?;
+    let document = without_server_fields(one.document.value.clone(), None);
+    let part = |object: &Value| applied(object, &document, &options.field_manager);
     Ok(match before {
         None => "created",
         Some(before) if part(&before) == part(&after) => "unchanged",
@@ -184,6 +249,15 @@ fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn an_exported_version_guards_only_the_object_that_it_came_from() {
+        let exported = json!({"metadata": {"name": "a", "uid": "1", "resourceVersion": "7", "managedFields": []}});
+        let sent = |live: Option<Value>| without_server_fields(exported.clone(), live.as_ref())["metadata"].clone();
+        assert_eq!(sent(None), json!({"name": "a"}));
+        assert_eq!(sent(Some(json!({"metadata": {"uid": "2"}}))), json!({"name": "a"}));
+        assert_eq!(sent(Some(exported.clone())), json!({"name": "a", "uid": "1", "resourceVersion": "7"}));
+    }
 
     #[test]
     fn ignores_concurrent_controller_writes() {

@@ -8,7 +8,7 @@ use skiff_client::Api;
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A resource from API discovery.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resource {
     pub group: String,
     pub version: String,
@@ -86,6 +86,20 @@ impl Discovery {
         let mut resources = read(&core?);
         resources.extend(read(&groups?));
         Ok(Discovery { resources })
+    }
+
+    /// Adds the kinds of a CRD that may not exist yet.
+    pub fn add_definition(&mut self, definition: &Value) {
+        let spec = &definition["spec"];
+        let served = spec["versions"].as_array().into_iter().flatten().filter(|version| version["served"] == true);
+        self.resources.extend(served.map(|version| Resource {
+            group: text(&spec["group"]),
+            version: text(&version["name"]),
+            plural: text(&spec["names"]["plural"]),
+            kind: text(&spec["names"]["kind"]),
+            namespaced: spec["scope"] == "Namespaced",
+            ..Resource::default()
+        }));
     }
 
     /// Resolves `pods`, `pod`, `po`, `Pod`, `deployments.apps` or `deployments.v1.apps`. The core group takes

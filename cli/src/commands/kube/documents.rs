@@ -4,7 +4,8 @@
 
 use anyhow::{Context as _, bail};
 use skiff_api::manifest::{self, Document};
-use std::io::Read as _;
+use skiff_runtime::text;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 /// Reads files, directories (.yaml, .yml and .json files in name order) and `-`, reporting all errors together.
@@ -12,24 +13,30 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
     let mut documents = Vec::new();
     let mut problems = Vec::new();
     let mut take = |file: &str, text: &str| {
-        for parsed in manifest::parse(file, text) {
+        for parsed in manifest::parse_leniently(file, text) {
             match parsed {
                 Ok(document) => documents.push(document),
                 Err(problem) => problems.push(problem),
             }
         }
     };
-    for path in paths {
+    for path in paths.iter().flat_map(|path| split_list(path)) {
         if path.as_os_str() == "-" {
-            let mut text = String::new();
-            std::io::stdin().read_to_string(&mut text).context("reading stdin")?;
-            take("stdin", &text);
+            let mut bytes = Vec::new();
+            std::io::stdin().read_to_end(&mut bytes).context("reading stdin")?;
+            take("stdin", &text::decode(&bytes).context("reading stdin")?);
             continue;
         }
-        for file in files(path, recursive)? {
-            let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        for file in files(&path, recursive)? {
+            let text = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
             take(&file.display().to_string(), &text);
         }
+    }
+    let mut warnings: Vec<_> = documents.iter().filter_map(|document| document.warning.as_ref()).collect();
+    warnings.dedup();
+    // Scripts that were written for kubectl expect no output here.
+    if std::io::stderr().is_terminal() {
+        warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
     }
     if !problems.is_empty() {
         bail!("{}", problems.join("\n"));
@@ -40,8 +47,19 @@ pub fn read_all(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<Docume
     Ok(documents)
 }
 
+/// Splits `a.yaml,b.yaml`, unless a file has that name.
+fn split_list(path: &Path) -> Vec<PathBuf> {
+    match path.to_str().filter(|_| !path.exists()) {
+        Some(list) => list.split(',').map(PathBuf::from).collect(),
+        None => vec![path.to_owned()],
+    }
+}
+
 /// Expands a path to manifest files.
 fn files(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
+    if path.starts_with("https:") || path.starts_with("http:") {
+        bail!("URLs are not supported; use `curl -fsSL {}` and pipe it to -f -", path.display());
+    }
     let about = || format!("the path {:?} cannot be read", path.display().to_string());
     if !std::fs::metadata(path).with_context(about)?.is_dir() {
         return Ok(vec![path.to_owned()]);

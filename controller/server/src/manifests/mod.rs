@@ -44,7 +44,7 @@ struct ManifestFile {
 impl ManifestFile {
     fn read(root: &Path, path: &Path, stamp: Stamp) -> ManifestFile {
         let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
-        let pending = match stamp.clone().and_then(|_| std::fs::read_to_string(path).map_err(|e| e.to_string())) {
+        let pending = match stamp.clone().and_then(|_| skiff_runtime::text::read(path).map_err(|e| e.to_string())) {
             Ok(text) => manifest::parse(&name, &text),
             Err(error) => vec![Err(format!("{name}: cannot read the file: {error}"))],
         };

@@ -5,6 +5,7 @@ mod locate;
 pub use locate::field_errors;
 use locate::line_of;
 use serde_json::Value;
+use serde_yaml::DuplicateKeyPolicy;
 use std::sync::Arc;
 
 /// One object of a manifest file.
@@ -19,6 +20,8 @@ pub struct Document {
     /// The object's index, if the document is a list.
     item: Option<usize>,
     pub value: Value,
+    /// A problem that [`parse_leniently`] tolerated, starting with `file:line`.
+    pub warning: Option<String>,
 }
 
 impl Document {
@@ -39,16 +42,37 @@ fn first_line(text: &str) -> usize {
 /// Parses YAML or JSON into documents, expanding lists and skipping empty documents. An invalid document yields a
 /// message that starts with `file:line`, and does not affect the others.
 pub fn parse(file: &str, text: &str) -> Vec<Result<Document, String>> {
+    parse_with(file, text, false)
+}
+
+/// Like [`parse`], but the last value of a repeated key wins, as in kubectl. A repeated `kind` remains an error, because
+/// it means that a `---` is missing and an object would be lost.
+pub fn parse_leniently(file: &str, text: &str) -> Vec<Result<Document, String>> {
+    parse_with(file, text, true)
+}
+
+fn parse_with(file: &str, text: &str, is_lenient: bool) -> Vec<Result<Document, String>> {
     let mut found = Vec::new();
     for (line, text) in split(text.trim_start_matches('\u{feff}')).into_iter().flat_map(split_json) {
         if text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
             continue;
         }
-        let options = serde_yaml::options! { legacy_octal_numbers: true, with_snippet: false };
-        match serde_yaml::from_str_with_options::<Value>(&text, options) {
+        let read = |duplicate_keys: DuplicateKeyPolicy| {
+            let options = serde_yaml::options! { legacy_octal_numbers: true, with_snippet: false, duplicate_keys: duplicate_keys };
+            serde_yaml::from_str_with_options::<Value>(&text, options)
+        };
+        let line_in_file =
+            |error: &serde_yaml::Error| line + error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
+        let has_two_kinds = text.lines().filter(|l| l.starts_with("kind:")).count() > 1;
+        let (mut parsed, mut warning) = (read(DuplicateKeyPolicy::Error), None);
+        if let Some(error) = parsed.as_ref().err().filter(|_| is_lenient && !has_two_kinds) {
+            warning = Some(format!("{file}:{}: a key is repeated, and its last value is used", line_in_file(error)));
+            parsed = read(DuplicateKeyPolicy::LastWins);
+        }
+        match parsed {
             Ok(Value::Null) => {}
             Ok(value) if value.is_object() => {
-                let document = Document { file: file.into(), line, text: text.into(), item: None, value };
+                let document = Document { file: file.into(), line, text: text.into(), item: None, value, warning };
                 found.extend(expand(document).into_iter().map(Ok));
             }
             Ok(_) => {
@@ -56,13 +80,13 @@ pub fn parse(file: &str, text: &str) -> Vec<Result<Document, String>> {
                 found.push(Err(format!("{file}:{line}: an object was expected, with apiVersion and kind")));
             }
             Err(error) => {
-                let at = error.location().map_or(0, |l| (l.line() as usize).saturating_sub(1));
                 // The parser's message can quote the text.
                 let message = match text.contains("Secret") {
+                    _ if has_two_kinds => "kind is set twice; put a line with --- between objects".into(),
                     true => "invalid YAML (no details, because the document may hold a Secret)".into(),
                     false => strip_location(&error.to_string()),
                 };
-                found.push(Err(format!("{file}:{}: {message}", line + at)));
+                found.push(Err(format!("{file}:{}: {message}", line_in_file(&error))));
             }
         }
     }
@@ -118,6 +142,7 @@ fn split(text: &str) -> Vec<(usize, String)> {
 /// Strips the parser's line numbers, which are relative to the document instead of the file.
 fn strip_location(message: &str) -> String {
     let first = message.lines().next().unwrap_or_default();
+    let first = first.split(", set DuplicateKeyPolicy").next().unwrap_or_default();
     let cut = first.find(" at line ").unwrap_or(first.len());
     let text = first[..cut].trim_end_matches(':');
     match text.strip_prefix("error: ").unwrap_or(text).split_once(": ") {
@@ -150,6 +175,14 @@ mod tests {
         check("{\n\t\"kind\": \"A\"\n}\n{\"kind\": \"B\"}\n", &["A f.yaml:1", "B f.yaml:4"]);
         check("kind: PodList\nitems:\n- {}\n- {}\n", &["Pod f.yaml:3", "Pod f.yaml:4"]);
         check("kind: AllowList\nmetadata: {name: a}\nitems: []\n", &["AllowList f.yaml:1"]);
+    }
+
+    #[test]
+    fn lenient_parsing_warns_about_repeated_keys_but_loses_no_object() {
+        let one = parse_leniently("f", "kind: A\ndata:\n  k: one\n  k: two\n").remove(0).unwrap();
+        assert_eq!(one.value["data"]["k"], "two");
+        assert!(one.warning.unwrap().starts_with("f:4: a key is repeated"));
+        assert!(parse_leniently("f", "kind: A\nkind: B\n").remove(0).unwrap_err().contains("---"));
     }
 
     #[test]
