@@ -13,6 +13,6 @@ pub(super) fn format_error(error: &anyhow::Error) -> String {
 }
 
 /// Whether the error is a 404 from the server.
-pub(super) fn is_missing(error: &anyhow::Error) -> bool {
+pub fn is_missing(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ApiError>().is_some_and(|e| e.code == 404)
 }

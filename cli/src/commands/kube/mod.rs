@@ -28,6 +28,7 @@ pub mod member;
 mod names;
 mod output;
 pub mod policy;
+pub mod port_forward;
 pub mod push;
 pub mod rebalance;
 pub mod scale;
@@ -39,11 +40,13 @@ pub mod token_key;
 pub mod upgrade;
 mod whatif;
 
+pub(crate) use errors::is_missing;
+pub(crate) use get::LineReader;
 pub(crate) use output::{JsonArgs, print_bytes};
-pub(crate) use target::ClusterArgs;
+pub(crate) use target::{ClusterArgs, KubeconfigArgs, encode, flag, move_leading_flags, query};
 pub(crate) use terminal::{RawMode, size as window};
 
-use errors::{format_error, is_missing};
+use errors::format_error;
 use std::process::ExitCode;
 
 /// The subcommands.
@@ -58,6 +61,7 @@ pub enum Verb {
     Explain(explain::Options),
     Logs(logs::Options),
     Exec(exec::Options),
+    PortForward(port_forward::Options),
     Rebalance(rebalance::Options),
     Scale(scale::Options),
     Image(image::Options),
@@ -85,6 +89,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Explain(options) => explain::run(options).await,
         Verb::Logs(options) => logs::run(options).await,
         Verb::Exec(options) => exec::run(options).await,
+        Verb::PortForward(options) => port_forward::run(options).await,
         Verb::Rebalance(options) => rebalance::run(options).await,
         Verb::Scale(options) => scale::run(options).await,
         Verb::Image(options) => image::run(options).await,

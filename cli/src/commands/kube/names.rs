@@ -1,6 +1,7 @@
 //! Parses resource arguments such as `pods`, `pod web-1`, `pod/web-1 svc/web` and `pods,services`.
 
 use super::discovery::{Discovery, Resource};
+use super::target::{encode, query};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use skiff_client::Api;
@@ -51,20 +52,38 @@ pub async fn pod(api: &Api, word: &str) -> anyhow::Result<String> {
         return Ok(name.to_owned());
     }
     let object = api.get(&resource.path(Some(&api.namespace), name)).await?;
-    let selector = selector_of(&object).with_context(|| format!("{word} selects no pods"))?;
-    let pods = discovery.find("pods")?.path(Some(&api.namespace), "");
-    let list = api.get(&format!("{pods}{}", super::target::query(&[("labelSelector", &selector)]))).await?;
-    let mut found: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
-    found.sort_by_key(|p| p["status"]["phase"] != "Running");
-    let first = found.first().and_then(|p| p["metadata"]["name"].as_str());
-    Ok(first.with_context(|| format!("{word} has no pods"))?.to_owned())
+    let pod = best_pod(api, word, &object).await?.unwrap_or_default();
+    Ok(pod["metadata"]["name"].as_str().with_context(|| format!("{word} has no pods"))?.to_owned())
+}
+
+/// Selects a pod of the workload or Service `word`, preferring one that runs, is not terminating, and is Ready.
+pub async fn best_pod(api: &Api, word: &str, object: &Value) -> anyhow::Result<Option<Value>> {
+    let selector = selector_of(object).with_context(|| format!("{word} selects no pods"))?;
+    let query = query(&[("labelSelector", &selector)]);
+    let list = api.get(&format!("/api/v1/namespaces/{}/pods{query}", encode(&api.namespace))).await?;
+    let rank = |pod: &&Value| {
+        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        (pod["status"]["phase"] != "Running", !pod["metadata"]["deletionTimestamp"].is_null(), !is_ready)
+    };
+    Ok(list["items"].as_array().into_iter().flatten().min_by_key(rank).cloned())
 }
 
 /// The label selector of a workload or Service, as a query.
 fn selector_of(object: &Value) -> Option<String> {
     let selector = &object["spec"]["selector"];
-    let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object())?;
-    let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+    let expressions = selector["matchExpressions"].as_array();
+    let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object().filter(|_| expressions.is_none()));
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let mut pairs: Vec<String> = labels.into_iter().flatten().map(|(k, v)| format!("{k}={}", text(v))).collect();
+    pairs.extend(expressions.into_iter().flatten().map(|one| {
+        let values: Vec<_> = one["values"].as_array().into_iter().flatten().map(text).collect();
+        match text(&one["operator"]).to_lowercase().as_str() {
+            "exists" => text(&one["key"]),
+            "doesnotexist" => format!("!{}", text(&one["key"])),
+            operator => format!("{} {operator} ({})", text(&one["key"]), values.join(",")),
+        }
+    }));
     (!pairs.is_empty()).then(|| pairs.join(","))
 }
 
@@ -100,6 +119,9 @@ mod tests {
         let check = |object: Value, expect: Option<&str>| assert_eq!(selector_of(&object).as_deref(), expect);
         check(json!({"spec": {"selector": {"matchLabels": {"a": "b", "c": "d"}}}}), Some("a=b,c=d"));
         check(json!({"spec": {"selector": {"app": "web"}}}), Some("app=web"));
+        let expressions =
+            json!([{"key": "a", "operator": "In", "values": ["b", "c"]}, {"key": "d", "operator": "Exists"}]);
+        check(json!({"spec": {"selector": {"matchExpressions": expressions}}}), Some("a in (b,c),d"));
         check(json!({"spec": {}}), None);
     }
 }

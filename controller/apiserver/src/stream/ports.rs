@@ -2,7 +2,8 @@
 //! and an error channel.
 //!
 //! Source: the v4.channel.k8s.io protocol of port-forward. Each channel starts with its port number as two
-//! little-endian bytes. One WebSocket is one connection to each port, and there is no half-close.
+//! little-endian bytes. One WebSocket is one connection to each port, and there is no half-close. As an
+//! extension for `skiff port-forward`, a message on channel 255 closes the input of the channel that it names.
 
 use super::channels::ChannelProtocol;
 use super::route::{PodRoute, parse_final_status};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 /// Messages buffered in each direction.
 const QUEUE: usize = 8;
+const CLOSE: u8 = 255;
 /// Maximum ports per request. A channel number is a byte or a single character.
 pub const PORTS_MAX: usize = 16;
 
@@ -30,7 +32,7 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
     let mut connections = JoinSet::new();
     for (index, port) in (0u8..).zip(ports) {
         let (input, received) = mpsc::channel(QUEUE);
-        inputs.push(input);
+        inputs.push(Some(input));
         let side = PortChannels { dialect, data: index * 2, out: out.clone() };
         connections.spawn(connection(route.clone(), port, side, received));
     }
@@ -41,7 +43,10 @@ pub async fn serve(socket: WebSocket, dialect: ChannelProtocol, route: Arc<PodRo
                 return;
             }
             let Some((number, mut data)) = dialect.decode(message) else { continue };
-            let Some(input) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
+            if let (CLOSE, &[closed]) = (number, &data[..]) {
+                inputs.get_mut(usize::from(closed / 2)).and_then(Option::take);
+            }
+            let Some(Some(input)) = inputs.get(usize::from(number / 2)).filter(|_| number % 2 == 0) else { continue };
             while !data.is_empty() {
                 let piece = data.split_to(data.len().min(CHUNK_BYTES_MAX));
                 if input.send(piece).await.is_err() {
@@ -107,6 +112,7 @@ async fn relay(
                 break;
             }
         }
+        let _ = send.send(Frame { channel: channel::CLOSE, data: Bytes::from_static(&[channel::DATA]) }).await;
         std::future::pending::<()>().await;
     };
     let down = async {
