@@ -1,12 +1,17 @@
 //! `skiff build`: builds an image from a Dockerfile and stores it locally, exports it or pushes it.
 
+pub(super) mod docker_flags;
+mod output;
+
 use super::kube::image::{self, PullStep};
-use super::kube::push;
+use super::kube::{KubeconfigArgs, push};
 use crate::progress::ProgressArgs;
 use anyhow::{Context as _, ensure};
+use docker_flags::{DockerFlags, FlagTable, Handling};
+use output::Output;
 use skiff_build::{BuildEvent, BuildOptions, Builder, ImageSource, sanitize};
-use skiff_client::Api;
 use skiff_client::registries::RegistryArgs;
+use skiff_client::{Api, ConfigSource};
 use skiff_client::{grpc, transfer};
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::ProgressMeter;
@@ -34,7 +39,7 @@ pub struct BuildArgs {
     /// Image name, as NAME[:TAG]; may be repeated
     #[arg(short, long = "tag")]
     tag: Vec<String>,
-    /// Path to the Dockerfile [default: DIR/Dockerfile]
+    /// Path to the Dockerfile, or - for stdin [default: DIR/Dockerfile]
     #[arg(short, long)]
     file: Option<PathBuf>,
     /// Set a build argument, as NAME=VALUE; NAME alone reads it from the environment
@@ -46,6 +51,18 @@ pub struct BuildArgs {
     /// Do not use the build cache
     #[arg(long)]
     no_cache: bool,
+    /// Do not use the build cache for these stages
+    #[arg(long, value_name = "STAGE", value_delimiter = ',')]
+    no_cache_filter: Vec<String>,
+    /// Network of RUN steps; the default is the host's
+    #[arg(long, default_value = "default", value_parser = ["default", "host", "none"])]
+    network: String,
+    /// Add an entry to /etc/hosts of RUN steps
+    #[arg(long, value_name = "NAME:ADDRESS", value_parser = docker_flags::hosts_line, value_delimiter = ',')]
+    add_host: Vec<String>,
+    /// Size of /dev/shm in RUN steps [default: 64m]
+    #[arg(long, value_name = "SIZE", value_parser = docker_flags::bytes)]
+    shm_size: Option<u64>,
     /// Always pull base images, even if they are cached
     #[arg(long)]
     pull: bool,
@@ -58,9 +75,18 @@ pub struct BuildArgs {
     /// Secret that steps may mount: id=NAME,src=FILE or id=NAME,env=VARIABLE
     #[arg(long)]
     secret: Vec<String>,
-    /// Also write the image to an OCI archive, for `skiff image import`, `docker load` and other tools
-    #[arg(long)]
-    output: Option<PathBuf>,
+    /// Also write the image to an OCI archive FILE, for `skiff image import` or `docker load`; or type=TYPE,dest=PATH
+    #[arg(long, value_parser = Output::file)]
+    output: Vec<Output>,
+    /// Also write the image's files into a directory; or type=TYPE,dest=PATH
+    #[arg(short = 'o', value_name = "DIR", value_parser = Output::directory)]
+    output_dir: Vec<Output>,
+    /// Write the image ID to a file
+    #[arg(long, value_name = "FILE")]
+    iidfile: Option<PathBuf>,
+    /// With quiet or none, show no progress; the other modes print plain lines
+    #[arg(long, default_value = "auto", value_parser = ["auto", "plain", "tty", "quiet", "none"])]
+    progress: String,
     /// Push the image to the cluster of the current kubeconfig, or to a registry with --push=REGISTRY/NAME:TAG
     #[arg(long, value_name = "TO", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     push: Option<String>,
@@ -72,16 +98,48 @@ pub struct BuildArgs {
     data_dir: PathBuf,
     #[command(flatten)]
     registries: RegistryArgs,
-    /// Build context directory
+    #[command(flatten)]
+    cluster: KubeconfigArgs,
+    /// Build context directory, or - for a tar archive or a Dockerfile on stdin
     dir: PathBuf,
+    #[command(flatten)]
+    docker: DockerFlags<BuildFlags>,
+}
+
+/// The other flags of `docker build` and `docker buildx build`.
+#[derive(Debug)]
+struct BuildFlags;
+
+impl FlagTable for BuildFlags {
+    const FLAGS: &[(&str, Handling)] = &[
+        ("rm force-rm load compress debug", Handling::Accept),
+        ("cache-from= cache-to=", Handling::Warn("the build cache is in --data-dir")),
+        ("builder=default isolation=default cgroup-parent=", Handling::Warn("steps run in Skiff's own runtime")),
+        (
+            "provenance=false|0 sbom=false|0 attest= annotation=",
+            Handling::Warn("images get no attestations or annotations"),
+        ),
+        ("squash", Handling::Warn("to get one layer, COPY --from the last stage into FROM scratch")),
+        (
+            "memory= memory-swap= cpu-shares= cpu-period= cpu-quota= cpuset-cpus= cpuset-mems= ulimit=",
+            Handling::Warn("steps have no resource limits"),
+        ),
+        ("ssh=", Handling::Reject("pass the key with --secret")),
+        ("build-context=", Handling::Reject("put the files into the context, or name the image in COPY --from")),
+        ("allow=network.host security-opt=", Handling::Reject("a step gets a container's default privileges")),
+        ("check call=build", Handling::Reject("Skiff has no Dockerfile linter")),
+        ("metadata-file=", Handling::Reject("use --iidfile")),
+    ];
 }
 
 pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     ensure!(nix::unistd::geteuid().is_root(), "skiff build needs root, because its steps are containers (try sudo)");
     // File modes in the image must not depend on the caller's umask.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    args.docker.check()?;
     let options = args.options()?;
-    let quiet = args.quiet;
+    let quiet = args.quiet || ["quiet", "none"].contains(&args.progress.as_str());
+    let source = checked_source(&args.cluster)?;
     ensure!(
         args.push.as_deref() != Some("") || !args.tag.is_empty(),
         "--push to the cluster needs a name: -t NAME:TAG"
@@ -98,7 +156,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
                 show(event, &mut pull.lock().unwrap_or_else(PoisonError::into_inner));
             }
         };
-        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }), &tell).await
+        skiff_build::build(&own, &options, &ClusterImageSource(ProgressArgs { quiet }, source), &tell).await
     });
     let record = tokio::select! {
         built = &mut build => built.context("the build task terminated unexpectedly")??,
@@ -112,7 +170,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(130));
         }
     };
-    if quiet {
+    if args.quiet {
         tell!("{}", record.id);
     } else {
         let name = names.first().map_or("an image without a name", String::as_str);
@@ -127,15 +185,16 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
 /// Exports and pushes the image as the flags request.
 async fn deliver(args: &BuildArgs, store: &ImageStore, record: &ImageRecord) -> anyhow::Result<()> {
     let progress = ProgressArgs { quiet: args.quiet };
-    if let Some(path) = &args.output {
-        let file = std::fs::File::create(path).with_context(|| format!("creating {}", path.display()))?;
-        let step = progress.step(format!("writing {}", path.display()));
-        store.export(record.id.as_str(), std::io::BufWriter::new(step.bytes().wrap_write(file)))?;
+    if let Some(path) = &args.iidfile {
+        std::fs::write(path, record.id.as_str()).with_context(|| format!("writing {}", path.display()))?;
+    }
+    for output in args.output.iter().chain(&args.output_dir) {
+        output.write(store, record, &args.tag, progress).await?;
     }
     match args.push.as_deref() {
         None => {}
         Some("") => {
-            for stored in upload_to_cluster(store, record, &args.tag, progress).await? {
+            for stored in upload_to_cluster(store, record, args, progress).await? {
                 eprintln!("pushed {}", image::describe(&stored));
             }
         }
@@ -162,23 +221,33 @@ pub(super) fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
 async fn upload_to_cluster(
     store: &ImageStore,
     record: &ImageRecord,
-    names: &[String],
+    args: &BuildArgs,
     progress: ProgressArgs,
 ) -> anyhow::Result<Vec<pb::ImageRecord>> {
-    let full = names.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
+    let full = args.tag.iter().map(|name| Ok(skiff_runtime::image::ImageName::parse(name)?.to_string()));
     let full = full.collect::<anyhow::Result<Vec<_>>>()?;
     let chunks = transfer::send_as(store, record.id.to_string(), full);
-    let (api, step) = (Api::from_environment()?, progress.step("pushing to the cluster"));
+    let (api, step) = (Api::load(&args.cluster.source())?, progress.step("pushing to the cluster"));
     api.put_chunks(chunks, push::counter(&step)).await.context("uploading the image to the cluster")
 }
 
+/// Selects the cluster in which images are looked up. Lookups ignore errors, so one that the flags name is checked
+/// here. Any other must not prompt for a login.
+pub fn checked_source(cluster: &KubeconfigArgs) -> anyhow::Result<ConfigSource> {
+    let source = cluster.source();
+    if source.file.is_none() && source.context.is_none() {
+        return Ok(ConfigSource { no_plugins: true, ..source });
+    }
+    Api::load(&source).map(|_| source)
+}
+
 /// Provides the cluster's images as base images.
-struct ClusterImageSource(ProgressArgs);
+struct ClusterImageSource(ProgressArgs, ConfigSource);
 
 impl ImageSource for ClusterImageSource {
     async fn fetch(&self, store: &ImageStore, name: &str) -> bool {
         let bring = async {
-            let channel = Api::from_environment()?.grpc()?;
+            let channel = Api::load(&self.1)?.grpc()?;
             let architecture = store.architecture().to_owned();
             let request = pb::ImageRequest { reference: name.to_owned(), architecture, ..Default::default() };
             let mut client = grpc::client(channel.clone());
@@ -195,8 +264,8 @@ impl ImageSource for ClusterImageSource {
 }
 
 /// Fetches an image from the cluster of the current kubeconfig. Returns false if it is unavailable.
-pub async fn from_cluster(store: &ImageStore, name: &str, progress: ProgressArgs) -> bool {
-    ClusterImageSource(progress).fetch(store, name).await
+pub async fn from_cluster(store: &ImageStore, name: &str, progress: ProgressArgs, source: ConfigSource) -> bool {
+    ClusterImageSource(progress, source).fetch(store, name).await
 }
 
 impl BuildArgs {
@@ -212,18 +281,26 @@ impl BuildArgs {
                 .with_context(|| format!("SOURCE_DATE_EPOCH={text} is not a number of seconds since 1970"))
         });
         let label = |text: &String| {
-            let (name, value) = text.split_once('=').with_context(|| format!("--label {text:?} is not NAME=VALUE"))?;
-            anyhow::Ok((name.to_owned(), value.to_owned()))
+            let (name, value) = text.split_once('=').unwrap_or((text, ""));
+            ensure!(!name.is_empty(), "--label {text:?} is not NAME=VALUE");
+            Ok((name.to_owned(), value.to_owned()))
         };
+        let dir = self.dir.to_string_lossy();
+        let is_remote = !self.dir.exists() && (dir.contains("://") || dir.starts_with("git@"));
+        ensure!(!is_remote, "a URL is not supported as the context: clone it, or pipe its archive to `skiff build -`");
         Ok(BuildOptions {
             context: self.dir.clone(),
             dockerfile: self.file.clone(),
             names: self.tag.clone(),
             arguments,
-            target: self.target.clone(),
+            target: self.target.clone().filter(|name| !name.is_empty()),
             no_cache: self.no_cache,
+            no_cache_stages: self.no_cache_filter.clone(),
+            no_network: self.network == "none",
+            extra_hosts: self.add_host.concat(),
+            shm_bytes: self.shm_size.unwrap_or(0),
             pull: self.pull,
-            platform: self.platform.clone(),
+            platform: self.platform.clone().filter(|name| !name.is_empty()),
             labels: self.label.iter().map(label).collect::<Result<_, _>>()?,
             secrets: self.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?,
             source_date_epoch: newest.transpose()?,
@@ -237,8 +314,14 @@ fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     use std::io::Read as _;
     let mut options: BTreeMap<&str, &str> = text.split(',').filter_map(|option| option.split_once('=')).collect();
     let id = options.remove("id").with_context(|| format!("--secret {text:?} has no name: id=NAME,src=FILE"))?;
-    options.remove("type");
-    let content = match (options.remove("src").or_else(|| options.remove("source")), options.remove("env")) {
+    let (source, variable) = (options.remove("src").or_else(|| options.remove("source")), options.remove("env"));
+    // As in Docker, the ID alone names a variable, or else a file.
+    let is_file = variable.is_none() && std::env::var_os(id).is_none() && std::path::Path::new(id).is_file();
+    let place = match options.remove("type") {
+        Some("env") => (None, variable.or(source)),
+        _ => (source.or(is_file.then_some(id)), variable),
+    };
+    let content = match place {
         (Some(path), _) => {
             let file = std::fs::File::open(path).with_context(|| format!("opening the secret {id}, {path}"))?;
             let mut content = Vec::new();
@@ -293,6 +376,7 @@ mod tests {
         check(&format!("type=file,id=a,source={}", path.display()), Ok(("a", "s")));
         check("id=a,env=CARGO_PKG_NAME", Ok(("a", "skiff")));
         check("id=CARGO_PKG_NAME", Ok(("CARGO_PKG_NAME", "skiff")));
+        check("type=env,id=a,src=CARGO_PKG_NAME", Ok(("a", "skiff")));
         check("src=x", Err("no name"));
         check("id=a,src=/none", Err("/none"));
         check("id=a,env=CARGO_PKG_NAME,mode=1", Err("only id, src and env are supported"));

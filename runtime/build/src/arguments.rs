@@ -45,7 +45,15 @@ impl Arguments {
             let parts = [("PLATFORM", platform), ("OS", os), ("ARCH", architecture), ("VARIANT", "")];
             global.extend(parts.map(|(part, value)| (format!("{prefix}{part}"), value.to_owned())));
         }
+        for (name, value) in &mut global {
+            *value = given.get(name).unwrap_or(value).clone();
+        }
         Arguments { given, global, escape }
+    }
+
+    /// Sets `TARGETSTAGE`, the name of the stage to build.
+    pub fn set_target_stage(&mut self, name: &str) {
+        self.global.insert("TARGETSTAGE".into(), name.into());
     }
 
     /// Processes an instruction before the first `FROM`.
@@ -87,9 +95,12 @@ impl Arguments {
         Expander::new(self.escape, &|name| self.global.get(name).cloned()).word(text)
     }
 
-    /// The proxy arguments that were passed.
+    /// The proxy arguments that were passed. Each also sets its twin in the other case.
     pub fn proxies(&self) -> impl Iterator<Item = (&str, &str)> {
-        PROXIES.iter().filter_map(|name| self.given.get(*name).map(|value| (*name, value.as_str())))
+        PROXIES.iter().filter_map(|name| {
+            let twin = || self.given.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+            Some((*name, self.given.get(*name).or_else(twin)?.as_str()))
+        })
     }
 
     /// Arguments that were passed but never declared.
@@ -100,7 +111,9 @@ impl Arguments {
                 _ => false,
             })
         };
-        let known = |name: &&str| PROXIES.contains(name) || *name == "SOURCE_DATE_EPOCH" || declares(name);
+        let known = |name: &&str| {
+            PROXIES.contains(name) || *name == "SOURCE_DATE_EPOCH" || self.global.contains_key(*name) || declares(name)
+        };
         self.given.keys().map(String::as_str).filter(|name| !known(name)).collect()
     }
 }
@@ -116,12 +129,15 @@ pub fn platform() -> String {
 /// Fails for a non-Linux platform, or for a variant that could be confused with other images of the same architecture.
 pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, String> {
     let own = skiff_runtime::image::architecture();
-    let wanted = match platform {
-        "local" => Some(own),
-        "linux/arm64/v8" => Some("arm64"),
-        other => other.strip_prefix("linux/"),
+    let lower = platform.to_ascii_lowercase();
+    let wanted = match lower.strip_prefix("linux/").unwrap_or(&lower) {
+        "local" | "linux" => own,
+        "arm64/v8" | "aarch64" => "arm64",
+        "amd64/v1" | "x86_64" | "x86-64" => "amd64",
+        "i386" => "386",
+        other => other,
     };
-    let found = ARCHITECTURES.into_iter().chain([own]).find(|known| Some(*known) == wanted);
+    let found = ARCHITECTURES.into_iter().chain([own]).find(|known| *known == wanted);
     found.ok_or_else(|| {
         format!("the platform must be one of linux/{}; {platform} is not supported", ARCHITECTURES.join(", linux/"))
     })
@@ -148,7 +164,7 @@ mod tests {
         assert!(error.starts_with("f:3: only ARG"), "{error}");
         assert_eq!(arguments.expand("$A $B $C $D $TARGETPLATFORM").unwrap(), "given given  given-amd64 linux/amd64");
         assert_eq!(arguments.unused(&file.instructions), ["X"]);
-        assert_eq!(arguments.proxies().collect::<Vec<_>>(), [("no_proxy", "*")]);
+        assert_eq!(arguments.proxies().collect::<Vec<_>>(), [("NO_PROXY", "*"), ("no_proxy", "*")]);
         // In a stage, `ARG` without a default inherits the global value.
         assert_eq!(arguments.value("B", None, &|_| None), Ok(Some("given".into())));
         assert_eq!(arguments.value("B", Some("own"), &|_| None), Ok(Some("own".into())));
@@ -161,6 +177,8 @@ mod tests {
         check("local", Some(skiff_runtime::image::architecture()));
         check("linux/s390x", Some("s390x"));
         check("linux/arm64/v8", Some("arm64"));
+        check("linux/x86_64", Some("amd64"));
+        check("aarch64", Some("arm64"));
         check("linux/arm/v7", None);
         check("windows/amd64", None);
         check("linux/amd64,linux/arm64", None);

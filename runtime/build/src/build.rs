@@ -15,7 +15,7 @@ use crate::arguments::{Arguments, architecture_of, platform};
 use crate::builder::Builder;
 use crate::cache::{CacheEntry, CacheKey};
 use crate::configuration::Configuration;
-use crate::context::BuildContext;
+use crate::context::{BuildContext, resolve_stdin};
 use crate::copy::{self, CopySource};
 use crate::dockerfile::{Copy, Dockerfile, Instruction, Kind};
 use crate::error::{Error, Result};
@@ -33,9 +33,9 @@ const LAYERS_MAX: usize = 127;
 /// Build options.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
-    /// The build context directory.
+    /// The build context directory, or `-` for stdin.
     pub context: PathBuf,
-    /// The Dockerfile; defaults to `Dockerfile` in the context.
+    /// The Dockerfile, or `-` for stdin; defaults to `Dockerfile` in the context.
     pub dockerfile: Option<PathBuf>,
     /// Names for the image, in any form.
     pub names: Vec<String>,
@@ -45,6 +45,14 @@ pub struct BuildOptions {
     pub target: Option<String>,
     /// Ignore the build cache.
     pub no_cache: bool,
+    /// Ignore the build cache in the stages with these names.
+    pub no_cache_stages: Vec<String>,
+    /// Run all steps without a network.
+    pub no_network: bool,
+    /// Lines for the `/etc/hosts` of steps.
+    pub extra_hosts: String,
+    /// The size of each step's `/dev/shm`; 0 for the default.
+    pub shm_bytes: u64,
     /// Pull base images even if they are cached.
     pub pull: bool,
     /// The target platform, such as `linux/amd64`; defaults to the host's.
@@ -84,8 +92,9 @@ pub async fn build(
 ) -> Result<ImageRecord> {
     let names = options.names.iter().map(|name| tag(name)).collect::<Result<Vec<_>>>()?;
     let target = architecture_of(options.platform.as_deref().unwrap_or("local")).map_err(Error::new)?;
-    let (context, file) =
-        BuildContext::open(&options.context, options.dockerfile.as_deref(), &builder.digest_cache_dir())?;
+    let scratch = builder.images().scratch()?;
+    let (dir, dockerfile) = resolve_stdin(&options.context, options.dockerfile.as_deref(), scratch.path())?;
+    let (context, file) = BuildContext::open(&dir, dockerfile.as_deref(), &builder.digest_cache_dir())?;
     let mut arguments = Arguments::new(options.arguments.clone(), &format!("linux/{target}"), file.escape);
     for name in arguments.unused(&file.instructions) {
         progress.report(BuildEvent::Warning(format!(
@@ -93,6 +102,11 @@ pub async fn build(
         )));
     }
     let plan = BuildPlan::new(file, &mut arguments, options.target.as_deref())?;
+    let find = |name: &String| {
+        plan.find(name, plan.stages.len())
+            .ok_or_else(|| Error::new(format!("--no-cache-filter: there is no stage {name:?}")))
+    };
+    let uncached = options.no_cache_stages.iter().map(find).collect::<Result<_>>()?;
     // Block garbage collection until the image references the new layers.
     let _writing = builder.images().writing();
     let mut build = Build {
@@ -104,6 +118,7 @@ pub async fn build(
         arguments,
         plan,
         target,
+        uncached,
         done: BTreeMap::new(),
         made: Mutex::default(),
     };
@@ -136,6 +151,8 @@ struct Build<'a, O> {
     plan: BuildPlan,
     /// The architecture of stages that specify none.
     target: &'static str,
+    /// Stages that ignore the cache.
+    uncached: Vec<usize>,
     /// Stages that are complete.
     done: BTreeMap<usize, StageState>,
     /// Cache entries that have not been synced to disk yet.
@@ -220,9 +237,13 @@ impl<O: ImageSource> Build<'_, O> {
     async fn work(&self, stage: usize, state: &StageState, work: Work) -> Result<Option<(CacheEntry, bool)>> {
         match work {
             Work::Nothing => Ok(None),
-            Work::Directory { path, owner } => self.directory(state, &path, &owner).map(Some),
+            Work::Directory { path, owner } => self.directory(stage, state, &path, &owner).map(Some),
             Work::Copy(copy) => self.copy(stage, state, &copy).await.map(Some),
-            Work::Run(step) => self.run(stage, state, &step).await.map(Some),
+            Work::Run(mut step) => {
+                step.no_network |= self.options.no_network;
+                step.shm_bytes = self.options.shm_bytes;
+                self.run(stage, state, &step).await.map(Some)
+            }
         }
     }
 
@@ -231,8 +252,9 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     /// Looks up a key in the cache.
-    fn known(&self, key: &str) -> Option<(CacheEntry, bool)> {
-        let known = if self.options.no_cache { None } else { self.builder.cache.get(key, self.builder.images()) }?;
+    fn known(&self, stage: usize, key: &str) -> Option<(CacheEntry, bool)> {
+        let is_uncached = self.options.no_cache || self.uncached.contains(&stage);
+        let known = if is_uncached { None } else { self.builder.cache.get(key, self.builder.images()) }?;
         if known.boot.is_some() {
             // Another build created the entry and has not synced it.
             self.made().push((key.to_owned(), known.clone()));
@@ -251,12 +273,12 @@ impl<O: ImageSource> Build<'_, O> {
         Ok((entry, false))
     }
 
-    fn directory(&self, state: &StageState, path: &str, owner: &str) -> Result<(CacheEntry, bool)> {
+    fn directory(&self, stage: usize, state: &StageState, path: &str, owner: &str) -> Result<(CacheEntry, bool)> {
         let mut key = CacheKey::new("directory", &state.layers, self.options.source_date_epoch);
         key.add(path.as_bytes());
         key.add(owner.as_bytes());
         let key = key.finish();
-        if let Some(known) = self.known(&key) {
+        if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
         let (store, source_date_epoch) = (self.builder.images(), self.options.source_date_epoch);
@@ -280,6 +302,9 @@ impl<O: ImageSource> Build<'_, O> {
         let from = layers.map_or_else(|| CopySource::Context(&self.context), CopySource::Layers);
         let store = self.builder.images();
         let selection = copy::select(store, copy, &from).await?;
+        if copy.from.is_none() && selection.chosen.is_empty() && selection.made.is_empty() {
+            self.progress.report(BuildEvent::Warning(format!("no file matches {}", copy.sources.join(" "))));
+        }
         // A linked copy is independent of the base layers, except for resolving owner names.
         let below = if copy.link && copy.chown.is_none() { &[][..] } else { &state.layers };
         let mut key = CacheKey::new("copy", below, self.options.source_date_epoch);
@@ -291,7 +316,7 @@ impl<O: ImageSource> Build<'_, O> {
             copy.sources.iter().for_each(|source| key.add(source.as_bytes()));
         }
         let key = key.finish();
-        if let Some(known) = self.known(&key) {
+        if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
         let source_date_epoch = self.options.source_date_epoch;
@@ -307,6 +332,7 @@ impl<O: ImageSource> Build<'_, O> {
         }
         let mut key = CacheKey::new("run", &state.layers, self.options.source_date_epoch);
         key.step(step);
+        self.options.extra_hosts.lines().for_each(|line| key.add(line.as_bytes()));
         let mut mounts = Vec::new();
         for text in &step.mounts {
             let mount = mounts::read(text, &step.cwd).map_err(Error::new)?;
@@ -326,7 +352,7 @@ impl<O: ImageSource> Build<'_, O> {
             mounts.push((mount, origin));
         }
         let key = key.finish();
-        if let Some(known) = self.known(&key) {
+        if let Some(known) = self.known(stage, &key) {
             return Ok(known);
         }
         let store = self.builder.images();
@@ -335,6 +361,7 @@ impl<O: ImageSource> Build<'_, O> {
             store,
             context: &self.context,
             secrets: &self.options.secrets,
+            extra_hosts: &self.options.extra_hosts,
             caches: &caches,
             scratch: &scratch,
         };

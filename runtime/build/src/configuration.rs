@@ -12,8 +12,8 @@ use crate::error::{Error, Result};
 
 /// The maximum configuration size that stores accept.
 const BYTES_MAX: usize = 4 << 20;
-/// The default `PATH` of an image built from scratch.
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The default `PATH` of an image that sets none.
+pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The image configuration document.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ impl Configuration {
         Configuration {
             architecture: skiff_runtime::image::architecture().into(),
             os: "linux".into(),
-            config: Execution { env: vec![PATH.into()], working_dir: "/".into(), ..Execution::default() },
+            config: Execution { env: vec![format!("PATH={PATH}")], working_dir: "/".into(), ..Execution::default() },
             ..Configuration::default()
         }
     }

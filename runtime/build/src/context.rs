@@ -1,20 +1,24 @@
 //! The build context: its directory, Dockerfile and `.dockerignore`.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
+use crate::archive;
 use crate::digests::DigestCache;
-use crate::dockerfile::Dockerfile;
+use crate::dockerfile::{Dockerfile, decode};
 use crate::error::{Error, Result};
 use crate::ignore::DockerIgnore;
 use crate::tree::SourceTree;
 
 /// Read limit for the Dockerfile and ignore files, which have stricter limits of their own.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
+
+/// The default names of the Dockerfile, in order of preference.
+const NAMES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 
 /// A build context.
 #[derive(Debug)]
@@ -34,7 +38,8 @@ impl BuildContext {
         if !root.metadata().is_ok_and(|metadata| metadata.is_dir()) {
             return Err(Error::new(format!("the context {} is not a directory", dir.display())));
         }
-        let path = dockerfile.map_or_else(|| dir.join("Dockerfile"), PathBuf::from);
+        let default = NAMES.iter().find(|name| dir.join(name).symlink_metadata().is_ok()).unwrap_or(&NAMES[0]);
+        let path = dockerfile.map_or_else(|| dir.join(default), PathBuf::from);
         let bytes = read(&root, dir, &path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if path.is_symlink() => {
                 Error::new(format!("{} links to no file in the context: name its target with -f", path.display()))
@@ -54,7 +59,7 @@ impl BuildContext {
                 Err(error) => return Err(Error::io("read", &path)(error)),
                 Ok(bytes) => {
                     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                    ignore = DockerIgnore::read(&name, &String::from_utf8_lossy(&bytes))?;
+                    ignore = DockerIgnore::read(&name, &decode(&name, &bytes)?.0)?;
                     break;
                 }
             }
@@ -75,6 +80,34 @@ impl BuildContext {
     /// Fails if they cannot be written.
     pub fn save_digests(&self) -> Result<()> {
         self.digests.save()
+    }
+}
+
+/// Returns the context directory and the Dockerfile, after storing the one that is `-` from stdin in `scratch`. A
+/// context from stdin is a tar archive, or a Dockerfile without other files.
+pub fn resolve_stdin(dir: &Path, dockerfile: Option<&Path>, scratch: &Path) -> Result<(PathBuf, Option<PathBuf>)> {
+    let (dash, saved, unpacked) = (Path::new("-"), scratch.join("stdin"), scratch.join("context"));
+    let save = || {
+        let mut file = File::options().read(true).write(true).create_new(true).open(&saved)?;
+        io::copy(&mut io::stdin(), &mut file)?;
+        file.rewind().map(|()| file)
+    };
+    let unpack = || {
+        let mut file = save()?;
+        std::fs::create_dir(&unpacked)?;
+        let is_archive = archive::is_archive(&mut file)?;
+        if is_archive { archive::unpack(&file, &unpacked) } else { Ok(()) }.map(|()| is_archive)
+    };
+    let failed = |error| Error::new(format!("read stdin: {error}"));
+    match (dir == dash, dockerfile == Some(dash)) {
+        (true, true) => Err(Error::new("stdin cannot be both the context and the Dockerfile")),
+        (false, false) => Ok((dir.to_owned(), dockerfile.map(PathBuf::from))),
+        (false, true) => save().map(|_| (dir.to_owned(), Some(saved.clone()))).map_err(failed),
+        (true, false) => match (unpack().map_err(failed)?, dockerfile) {
+            (true, _) => Ok((unpacked.clone(), dockerfile.map(|name| unpacked.join(name)))),
+            (false, None) => Ok((unpacked, Some(saved))),
+            (false, Some(_)) => Err(Error::new("with -f, the context on stdin must be a tar archive")),
+        },
     }
 }
 

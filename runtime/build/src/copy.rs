@@ -80,7 +80,7 @@ pub async fn select(store: &ImageStore, copy: &Copy, from: &CopySource<'_>) -> R
         CopySource::Context(context) => block_in_place(|| choose(&context.tree(), copy, &local))?,
         CopySource::Layers(_) => Vec::new(),
     };
-    if matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty() {
+    if matches!(from, CopySource::Context(_)) && chosen.is_empty() && names.is_empty() && !copy.target.ends_with('/') {
         return Err(nothing(copy));
     }
     let made = in_directory(scratch.path(), |tree| {
@@ -101,6 +101,7 @@ fn escaped(name: &str) -> String {
     name.chars().flat_map(|c| "*?[\\".contains(c).then_some('\\').into_iter().chain([c])).collect()
 }
 
+/// A pattern may match nothing if the target is a directory, as in `COPY yarn.lock* ./`.
 fn nothing(copy: &Copy) -> Error {
     Error::new(format!("there is nothing that {} matches", copy.sources.join(" ")))
 }
@@ -160,7 +161,7 @@ pub fn apply(
             let ignore = DockerIgnore::default();
             let tree = SourceTree { root: source, ignore: &ignore, digests: None };
             let found = choose(&tree, copy, &copy.sources.iter().collect::<Vec<_>>())?;
-            if found.is_empty() {
+            if found.is_empty() && !copy.target.ends_with('/') {
                 return Err(nothing(copy));
             }
             store.with_mounted(&under, Some(own.path()), |root| put(&tree, &found, root, None))?

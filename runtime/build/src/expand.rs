@@ -174,10 +174,10 @@ fn name(text: &mut Text<'_>) -> String {
     let mut name = String::new();
     match text.peek() {
         Some(c) if c.is_ascii_digit() => name.extend(std::iter::from_fn(|| text.next_if(char::is_ascii_digit))),
-        Some(c) if c.is_ascii_alphabetic() || *c == '_' => {
-            name.extend(std::iter::from_fn(|| text.next_if(|c| c.is_ascii_alphanumeric() || *c == '_')));
+        Some(c) if c.is_alphabetic() || *c == '_' => {
+            name.extend(std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')));
         }
-        Some('@' | '*' | '?' | '!') => name.extend(text.next()),
+        Some('@' | '*' | '?' | '!' | '#' | '-' | '$') => name.extend(text.next()),
         _ => {}
     }
     name
@@ -212,6 +212,7 @@ mod tests {
         check(r"Rex\ The\ Dog", "Rex The Dog");
         check("5$ $", "5$ $");
         check("$1x$?", "x");
+        check("pa$$foo", "pafoo");
         for (text, expect) in [
             ("${unset:-a b}", "a b"),
             ("${empty:-w}", "w"),

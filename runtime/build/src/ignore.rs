@@ -38,6 +38,9 @@ impl DockerIgnore {
         for (number, row) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             if !row.starts_with('#') {
                 let place = || SourceLine { file: file.to_owned(), line: number + 1, text: row.to_owned() };
+                if row.contains(char::REPLACEMENT_CHARACTER) {
+                    return Err(Error::new("this pattern is not UTF-8; save the file as UTF-8").at(&place()));
+                }
                 ignore.add(row).map_err(|message| Error::new(message).at(&place()))?;
             }
         }

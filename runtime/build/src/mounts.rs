@@ -1,5 +1,7 @@
 //! Parser of `RUN --mount` options. Source: Dockerfile reference, "RUN --mount".
 
+const QUOTES: [char; 2] = ['"', '\''];
+
 /// One mount of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mount {
@@ -27,7 +29,7 @@ pub enum Sharing {
 
 /// Returns a mount's unexpanded `from=` value, which determines stage dependencies.
 pub fn source(text: &str) -> Option<&str> {
-    text.split(',').find_map(|option| option.strip_prefix("from="))
+    text.split(',').find_map(|option| Some(option.trim_matches(QUOTES).strip_prefix("from=")?.trim_matches(QUOTES)))
 }
 
 /// The remaining options of one mount during parsing.
@@ -94,8 +96,8 @@ fn absolute(path: &str, cwd: &str) -> String {
 }
 
 fn bind(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
-    let write = options.flag(&["rw", "readwrite"])?;
-    // Accept `ro`, although it is the default.
+    let has_read_only = options.left.iter().any(|(name, _)| ["ro", "readonly"].contains(name));
+    let write = options.flag(&["rw", "readwrite"])? || has_read_only;
     let read_only = options.flag(&["ro", "readonly"])?;
     Ok(Mount::Bind {
         from: options.take(&["from"]).map(str::to_owned),
@@ -139,7 +141,7 @@ fn tmpfs(options: &mut Options<'_>, target: String) -> Result<Mount, String> {
 fn secret(options: &mut Options<'_>, target: Option<String>) -> Result<Mount, String> {
     let env = options.take(&["env"]).map(str::to_owned);
     let base = target.as_deref().and_then(|target| target.rsplit('/').next());
-    let id = options.take(&["id"]).or(base).ok_or("a secret needs its name: id=NAME")?.to_owned();
+    let id = options.take(&["id", "source", "src"]).or(base).ok_or("a secret needs its name: id=NAME")?.to_owned();
     if id.is_empty() || id.contains('/') {
         return Err(format!("{id:?} cannot be the name of a secret"));
     }
@@ -169,6 +171,7 @@ mod tests {
         };
         check("target=.", bind(None, "/", "/w", false));
         check("type=bind,from=build,source=/out,target=/x,rw", bind(Some("build"), "/out", "/x", true));
+        check("target=/x,ro=false", bind(None, "/", "/x", true));
         check("src=a,dst=b/../c,readonly", bind(None, "a", "/w/c", false));
         let cache = |id: &str, sharing, mode| Mount::Cache {
             id: id.into(),

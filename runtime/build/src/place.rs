@@ -42,7 +42,7 @@ pub fn place(tree: &SourceTree<'_>, sources: &[Source], target: &CopyTarget<'_>)
     let mut placing = Copier { tree, target, parent: None, names: BTreeMap::new() };
     let top = clean(Path::new(target.path));
     let into = target.path.ends_with('/') || placing.is_directory(&top);
-    if sources.len() > 1 && !into {
+    if sources.len() > 1 && !into && sources.iter().any(|source| !source.is_directory) {
         let path = target.path;
         return Err(Error::new(format!(
             "{} files match, so the target must be a directory: end it with a slash, {path}/",

@@ -49,6 +49,11 @@ impl BuildPlan {
     /// # Errors
     /// Fails if there is no stage, the target does not exist, or a base is invalid.
     pub fn new(file: Dockerfile, arguments: &mut Arguments, target: Option<&str>) -> Result<BuildPlan> {
+        let last_name = file.instructions.iter().rev().find_map(|instruction| match &instruction.kind {
+            Kind::From { name, .. } => Some(name.as_deref()),
+            _ => None,
+        });
+        arguments.set_target_stage(target.or(last_name.flatten()).unwrap_or("default"));
         let mut plan = BuildPlan::default();
         for instruction in file.instructions {
             match (&instruction.kind, plan.stages.last_mut()) {
@@ -121,7 +126,15 @@ impl BuildPlan {
                         let message = "variables are not expanded in from: define a stage with FROM $IMAGE AS NAME, and copy from that";
                         return Err(Error::new(message).at(&instruction.place));
                     }
-                    open.extend(self.find(name, stage));
+                    let earlier = self.find(name, stage);
+                    // Pulling an image of that name instead would put a stranger's files into the build.
+                    if earlier.is_none()
+                        && (self.find(name, self.stages.len()).is_some() || name.parse::<u32>().is_ok())
+                    {
+                        let message = format!("the stage {name} must be defined before the stage that reads from it");
+                        return Err(Error::new(message).at(&instruction.place));
+                    }
+                    open.extend(earlier);
                 }
             }
         }
@@ -164,11 +177,20 @@ mod tests {
         assert_eq!(bases, [Base::Image("base:3".into()), Base::Stage(0), Base::Scratch, Base::Scratch]);
     }
 
-    /// A stage cannot refer to itself or a later stage; such a name means an image.
+    /// A later stage's name means an image in `FROM`, and is an error in `--from`.
     #[test]
     fn stage_names_refer_only_backwards() {
-        let stages = plan("FROM a AS a\nCOPY --from=b /x /\nFROM b AS b\nCOPY --from=b /x /", Some("a")).unwrap();
-        assert_eq!((stages.needed, &stages.stages[1].base), (vec![0], &Base::Image("b".into())));
+        assert_eq!(plan("FROM b AS a\nFROM b AS b", None).unwrap().stages[0].base, Base::Image("b".into()));
+        for from in ["a", "b", "7"] {
+            let error = plan(&format!("FROM a AS a\nCOPY --from={from} /x /\nFROM b AS b"), Some("a")).unwrap_err();
+            assert!(error.message.contains("must be defined before"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_target_stage_is_a_global_argument() {
+        let base = |target| plan("FROM x:$TARGETSTAGE AS a\nFROM a AS b", target).unwrap().stages.remove(0).base;
+        assert_eq!([base(None), base(Some("a"))], [Base::Image("x:b".into()), Base::Image("x:a".into())]);
     }
 
     #[test]

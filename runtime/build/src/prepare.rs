@@ -58,6 +58,8 @@ pub struct Inputs<'a> {
     pub context: &'a BuildContext,
     /// By name.
     pub secrets: &'a BTreeMap<String, Vec<u8>>,
+    /// Lines that precede the host's in `/etc/hosts`.
+    pub extra_hosts: &'a str,
     /// The directory of cache mounts.
     pub caches: &'a Path,
     /// The step's temporary directory.
@@ -107,7 +109,8 @@ impl PreparedMounts {
     fn host_file(&mut self, inputs: &Inputs<'_>, path: &str) -> Result<()> {
         let copy = inputs.scratch.path().join(path.rsplit('/').next().unwrap_or_default());
         let Ok(content) = fs::read(path) else { return Ok(()) };
-        write(&copy, &content, 0o644, (0, 0)).map_err(Error::io("write", &copy))?;
+        let extra = if path == "/etc/hosts" { inputs.extra_hosts } else { "" };
+        write(&copy, &[extra.as_bytes(), &content].concat(), 0o644, (0, 0)).map_err(Error::io("write", &copy))?;
         self.bind(copy, path, false, EntryKind::File);
         Ok(())
     }

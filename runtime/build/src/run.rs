@@ -48,6 +48,7 @@ pub async fn run(
         hostname: "build".into(),
         host_network: !step.no_network,
         tmpfs: prepared.tmpfs.clone(),
+        shm_bytes: step.shm_bytes,
         ..PodSpec::default()
     };
     let pod = runtime.create_pod(pod).await?;

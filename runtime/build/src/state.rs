@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use skiff_runtime::image::LayerRecord;
 
 use crate::arguments::Arguments;
-use crate::configuration::{Configuration, Health, History};
+use crate::configuration::{Configuration, Health, History, PATH};
 use crate::dockerfile::{Command, Copy, Healthcheck, HereDocument, Instruction, Kind, Run, split};
 use crate::error::{Error, Result};
 use crate::expand::Expander;
+use crate::signal::signal_number;
 
 /// Limit on the total expanded text of a stage's instructions.
 const TEXT_BYTES_MAX: usize = 16 << 20;
@@ -24,7 +25,7 @@ pub struct StageState {
     pub configuration: Configuration,
     /// Its layers, lowest first.
     pub layers: Vec<LayerRecord>,
-    /// The arguments declared so far.
+    /// The arguments declared so far. They override variables of the image, until an `ENV` sets the name again.
     arguments: BTreeMap<String, String>,
     /// `CMD` was set in this stage, so `ENTRYPOINT` does not clear it.
     has_own_cmd: bool,
@@ -59,19 +60,24 @@ pub struct RunStep {
     /// The expanded `--mount` options.
     pub mounts: Vec<String>,
     pub no_network: bool,
+    /// The size of `/dev/shm`; 0 for the default.
+    pub shm_bytes: u64,
 }
 
 type StateResult<T> = std::result::Result<T, String>;
 
 impl StageState {
     /// Starts a stage from a base configuration and layers.
-    pub fn new(configuration: Configuration, layers: Vec<LayerRecord>) -> StageState {
+    pub fn new(mut configuration: Configuration, layers: Vec<LayerRecord>) -> StageState {
+        if configuration.config.variable("PATH").is_none() {
+            configuration.config.set_variable("PATH", PATH);
+        }
         StageState { configuration, layers, ..StageState::default() }
     }
 
-    /// Starts a new stage from this one, with no arguments declared.
+    /// Starts a new stage from this one, whose arguments it inherits.
     pub fn below(&self) -> StageState {
-        StageState::new(self.configuration.clone(), self.layers.clone())
+        StageState { has_own_cmd: false, text_bytes: 0, ..self.clone() }
     }
 
     /// Applies an instruction and returns any filesystem work.
@@ -97,8 +103,11 @@ impl StageState {
     }
 
     fn value(&self, name: &str) -> Option<String> {
-        let own = self.configuration.config.variable(name).map(str::to_owned);
-        own.or_else(|| self.arguments.get(name).cloned())
+        self.arguments
+            .get(name)
+            .map(String::as_str)
+            .or_else(|| self.configuration.config.variable(name))
+            .map(str::to_owned)
     }
 
     /// Expands several texts with the same variable values.
@@ -116,6 +125,11 @@ impl StageState {
 
     fn one(&mut self, arguments: &Arguments, text: &String) -> StateResult<String> {
         Ok(self.expand(arguments, [text])?.remove(0))
+    }
+
+    /// Expands a flag's value. An empty result counts as unset.
+    fn option(&mut self, arguments: &Arguments, text: Option<&String>) -> StateResult<Option<String>> {
+        Ok(text.map(|text| self.one(arguments, text)).transpose()?.filter(|text| !text.is_empty()))
     }
 
     fn count(&mut self, bytes: usize) -> StateResult<()> {
@@ -138,6 +152,7 @@ impl StageState {
             Kind::Env(pairs) => {
                 for (name, value) in self.pairs(arguments, pairs)? {
                     self.configuration.config.set_variable(&name, &value);
+                    self.arguments.remove(&name);
                 }
             }
             Kind::Label(pairs) => {
@@ -206,7 +221,9 @@ impl StageState {
     fn expose(&mut self, arguments: &Arguments, ports: &[String]) -> StateResult<()> {
         let texts = self.expand(arguments, ports)?;
         for port in texts.iter().flat_map(|text| text.split_whitespace()) {
-            let (range, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+            // Docker ignores the host's part of `8080:80`.
+            let own = port.rsplit(':').next().unwrap_or(port);
+            let (range, protocol) = own.split_once('/').unwrap_or((own, "tcp"));
             let (from, to) = range.split_once('-').unwrap_or((range, range));
             let protocol = protocol.to_ascii_lowercase();
             let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
@@ -254,17 +271,20 @@ impl StageState {
         let mut done = Copy {
             sources: self.expand(arguments, &copy.sources)?,
             exclude: self.expand(arguments, &copy.exclude)?,
-            chown: copy.chown.as_ref().map(|text| self.one(arguments, text)).transpose()?,
-            chmod: copy.chmod.as_ref().map(|text| self.one(arguments, text)).transpose()?,
-            checksum: copy.checksum.as_ref().map(|text| self.one(arguments, text)).transpose()?,
+            chown: self.option(arguments, copy.chown.as_ref())?,
+            chmod: self.option(arguments, copy.chmod.as_ref())?,
+            checksum: self.option(arguments, copy.checksum.as_ref())?,
             target: if is_directory && joined != "/" { format!("{joined}/") } else { joined.clone() },
             ..copy.clone()
         };
-        if done.sources.len() + done.documents.len() > 1 && !is_directory {
+        // Context files are checked when they are placed, because the target may be an existing directory.
+        let is_mixed = done.add || !done.documents.is_empty();
+        if is_mixed && done.sources.len() + done.documents.len() > 1 && !is_directory {
             return Err(format!("several sources need a directory as their target: end it with a slash, {target}/"));
         }
         let value = |name: &str| self.value(name);
-        let mut expander = Expander::new(arguments.escape, &value);
+        // The escape directive does not apply to here-documents.
+        let mut expander = Expander::new('\\', &value);
         for document in done.documents.iter_mut().filter(|document| document.expand) {
             document.text = expander.document(&document.text)?;
         }
@@ -273,14 +293,9 @@ impl StageState {
 
     fn run(&mut self, arguments: &Arguments, run: &Run) -> StateResult<RunStep> {
         let config = &self.configuration.config;
-        let mut env = self.arguments.clone();
-        env.extend(
-            config
-                .env
-                .iter()
-                .filter_map(|entry| entry.split_once('='))
-                .map(|(name, value)| (name.into(), value.into())),
-        );
+        let variables = config.env.iter().filter_map(|entry| entry.split_once('='));
+        let mut env: BTreeMap<String, String> = variables.map(|(name, value)| (name.into(), value.into())).collect();
+        env.extend(self.arguments.clone());
         let proxies = arguments.proxies().filter(|(name, _)| !env.contains_key(*name));
         let mut step = RunStep {
             proxies: proxies.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -319,11 +334,7 @@ impl StageState {
 }
 
 fn signal_of(text: String) -> StateResult<String> {
-    let name = text.strip_prefix("SIG").unwrap_or(&text);
-    let fits = text.parse::<u8>().is_ok_and(|number| (1..=64).contains(&number))
-        || (!name.is_empty()
-            && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b"+-".contains(&byte))
-            && !name.starts_with(|c: char| c.is_ascii_digit()));
+    let fits = signal_number(&text).is_some();
     if fits { Ok(text) } else { Err(format!("{text:?} is not a signal such as SIGQUIT or 3")) }
 }
 

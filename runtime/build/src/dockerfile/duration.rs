@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Returns `None` for an invalid duration or one below the minimum of a millisecond.
+/// Returns `None` for an invalid duration or one below the minimum of a millisecond. Zero selects the default.
 pub fn read(text: &str) -> Option<Duration> {
-    skiff_runtime::image::duration::read(text).filter(|time| *time >= Duration::from_millis(1))
+    skiff_runtime::image::duration::read(text).filter(|time| time.is_zero() || *time >= Duration::from_millis(1))
 }
 
 #[cfg(test)]
@@ -13,6 +13,6 @@ mod tests {
 
     #[test]
     fn times() {
-        assert_eq!(["1ms", "1us", "0s"].map(read), [Some(Duration::from_millis(1)), None, None]);
+        assert_eq!(["1ms", "1us", "0s"].map(read), [Some(Duration::from_millis(1)), None, Some(Duration::ZERO)]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::duration;
 use super::lines::{HereDocument, Line};
-use super::words::{first, flags, json, split};
+use super::words::{first, flags, json, split, unquoted};
 use crate::error::{Error, Result, SourceLine};
 
 /// An instruction and its location.
@@ -214,6 +214,7 @@ fn run(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResult<Ru
     let (flags, rest) = flags(rest, escape);
     let mut run = Run { command: command(rest)?, mounts: Vec::new(), no_network: false, documents };
     for (name, value) in flags {
+        let value = value.map(|value| if name == "mount" { value } else { unquoted(&value) });
         match (name.as_str(), value.as_deref()) {
             ("mount", Some(value)) => run.mounts.push(value.to_owned()),
             ("network", Some("none")) => run.no_network = true,
@@ -247,7 +248,7 @@ fn copy(rest: &str, documents: Vec<HereDocument>, escape: char, add: bool) -> Pa
             ("chmod", Some(value)) => copy.chmod = Some(value),
             ("exclude", Some(value)) => copy.exclude.push(value),
             ("link", _) => copy.link = truth()?,
-            ("from", Some(value)) if !add => copy.from = Some(value),
+            ("from", Some(value)) if !add => copy.from = Some(unquoted(&value)).filter(|name| !name.is_empty()),
             ("parents", _) if !add => copy.parents = truth()?,
             ("checksum", Some(value)) if add => copy.checksum = Some(value),
             ("unpack", _) if add => copy.unpack = Some(truth()?),
@@ -286,7 +287,7 @@ fn healthcheck(rest: &str, escape: char) -> ParseResult<Option<Healthcheck>> {
         retries: None,
     };
     for (name, value) in flags {
-        let value = value.unwrap_or_default();
+        let value = unquoted(&value.unwrap_or_default());
         let time = || {
             duration::read(&value)
                 .ok_or_else(|| format!("--{name}={value} is not a duration of at least 1ms, such as 30s or 1m30s"))
@@ -321,7 +322,7 @@ fn trigger(rest: &str, documents: Vec<HereDocument>, escape: char) -> ParseResul
 }
 
 fn parse_bool(name: &str, value: Option<&str>) -> ParseResult<bool> {
-    match value {
+    match value.map(|value| unquoted(value).to_ascii_lowercase()).as_deref() {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
         Some(other) => Err(format!("--{name}={other} is neither true nor false")),

@@ -4,7 +4,7 @@
 
 use crate::error::{Error, Result, SourceLine};
 
-use super::words::split;
+use super::words::{split, unquoted};
 
 /// Maximum Dockerfile size. Larger data belongs in a context file.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
@@ -50,9 +50,8 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
         let message = format!("{file} has {} bytes, more than the {FILE_BYTES_MAX} that are read", bytes.len());
         return Err(Error::new(format!("{message}: put data into files of the context and COPY them")));
     }
-    let text = std::str::from_utf8(bytes)
-        .map_err(|error| Error::new(format!("{file} is not UTF-8: byte {} is invalid", error.valid_up_to())))?;
-    let rows: Vec<&str> = text.strip_prefix('\u{feff}').unwrap_or(text).split('\n').collect();
+    let (text, has_invalid_bytes) = decode(file, bytes)?;
+    let rows = text.split('\n').map(|row| row.trim_end_matches('\r')).collect();
     let mut reader = Reader { file, rows, at: 0, escape: '\\' };
     reader.directives()?;
     let mut lines = Vec::new();
@@ -61,9 +60,24 @@ pub fn read(file: &str, bytes: &[u8]) -> Result<Lines> {
             let message = format!("it has more than {INSTRUCTIONS_MAX} instructions, which no image could hold");
             return Err(Error::new(message).at(&line.place));
         }
+        let is_damaged = |text: &String| has_invalid_bytes && text.contains(char::REPLACEMENT_CHARACTER);
+        if is_damaged(&line.text) || line.documents.iter().any(|document| is_damaged(&document.text)) {
+            return Err(Error::new("this instruction is not UTF-8; save the file as UTF-8").at(&line.place));
+        }
         lines.push(line);
     }
     Ok(Lines { escape: reader.escape, lines })
+}
+
+/// Decodes a Dockerfile or an ignore file, and returns whether bytes of another encoding were replaced with U+FFFD.
+/// The caller tolerates those in comments.
+pub fn decode(file: &str, bytes: &[u8]) -> Result<(String, bool)> {
+    let (text, has_invalid_bytes) = match skiff_runtime::text::decode(bytes) {
+        Ok(text) => (text, false),
+        Err(error) if bytes.contains(&0) => return Err(Error::new(format!("{file}: {error}"))),
+        Err(_) => (String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned(), true),
+    };
+    Ok((if text.contains('\n') { text } else { text.replace('\r', "\n") }, has_invalid_bytes))
 }
 
 struct Reader<'a> {
@@ -75,7 +89,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn row(&self) -> Option<&'a str> {
-        self.rows.get(self.at).map(|row| row.strip_suffix('\r').unwrap_or(row))
+        self.rows.get(self.at).copied()
     }
 
     fn place(&self, at: usize) -> SourceLine {
@@ -128,11 +142,26 @@ impl<'a> Reader<'a> {
             text.push_str(&part);
             is_continued = more;
         }
-        let mut documents = if takes_documents(&text) { announced(&text, self.escape) } else { Vec::new() };
+        let mut documents = Vec::new();
+        if takes_documents(&text) {
+            text = self.join_markers(text);
+            documents = announced(&text, self.escape);
+        }
         for document in &mut documents {
             self.fill(document, &place)?;
         }
         Ok(Some(Line { place, text, documents }))
+    }
+
+    /// Rewrites `<< NAME` as `<<NAME` if a later line ends that document. Otherwise it may be a shift, as in `1 << n`.
+    fn join_markers(&self, mut text: String) -> String {
+        for pair in split(&text, self.escape).windows(2).filter(|pair| pair[0].ends_with("<<") || pair[0] == "<<-") {
+            let name = unquoted(&pair[1]);
+            if self.rows[self.at..].iter().any(|row| row.trim() == name) {
+                text = text.replacen(&pair.join(" "), &pair.concat(), 1);
+            }
+        }
+        text
     }
 
     /// Strips a continuation character and returns whether there was one.
@@ -149,7 +178,7 @@ impl<'a> Reader<'a> {
         while let Some(row) = self.rows.get(self.at) {
             self.at += 1;
             let row = if document.tabs_stripped { row.trim_start_matches('\t') } else { row };
-            if row.strip_suffix('\r').unwrap_or(row) == document.name {
+            if row.trim_end() == document.name {
                 return Ok(());
             }
             document.text.push_str(row);
@@ -171,12 +200,14 @@ fn directive(row: &str) -> Option<(String, &str)> {
 
 /// Whether this is Docker's version 1 syntax. Unsupported newer features are rejected where they are used.
 fn is_own_syntax(value: &str) -> bool {
-    let image = value.strip_prefix("docker.io/").unwrap_or(value);
-    let image = image.split('@').next().unwrap_or_default();
-    let (repository, tag) = image.split_once(':').unwrap_or((image, "1"));
-    let known = ["docker/dockerfile", "docker/dockerfile-upstream"].contains(&repository);
-    known
-        && (tag == "1" || tag.starts_with("1.") || tag.starts_with("1-") || ["latest", "labs", "master"].contains(&tag))
+    // Any registry may mirror it.
+    let image = value.split('@').next().unwrap_or_default();
+    let Some((owner, name)) = image.rsplit_once('/') else { return false };
+    let (name, tag) = name.split_once(':').unwrap_or((name, "1"));
+    let channels = ["1", "latest", "labs", "master", "experimental"];
+    (owner == "docker" || owner.ends_with("/docker"))
+        && ["dockerfile", "dockerfile-upstream"].contains(&name)
+        && channels.contains(&tag.split(['.', '-']).next().unwrap_or_default())
 }
 
 fn is_comment(row: &str) -> bool {
@@ -230,6 +261,15 @@ mod tests {
     }
 
     #[test]
+    fn reads_files_as_editors_save_them() {
+        let wide: Vec<u8> = "\u{feff}FROM a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [&wide[..], b"# Gr\xfc\xdfe\nFROM a\n", b"# x\rFROM a\r"] {
+            assert_eq!(read("f", bytes).unwrap().lines[0].text, "FROM a");
+        }
+        assert!(read("f", b"COPY <<E /\n# \xfc\nE\n").is_err(), "the content of a file must not change");
+    }
+
+    #[test]
     fn directives() {
         let check = |file: &str, expect: &str| {
             let got = texts(file).err().unwrap_or_default();
@@ -237,6 +277,7 @@ mod tests {
         };
         check("# syntax=docker/dockerfile:1\n#  eScApe = \\\nFROM a", "");
         check("# syntax = docker.io/docker/dockerfile:1.7-labs@sha256:12\n# check=skip=all", "");
+        check("# syntax=mirror.example:5000/docker/dockerfile:experimental", "");
         check("# syntax=example.com/other:1", "is not supported");
         check("# syntax=docker/dockerfile:2", "is not supported");
         check("# escape=x", "cannot escape");
@@ -257,6 +298,9 @@ mod tests {
         check("COPY <<a <<\"b\" /x/\n1\na\n2\nb\nRUN x", &[("a", true, "1\n"), ("b", false, "2\n")]);
         check("ONBUILD RUN 3<<EOF cat\nEOF\nRUN x", &[("EOF", true, "")]);
         check("RUN echo $((1<<2)) <<<word 'a <<b'\nRUN x", &[]);
+        check("RUN <<E\r\na\r\nE \r\nRUN x\r\n", &[("E", true, "a\n")]);
+        check("RUN cat << 'E' >x\na\nE\nRUN x", &[("E", false, "a\n")]);
+        check("RUN echo $(( 1 << n ))\nRUN x", &[]);
         check("LABEL a=<<EOF\nRUN x", &[]);
         assert!(texts("RUN <<EOF\na").err().is_some_and(|message| message.contains("does not end")));
     }
@@ -269,6 +313,6 @@ mod tests {
         };
         check(vec![b'#'; 10 << 20], "more than the 4194304");
         check("ENV a=b\n".repeat(100_000).into_bytes(), "more than 10000 instructions");
-        check(b"FROM a\xff".to_vec(), "byte 6");
+        check(b"FROM a\xff".to_vec(), "this instruction is not UTF-8");
     }
 }

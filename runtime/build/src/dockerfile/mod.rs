@@ -12,7 +12,7 @@ mod lines;
 mod words;
 
 pub use instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run};
-pub use lines::HereDocument;
+pub use lines::{HereDocument, decode};
 pub use words::split;
 
 use crate::error::{Result, SourceLine};
@@ -30,7 +30,7 @@ impl Dockerfile {
     /// Parses a file. `name` is for errors.
     ///
     /// # Errors
-    /// Fails, with the line, if the file is too long, is not UTF-8 or has an invalid instruction.
+    /// Fails, with the line, if the file is too long, has an unknown encoding or has an invalid instruction.
     pub fn read(name: &str, bytes: &[u8]) -> Result<Dockerfile> {
         let lines = lines::read(name, bytes)?;
         let read = |line| instruction::read(line, lines.escape);

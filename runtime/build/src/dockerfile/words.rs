@@ -53,6 +53,11 @@ pub fn flags(text: &str, escape: char) -> (Vec<(String, Option<String>)>, &str) 
     (flags, rest)
 }
 
+/// Removes the quotes from the value of a flag that is not expanded.
+pub fn unquoted(value: &str) -> String {
+    value.replace(['"', '\''], "")
+}
+
 /// Parses a JSON array of strings. Returns `None` for shell form, and an error for an array with other values.
 pub fn json(text: &str) -> Option<Result<Vec<String>, String>> {
     if !text.trim_start().starts_with('[') {

@@ -38,6 +38,29 @@ fn variables() {
 }
 
 #[test]
+fn the_later_of_arg_and_env_wins_and_child_stages_inherit_arguments() {
+    let (base, _) = after("ENV A=env C=env\nARG A=arg B=arg C D=arg\nENV B=env", &[]).unwrap();
+    assert_eq!(base.configuration.config.variable("A"), Some("env"), "an argument is not part of the image");
+    let (mut child, arguments) = (base.below(), Arguments::new(BTreeMap::new(), "linux/amd64", '\\'));
+    let file = Dockerfile::read("f", b"ENV X=$A-$B-$C-$D\nRUN x").unwrap();
+    child.apply(&file.instructions[0], &arguments).unwrap();
+    let Work::Run(step) = child.apply(&file.instructions[1], &arguments).unwrap() else { panic!() };
+    let values: Vec<_> = step.env.iter().filter(|(name, _)| name != "PATH").map(|(_, value)| value.as_str()).collect();
+    assert_eq!(values, ["arg", "env", "env", "arg", "arg-env-env-arg"]);
+}
+
+#[test]
+fn accepts_what_buildkit_accepts() {
+    let config = config("EXPOSE 8080:80\nSTOPSIGNAL quit\nHEALTHCHECK --start-period=0s --interval=\"2s\" CMD x");
+    assert_eq!(config.exposed_ports.keys().collect::<Vec<_>>(), ["80/tcp"]);
+    assert_eq!(config.healthcheck.map(|health| (health.start_period, health.interval)), Some((0, 2_000_000_000)));
+    let Work::Copy(copy) = after("COPY --from=\"a\" --chmod=$UNSET a b /c", &[]).unwrap().1 else { panic!() };
+    assert_eq!((copy.from.as_deref(), copy.chmod), (Some("a"), None));
+    let without_path = StageState::new(Configuration::default(), Vec::new());
+    assert_eq!(without_path.value("PATH").as_deref(), Some(PATH));
+}
+
+#[test]
 fn commands() {
     let check = |lines: &str, entrypoint: &[&str], cmd: &[&str]| {
         let config = config(lines);
@@ -99,7 +122,10 @@ fn work_has_expanded_values() {
     );
     let env: Vec<_> =
         step.env.iter().filter(|(name, _)| name != "PATH").map(|(name, value)| format!("{name}={value}")).collect();
-    assert_eq!((env, step.proxies), (words(&["E=2", "V=2"]), vec![("http_proxy".into(), "p".into())]));
+    assert_eq!(
+        (env, step.proxies),
+        (words(&["E=2", "V=2"]), vec![("HTTP_PROXY".into(), "p".into()), ("http_proxy".into(), "p".into())])
+    );
     let run = |lines: &str| match work(lines) {
         Work::Run(step) => (step.args.last().cloned().unwrap_or_default(), step.script.map(|script| script.text)),
         other => panic!("{other:?}"),
@@ -118,9 +144,9 @@ fn rejects_invalid_values() {
     check("EXPOSE 0", "f:1: \"0\" is not a port");
     check("EXPOSE 9-8", "is not a port");
     check("EXPOSE 80/x", "is not a port");
-    check("STOPSIGNAL quit", "is not a signal");
+    check("STOPSIGNAL SIGFOO", "is not a signal");
     check("WORKDIR $x", "empty once its variables");
-    check("COPY a b c", "end it with a slash, c/");
+    check("ADD a b c", "end it with a slash, c/");
     check("ENV a=\"${x:?give x}\"", "x must be set: give x");
     // A variable that doubles with each line.
     let doubling = format!("ENV a={}\n{}", "x".repeat(1000), "ENV a=$a$a\n".repeat(40));

@@ -1,0 +1,25 @@
+//! Exports the files of a built image into a directory.
+
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use skiff_runtime::{ImageRecord, ImageStore};
+
+use crate::error::{Error, Result};
+use crate::ignore::DockerIgnore;
+use crate::place::{CopyTarget, place};
+use crate::tree::{Filter, SourceTree};
+
+/// Copies an image's files into an existing directory, with root as their owner.
+///
+/// # Errors
+/// Fails if the image cannot be mounted or a file cannot be written.
+pub fn extract(store: &ImageStore, image: &ImageRecord, into: &Path) -> Result<()> {
+    let target = OwnedFd::from(File::open(into).map_err(Error::io("open", into))?);
+    store.with_mounted(&store.names(&image.layers), None, |root| {
+        let tree = SourceTree { root, ignore: &DockerIgnore::default(), digests: None };
+        let sources = tree.find(".", &Filter::default())?;
+        place(&tree, &sources, &CopyTarget { root: &target, path: "/", owner: Some((0, 0)), mode: None })
+    })?
+}

@@ -1,0 +1,33 @@
+//! Signal names as `STOPSIGNAL` and `docker run --stop-signal` accept them.
+
+/// The real-time signals that the C library leaves to programs.
+const RTMIN: i32 = 34;
+const RTMAX: i32 = 64;
+
+/// Parses `SIGQUIT`, `quit`, `SIGRTMIN+3` or `3`.
+pub fn signal_number(text: &str) -> Option<i32> {
+    let upper = text.to_ascii_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let real_time = |base: i32, offset: &str| {
+        let offset = if offset.is_empty() { 0 } else { offset.parse::<i8>().ok()? };
+        Some(base + i32::from(offset)).filter(|number| *number >= RTMIN)
+    };
+    let number = match name.split_at_checked(5) {
+        Some(("RTMIN", offset)) => real_time(RTMIN, offset),
+        Some(("RTMAX", offset)) => real_time(RTMAX, offset),
+        _ => text.parse().ok().or_else(|| Some(format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok()? as i32)),
+    };
+    number.filter(|number| (1..=RTMAX).contains(number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_numbers() {
+        let names = ["SIGQUIT", "quit", "3", "SIGRTMIN+3", "RTMAX-1"];
+        assert_eq!(names.map(signal_number), [3, 3, 3, 37, 63].map(Some));
+        assert_eq!(["", "0", "65", "SIGFOO", "RTMAX+1", "RTMIN-1"].map(signal_number), [None; 6]);
+    }
+}
