@@ -9,6 +9,7 @@ mod archive;
 mod build;
 mod closure_cache;
 mod commit;
+mod copy_up;
 mod credential_helper;
 mod credentials;
 mod digest;

@@ -14,6 +14,7 @@ pub const IMAGE: &str = "image";
 pub const CREATED_MS: &str = "created-ms";
 pub const PORTS: &str = "ports";
 pub const REMOVE: &str = "remove";
+pub const STOP_TIMEOUT: &str = "stop-timeout";
 pub const ADDRESS_FILE: &str = "own-address";
 
 /// The runtime and data directory of standalone containers.

@@ -57,7 +57,8 @@ pub fn json(containers: &[&LocalContainer]) -> Vec<Value> {
         let created = one.label(CREATED_MS).parse().ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let ports: Vec<_> = one.label(PORTS).split_terminator(", ").collect();
         json!({"name": one.name(), "image": one.label(IMAGE), "command": one.spec.as_ref().map(|spec| &spec.args),
-            "created": created.map(|time| time.to_string()), "state": state, "exitCode": exit_code, "ports": ports})
+            "created": created.map(|time| time.to_string()), "state": state, "exitCode": exit_code, "ports": ports,
+            "labels": one.spec.as_ref().map(|spec| &spec.labels)})
     };
     containers.iter().map(entry).collect()
 }

@@ -5,19 +5,23 @@
 //! exec` refer to cluster pods, as in kubectl.
 
 mod host;
+mod isolation;
 mod list;
 mod network;
 mod options;
 mod ports;
 mod remove;
+mod restart;
 mod run;
 mod streams;
+mod volumes;
 
 use anyhow::Context as _;
 use host::{CONTAINER, ContainerHost};
 pub(crate) use network::ranges as network_ranges;
 use skiff_pods::LogRange;
 use skiff_runtime::{ExecSpec, Phase};
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -76,7 +80,7 @@ enum Verb {
     },
     /// Stop containers, killing them after a timeout
     Stop(StopArgs),
-    /// Remove containers and their files, except volumes
+    /// Remove containers and their files, except named volumes
     Rm(RmArgs),
     /// Forward host ports to a container until it exits
     #[command(hide = true)]
@@ -84,6 +88,12 @@ enum Verb {
         to: IpAddr,
         pid: i32,
         published: Vec<ports::PublishedPort>,
+    },
+    /// Restart a container as its policy requires
+    #[command(hide = true)]
+    Supervise {
+        name: String,
+        policy: restart::Policy,
     },
 }
 
@@ -101,9 +111,9 @@ pub struct PsArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct StopArgs {
-    /// Seconds to wait before killing the containers
-    #[arg(short, long, default_value_t = 10)]
-    time: u64,
+    /// Seconds to wait before killing the containers; -1 for no limit [default: their --stop-timeout, or 10]
+    #[arg(short, long, alias = "timeout", allow_negative_numbers = true)]
+    time: Option<i64>,
     #[arg(required = true)]
     names: Vec<String>,
 }
@@ -113,6 +123,9 @@ pub struct RmArgs {
     /// Remove running containers too
     #[arg(short, long)]
     force: bool,
+    /// Accepted as in Docker; anonymous volumes are always removed
+    #[arg(short, long, hide = true)]
+    volumes: bool,
     #[arg(required = true)]
     names: Vec<String>,
 }
@@ -132,11 +145,11 @@ pub enum ContainerShortcut {
 
 #[derive(clap::Args, Debug)]
 pub struct WithDataDir<T: clap::Args> {
-    #[command(flatten)]
-    args: T,
     /// Directory for images and containers, shared with `skiff build`
     #[arg(long, default_value = DATA_DIR)]
     data_dir: PathBuf,
+    #[command(flatten)]
+    args: T,
 }
 
 impl From<ContainerShortcut> for ContainerArgs {
@@ -151,11 +164,25 @@ impl From<ContainerShortcut> for ContainerArgs {
     }
 }
 
+/// `run -h` takes a host name, as in Docker. Without one, it prints the help like any other command's.
+pub fn resolve_short_help(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let is_help =
+        [&["run", "-h"][..], &["container", "run", "-h"]].iter().any(|words| arguments.iter().skip(1).eq(*words));
+    if let Some(last) = arguments.last_mut().filter(|_| is_help) {
+        *last = "--help".into();
+    }
+    arguments
+}
+
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
     let place = || ContainerHost::open(&args.data_dir, &[]);
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,
+        Verb::Supervise { name, policy } => {
+            let place = place()?;
+            restart::supervise(&place, place.find(&name).await?, policy).await?;
+        }
         Verb::Ps(PsArgs { all, quiet, output }) => {
             let found = remove::prune_and_list(&place()?).await?;
             let shown: Vec<_> = found.iter().filter(|one| all || one.is_running()).collect();
@@ -189,11 +216,11 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
         Verb::Stop(StopArgs { time, names }) => {
             let place = place()?;
             for name in &names {
-                remove::stop(&place.find(name).await?, time).await?;
+                remove::stop(&place, name, time).await?;
                 tell!("{name}");
             }
         }
-        Verb::Rm(RmArgs { force, names }) => {
+        Verb::Rm(RmArgs { force, names, volumes: _ }) => {
             let place = place()?;
             for name in &names {
                 remove::remove(&place, &place.find(name).await?, force).await?;

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const LISTENING: &str = "listening";
 
-/// A Docker-style port mapping, `[ADDRESS:]PORT:PORT`. TCP only.
+/// A mapping of a host's TCP port to a container's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishedPort {
     pub at: SocketAddr,
@@ -30,39 +30,56 @@ impl std::fmt::Display for PublishedPort {
 impl std::str::FromStr for PublishedPort {
     type Err = anyhow::Error;
 
-    /// Accepts both the input form and the display form.
+    /// Parses the display form.
     fn from_str(text: &str) -> anyhow::Result<PublishedPort> {
-        let (parses_published_ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-        ensure!(protocol == "tcp", "-p {text}: only TCP ports can be published; with --network host, -p is not needed");
-        let parses_published_ports = parses_published_ports.replace("->", ":");
-        let (at, port) =
-            parses_published_ports.rsplit_once(':').with_context(|| format!("-p {text}: write HOST-PORT:PORT"))?;
-        let (address, host_port) = at.rsplit_once(':').unwrap_or(("0.0.0.0", at));
-        let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0);
-        match (address.trim_matches(['[', ']']).parse::<IpAddr>(), number(host_port), number(port)) {
-            (Ok(address), Some(host_port), Some(port)) => Ok(PublishedPort { at: (address, host_port).into(), port }),
-            _ => bail!("-p {text}: write HOST-PORT:PORT, or ADDRESS:HOST-PORT:PORT"),
-        }
+        let (at, port) = text.trim_end_matches("/tcp").split_once("->").context("expected ADDRESS:PORT->PORT")?;
+        Ok(PublishedPort { at: at.parse()?, port: port.parse()? })
     }
 }
 
-/// Rejects ports that are in use, before anything is started.
-pub fn check(parses_published_ports: &[PublishedPort]) -> anyhow::Result<()> {
-    for published in parses_published_ports {
-        std::net::TcpListener::bind(published.at)
+/// Parses `[[ADDRESS:][HOST-PORT]:]PORT[/tcp]`, where both ports may be ranges. Without a host port, it is 0.
+pub fn parse(text: &str) -> anyhow::Result<Vec<PublishedPort>> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let is_tcp = protocol.eq_ignore_ascii_case("tcp");
+    ensure!(is_tcp, "-p {text}: only TCP ports can be published; with --network host, -p is not needed");
+    let (at, own) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (address, outer) = at.rsplit_once(':').unwrap_or(("", at));
+    let address = if address.is_empty() { "0.0.0.0" } else { address.trim_matches(['[', ']']) };
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+    };
+    let own = range(own).filter(|range| *range.start() > 0);
+    let (Ok(address), Some(outer), Some(own)) =
+        (address.parse::<IpAddr>(), range(if outer.is_empty() { "0" } else { outer }), own)
+    else {
+        bail!("-p {text}: write PORT, HOST-PORT:PORT, or ADDRESS:HOST-PORT:PORT");
+    };
+    ensure!(outer == (0..=0) || outer.len() == own.len(), "-p {text}: the two ranges must have the same length");
+    Ok(outer.cycle().zip(own).map(|(outer, port)| PublishedPort { at: (address, outer).into(), port }).collect())
+}
+
+/// Rejects ports that are in use, before anything is started, and selects free ones for host port 0.
+pub fn allocate(ports: &mut [PublishedPort]) -> anyhow::Result<()> {
+    let mut held = Vec::new();
+    for published in ports {
+        let listener = std::net::TcpListener::bind(published.at)
             .with_context(|| format!("-p: the port {} is unavailable", published.at))?;
+        published.at = listener.local_addr()?;
+        held.push(listener);
     }
     Ok(())
 }
 
 /// Starts the proxy for the container at `to` with main process `pid`. Returns once it listens.
 #[allow(clippy::zombie_processes, reason = "the proxy outlives this process")]
-pub fn open(parses_published_ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Result<()> {
+pub fn open(ports: &[PublishedPort], to: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
+    let Some(to) = to.filter(|_| !ports.is_empty()) else { return Ok(()) };
     let own = std::env::current_exe().context("finding this binary")?;
     let mut command = Command::new(own);
     command
         .args(["container", "ports", &to.to_string(), &pid.to_string()])
-        .args(parses_published_ports.iter().map(PublishedPort::to_string));
+        .args(ports.iter().map(PublishedPort::to_string));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).current_dir("/");
     // A separate process group shields it from terminal hangup and Ctrl-C.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
@@ -99,12 +116,12 @@ fn open_pidfd(pid: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Forwards ports to a container until its main process exits.
-pub async fn serve(parses_published_ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Result<()> {
+pub async fn serve(ports: &[PublishedPort], to: IpAddr, pid: i32) -> anyhow::Result<()> {
     let Ok(container) = open_pidfd(pid) else {
         // The container has already exited.
         return report_status(LISTENING);
     };
-    for published in parses_published_ports {
+    for published in ports {
         match TcpListener::bind(published.at).await {
             Ok(listener) => drop(tokio::spawn(forward(listener, SocketAddr::from((to, published.port))))),
             Err(error) => return report_status(&format!("the port {} is unavailable: {error}", published.at)),
@@ -136,16 +153,20 @@ mod tests {
     #[test]
     fn parses_published_ports() {
         let check = |text: &str, expect: Option<&str>| {
-            let got = text.parse::<PublishedPort>().ok();
-            assert_eq!(got.map(|published| published.to_string()).as_deref(), expect, "{text}");
-            if let Some(published) = got {
+            let got = parse(text).ok();
+            let shown = got.as_ref().map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+            assert_eq!(shown.as_deref(), expect, "{text}");
+            for published in got.into_iter().flatten() {
                 assert_eq!(published.to_string().parse::<PublishedPort>().ok(), Some(published));
             }
         };
         check("8080:80", Some("0.0.0.0:8080->80/tcp"));
         check("127.0.0.1:8080:80/tcp", Some("127.0.0.1:8080->80/tcp"));
         check("[::1]:8080:80", Some("[::1]:8080->80/tcp"));
-        for bad in ["80", "", "0:80", "80:0", "x:80", "99999:80", "80:80/udp", "a:80:80"] {
+        check("80", Some("0.0.0.0:0->80/tcp"));
+        check("127.0.0.1::80", Some("127.0.0.1:0->80/tcp"));
+        check("1-2:3-4", Some("0.0.0.0:1->3/tcp 0.0.0.0:2->4/tcp"));
+        for bad in ["1-2:3-5", "", "2-1:2-1", "80:0", "x:80", "99999:80", "80:80/udp", "a:80:80"] {
             check(bad, None);
         }
     }

@@ -1,12 +1,16 @@
 //! Stopping, removal and automatic cleanup of standalone containers.
 
-use super::host::{CONTAINER, ContainerHost, LocalContainer, REMOVE, image_name};
-use super::network;
+use super::host::{CONTAINER, ContainerHost, LocalContainer, REMOVE, STOP_TIMEOUT, image_name};
+use super::{network, restart};
 use anyhow::ensure;
 use std::time::Duration;
 
-/// Sends the image's stop signal, then SIGKILL after the timeout.
-pub async fn stop(one: &LocalContainer, seconds: u64) -> anyhow::Result<()> {
+/// Sends the image's stop signal, then SIGKILL after the timeout, unless that is negative.
+pub async fn stop(host: &ContainerHost, name: &str, seconds: Option<i64>) -> anyhow::Result<()> {
+    restart::cancel(host, &host.find(name).await?.pod)?;
+    // It may have been restarted just before.
+    let one = host.find(name).await?;
+    let seconds = seconds.or(one.label(STOP_TIMEOUT).parse().ok()).unwrap_or(10).try_into().unwrap_or(u64::MAX);
     if !one.is_running() {
         return Ok(());
     }
@@ -23,6 +27,7 @@ pub async fn stop(one: &LocalContainer, seconds: u64) -> anyhow::Result<()> {
 pub async fn remove(host: &ContainerHost, one: &LocalContainer, force: bool) -> anyhow::Result<()> {
     let name = one.name();
     ensure!(force || !one.is_running(), "{name} is running: use `skiff container stop {name}` first, or `rm -f`");
+    restart::cancel(host, &one.pod)?;
     network::detach(host, one).await?;
     one.pod.delete().await?;
     let images = host.runtime.images();

@@ -1,91 +1,149 @@
 //! `skiff container run`: resolves the image, creates, networks and starts the container, and attaches the terminal.
 
 use super::host::{
-    CONTAINER, CREATED_MS, ContainerHost, IMAGE, LocalContainer, PORTS, REMOVE, image_name, log, now_ms,
+    CONTAINER, CREATED_MS, ContainerHost, IMAGE, LocalContainer, PORTS, REMOVE, STOP_TIMEOUT, image_name, log, now_ms,
 };
 use super::options::RunArgs;
 use super::ports::{self, PublishedPort};
+use super::restart::{self, Policy};
+use super::volumes::Volumes;
 use super::{network, remove, streams};
 use crate::commands::build;
 use crate::commands::kube::{image::PullStep, push};
-use crate::progress::ProgressArgs;
 use anyhow::{Context as _, bail, ensure};
 use skiff_pods::ResolvConf;
 use skiff_runtime::image::{Credentials, ImageName};
 use skiff_runtime::{ContainerSpec, ImageRecord, LogSpec, Mount, Pod, PodSpec};
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
+    check(&args)?;
     let host = ContainerHost::open(data_dir, &args.registries.insecure)?;
     args.registries.apply(host.runtime.images())?;
-    ensure!(args.publish.is_empty() || args.network == "private", "-p requires --network private");
-    ports::check(&args.publish)?;
     let existing = remove::prune_and_list(&host).await?;
     let name = args.name.clone().unwrap_or_else(|| format!("c{:08x}", rand::random::<u32>()));
     if existing.iter().any(|one| one.name() == name) {
         bail!("there is a container {name} already: `skiff container rm {name}` first, or use another name");
     }
-    let image = image(&host, &args.image, args.progress).await?;
-    let spec = args.container(&image.config, &host.dir.join("volumes"))?;
-    for volume in spec.mounts.iter().filter(|mount| !mount.source.exists()) {
-        std::fs::create_dir_all(&volume.source).with_context(|| format!("creating {}", volume.source.display()))?;
-    }
+    let image = image(&host, &args).await?;
+    let mut published = args.ports(&image.config)?;
+    ensure!(published.is_empty() || args.network == "private", "-p requires --network private");
+    ports::allocate(&mut published)?;
+    let volumes = [&args.volume[..], &args.mount, &args.tmpfs].concat();
+    let volumes = Volumes::new(volumes, &host.dir.join("volumes"), &host.runtime.pod_dir(&name))?;
+    let spec =
+        ContainerSpec { image: image.id.to_string(), mounts: volumes.mounts(), ..args.container(&image.config)? };
     host.runtime.images().tag(image.id.as_str(), &image_name(&name))?;
-    let pod = create_pod(&host, &args, &name).await?;
-    let one = LocalContainer { pod, spec: None };
-    let done = start(&host, &args, &one.pod, ContainerSpec { image: image.id.to_string(), ..spec }).await;
+    let one = LocalContainer { pod: create_pod(&host, &args, &name, &published, &volumes).await?, spec: None };
+    let done = async {
+        volumes.create(host.runtime.images(), &image)?;
+        if let Some(path) = &args.cidfile {
+            let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(name.as_bytes()));
+            written.with_context(|| format!("--cidfile {}", path.display()))?;
+        }
+        start(&host, &args, &one.pod, spec, &published).await
+    };
+    let done = done.await;
     if done.is_err() || (args.rm && !args.detach) {
         remove::remove(&host, &one, true).await?;
     }
     done
 }
 
-/// Resolves an image from the local store, then the cluster, then its registry.
-async fn image(host: &ContainerHost, name: &str, progress: ProgressArgs) -> anyhow::Result<ImageRecord> {
-    let images = host.runtime.images();
-    if images.resolve(name).is_none() && !build::from_cluster(images, name, progress).await {
-        let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
-        let pull = PullStep::start(progress, name);
-        return Ok(images.pull_with_progress(name, credentials.as_ref(), &|progress| pull.update(progress)).await?);
+/// Checks the flags that do not depend on the image, before it is pulled.
+fn check(args: &RunArgs) -> anyhow::Result<()> {
+    args.docker.check()?;
+    ports::allocate(&mut args.ports(&Default::default())?)?;
+    ensure!(args.restart.parse::<Policy>()? == Policy::No || !args.rm, "--restart conflicts with --rm; omit one");
+    let own = skiff_runtime::image::architecture();
+    if let Some(platform) = args.platform.as_ref().filter(|text| !text.is_empty()) {
+        let is_own = skiff_build::architecture_of(platform) == Ok(own);
+        ensure!(is_own, "--platform {platform}: this machine is linux/{own}, and Skiff does not emulate others");
     }
-    images.resolve(name).with_context(|| format!("the image {name} was removed"))
+    Ok(())
 }
 
-async fn create_pod(host: &ContainerHost, args: &RunArgs, name: &str) -> anyhow::Result<Pod> {
-    let shown: Vec<String> = args.publish.iter().map(ToString::to_string).collect();
+/// Resolves an image from the local store, then the cluster, then its registry.
+async fn image(host: &ContainerHost, args: &RunArgs) -> anyhow::Result<ImageRecord> {
+    let (images, name) = (host.runtime.images(), args.image());
+    if let Some(image) = images.resolve(name).filter(|_| args.pull != "always") {
+        return Ok(image);
+    }
+    ensure!(args.pull != "never", "there is no image {name} on this machine, and --pull is never");
+    if build::from_cluster(images, name, args.progress, build::checked_source(&args.cluster)?).await {
+        return images.resolve(name).with_context(|| format!("the image {name} was removed"));
+    }
+    let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
+    let pull = PullStep::start(args.progress, name);
+    Ok(images.pull_with_progress(name, credentials.as_ref(), &|progress| pull.update(progress)).await?)
+}
+
+async fn create_pod(
+    host: &ContainerHost,
+    args: &RunArgs,
+    name: &str,
+    published: &[PublishedPort],
+    volumes: &Volumes,
+) -> anyhow::Result<Pod> {
+    let shown: Vec<String> = published.iter().map(ToString::to_string).collect();
     let labels = [
-        (IMAGE, args.image.clone()),
+        (IMAGE, args.image().to_owned()),
         (CREATED_MS, now_ms().to_string()),
         (PORTS, shown.join(", ")),
+        (STOP_TIMEOUT, args.stop_timeout.map(|seconds| seconds.to_string()).unwrap_or_default()),
         (REMOVE, if args.rm { "yes".into() } else { String::new() }),
     ];
     let _turn = host.lock()?;
     let spec = PodSpec {
         id: name.to_owned(),
         name: name.to_owned(),
-        hostname: name.chars().take(63).collect(),
+        hostname: args.hostname.clone().unwrap_or_else(|| name.chars().take(63).collect()),
         host_network: args.network == "host",
+        host_pid: args.isolation.pid.is_some(),
+        host_ipc: args.isolation.ipc.as_deref() == Some("host"),
+        // The pod's own first process is then the init.
+        share_process_namespace: args.init && args.isolation.pid.is_none(),
+        sysctls: args.isolation.sysctl.clone(),
+        shm_bytes: args.isolation.shm_size.unwrap_or(0),
+        tmpfs: volumes.tmpfs(),
         labels: labels.map(|(key, value)| (key.to_owned(), value)).into(),
         ..PodSpec::default()
     };
     Ok(host.runtime.create_pod(spec).await?)
 }
 
-/// Writes the container's `resolv.conf`, `hosts` and `hostname` files.
-fn name_files(pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
+/// The host's `resolv.conf`, with the parts that the `--dns` flags replace.
+fn resolver(args: &RunArgs) -> String {
     // Resolvers on the host's loopback are reachable only with host networking.
-    let resolver = match pod.spec().host_network {
+    let host = match args.network == "host" {
         true => std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
         false => ResolvConf::of_host().text(),
     };
+    let is_replaced = |line: &&str| match line.split_whitespace().next() {
+        Some("nameserver") => !args.dns.is_empty(),
+        Some("search" | "domain") => !args.dns_search.is_empty(),
+        Some("options") => !args.dns_option.is_empty(),
+        _ => false,
+    };
+    let own = ResolvConf {
+        nameservers: args.dns.iter().map(ToString::to_string).collect(),
+        searches: args.dns_search.iter().filter(|domain| *domain != ".").cloned().collect(),
+        options: args.dns_option.clone(),
+    };
+    own.text() + &host.split_inclusive('\n').filter(|line| !is_replaced(line)).collect::<String>()
+}
+
+/// Writes the container's `resolv.conf`, `hosts` and `hostname` files.
+fn name_files(args: &RunArgs, pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
     let name = &pod.spec().hostname;
     let own = address.map(|address| format!("{address}\t{name}\n")).unwrap_or_default();
     let files = [
-        ("resolv.conf", resolver),
-        ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{own}")),
+        ("resolv.conf", resolver(args)),
+        ("hosts", format!("127.0.0.1\tlocalhost\n::1\tlocalhost\n{}{own}", args.add_host.concat())),
         ("hostname", format!("{name}\n")),
     ];
     let mut mounts = Vec::new();
@@ -97,12 +155,18 @@ fn name_files(pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> 
     Ok(mounts)
 }
 
-async fn start(host: &ContainerHost, args: &RunArgs, pod: &Pod, mut spec: ContainerSpec) -> anyhow::Result<ExitCode> {
+async fn start(
+    host: &ContainerHost,
+    args: &RunArgs,
+    pod: &Pod,
+    mut spec: ContainerSpec,
+    published: &[PublishedPort],
+) -> anyhow::Result<ExitCode> {
     let address = match args.network.as_str() {
         "private" => Some(network::attach(host, pod).await?),
         _ => None,
     };
-    spec.mounts = [name_files(pod, address)?, spec.mounts].concat();
+    spec.mounts = [name_files(args, pod, address)?, spec.mounts].concat();
     (spec.id, spec.name) = (CONTAINER.into(), pod.spec().name.clone());
     let log = log(pod);
     if let Some(dir) = log.parent() {
@@ -111,12 +175,13 @@ async fn start(host: &ContainerHost, args: &RunArgs, pod: &Pod, mut spec: Contai
     spec.log = Some(LogSpec::at(log));
     if args.detach {
         let pid = pod.start_container(spec).await?;
-        publish_ports(&args.publish, address, pid)?;
+        ports::open(published, address, pid)?;
         tell!("{}", pod.spec().id);
+        restart::watch(host, pod, &args.restart)?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut attached = pod.start_attached(spec).await?.io;
-    publish_ports(&args.publish, address, pod.container(CONTAINER).map_or(0, |state| state.pid))?;
+    ports::open(published, address, pod.container(CONTAINER).map_or(0, |state| state.pid))?;
     if args.interactive {
         let mut own = pod.attach(CONTAINER).await?.io;
         (attached.stdin, attached.terminal) = (own.stdin.take(), own.terminal.take());
@@ -129,14 +194,8 @@ async fn start(host: &ContainerHost, args: &RunArgs, pod: &Pod, mut spec: Contai
     streams::join(attached, args.interactive, args.tty).await?;
     let ended = pod.wait_exit(CONTAINER).await?;
     passing.abort();
+    restart::watch(host, pod, &args.restart)?;
     Ok(streams::code(ended.exit_code))
-}
-
-fn publish_ports(ports: &[PublishedPort], address: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
-    match address.filter(|_| !ports.is_empty()) {
-        Some(address) => ports::open(ports, address, pid),
-        None => Ok(()),
-    }
 }
 
 /// Forwards SIGINT and SIGTERM to the container.
