@@ -18,8 +18,9 @@ use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 use super::spdy::Session;
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// The largest message that a client may send: kubectl's are 32 KiB.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The largest message that a client may send. kubectl's are 32 KiB, and Ansible's 1 MiB and a byte; the Python
+/// client sends whatever it is given as one message.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// A requested upgrade, with the negotiated subprotocol.
 pub enum Upgrade {
