@@ -82,6 +82,7 @@ pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/subresources/token.rs", &["warnafter", "node", "node.uid"]),
     ("proto/identity/src/kubeconfig.rs", &[]),
     ("cli/src/commands/kube/kubeconfig.rs", &["users", "contexts", "current-context"]),
+    ("proto/client/src/kubeconfig/", &[]),
     ("proto/client/src/rest.rs", &["as-groups", "as-user-extra"]),
     ("proto/client/src/join.rs", &["expiration"]),
     ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),

@@ -374,9 +374,10 @@ mod tests {
         };
         check(&format!("id=a,src={}", path.display()), Ok(("a", "s")));
         check(&format!("type=file,id=a,source={}", path.display()), Ok(("a", "s")));
-        check("id=a,env=CARGO_PKG_NAME", Ok(("a", "skiff")));
-        check("id=CARGO_PKG_NAME", Ok(("CARGO_PKG_NAME", "skiff")));
-        check("type=env,id=a,src=CARGO_PKG_NAME", Ok(("a", "skiff")));
+        let name = std::env::var("CARGO_PKG_NAME").unwrap();
+        check("id=a,env=CARGO_PKG_NAME", Ok(("a", &name)));
+        check("id=CARGO_PKG_NAME", Ok(("CARGO_PKG_NAME", &name)));
+        check("type=env,id=a,src=CARGO_PKG_NAME", Ok(("a", &name)));
         check("src=x", Err("no name"));
         check("id=a,src=/none", Err("/none"));
         check("id=a,env=CARGO_PKG_NAME,mode=1", Err("only id, src and env are supported"));

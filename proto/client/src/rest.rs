@@ -263,7 +263,8 @@ impl Api {
             return handshake(tcp).await;
         }
         let tls = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(self.server.tls_name()?, tcp);
-        handshake(tls.await.with_context(about)?).await
+        let hint = if self.ca.is_empty() { " (the kubeconfig has no certificate-authority)" } else { "" };
+        handshake(tls.await.with_context(|| about() + hint)?).await
     }
 
     /// Returns a client with the same credentials for another server of the cluster.

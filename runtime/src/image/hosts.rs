@@ -111,7 +111,9 @@ impl RegistryHosts {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX))
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    crate::text::decode(&bytes)
 }
 
 fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>> {

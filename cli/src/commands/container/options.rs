@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use skiff_build::signal_number;
 use skiff_client::registries::RegistryArgs;
 use skiff_runtime::{ContainerSpec, ImageConfig, spec::merge_env};
+use std::io::IsTerminal as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -187,6 +188,9 @@ fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
         let name = line.split('=').next().unwrap_or_default();
         let is_valid = !name.is_empty() && !name.contains(char::is_whitespace);
         ensure!(is_valid, "{}:{number}: write NAME=VALUE, without `export` or spaces before the =", file.display());
+        if (line.contains("=\"") || line.contains("='") || line.contains(" #")) && std::io::stderr().is_terminal() {
+            eprintln!("warning: {}:{number}: as in Docker, quotes and # are part of the value", file.display());
+        }
         Ok(line.to_owned())
     };
     rows.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(check).collect()

@@ -96,8 +96,8 @@ pub fn counter(step: &Step) -> impl Fn(u64) + Clone + Send + Sync + use<> {
     move |count| bytes.inc(count)
 }
 
-/// Reads the Docker config. An explicit path must exist; the default may be absent, and is skipped with a warning if it is
-/// invalid.
+/// Reads the Docker config. An explicit path must exist; the default may be absent, and is skipped with a warning
+/// if it is invalid.
 pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
     let is_named = named.is_some();
     let folder = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);

@@ -20,7 +20,7 @@ impl TokenFile {
 
     fn parse(text: &str) -> anyhow::Result<Self> {
         let mut users = HashMap::new();
-        for (index, line) in text.lines().enumerate() {
+        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn lines_become_users() {
-        let file = TokenFile::parse("t1,alice,u1,\"devs,ops\"\n\nt2,bob,u2\n").unwrap();
+        let file = TokenFile::parse("\u{feff}t1,alice,u1,\"devs,ops\"\r\n\nt2,bob,u2\n").unwrap();
         assert_eq!(file.user("t1").unwrap().groups, ["devs", "ops", "system:authenticated"]);
         assert_eq!(file.user("t2").unwrap().uid, "u2");
         assert!(file.user("t3").is_none());

@@ -45,8 +45,8 @@ pub fn parse(file: &str, text: &str) -> Vec<Result<Document, String>> {
     parse_with(file, text, false)
 }
 
-/// Like [`parse`], but the last value of a repeated key wins, as in kubectl. A repeated `kind` remains an error, because
-/// it means that a `---` is missing and an object would be lost.
+/// Like [`parse`], but the last value of a repeated key wins, as in kubectl. A repeated `kind` remains an error,
+/// because it means that a `---` is missing and an object would be lost.
 pub fn parse_leniently(file: &str, text: &str) -> Vec<Result<Document, String>> {
     parse_with(file, text, true)
 }
