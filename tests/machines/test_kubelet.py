@@ -159,6 +159,15 @@ def test_a_node_runs_while_its_kubelet_port_is_taken(bench):
     assert wait_until("the agent listens", lambda: kubelet_get(cluster, late, "/healthz"))[0] == 401
 
 
+@pytest.mark.long
+def test_a_lease_is_deleted_with_its_node(bench):
+    cluster = Cluster(bench, agents=1)
+    wait_until("the Lease exists", lambda: cluster.get(f"{LEASES}/a1"))
+    cluster["a1"].power_off()
+    cluster.kubectl("delete", "node", "a1")
+    wait_until("it is deleted", lambda: [lease["metadata"]["name"] for lease in cluster.get(LEASES)["items"]] == ["s1"])
+
+
 def tool(variable):
     return os.environ.get(variable) or pytest.skip(f"needs {variable} from tests/tools/install --long")
 

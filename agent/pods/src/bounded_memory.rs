@@ -114,6 +114,7 @@ fn translate(pod: &Pod, desired: &DesiredState) -> bool {
     let (situation, node, tokens) = (DownwardContext::default(), NodeCapacity::default(), BTreeMap::new());
     let kubelet = KubeletDir("/k".into());
     let at = VolumeRoots {
+        var_log: &crate::storage::var_log::VarLog::Host("/l".into()),
         own: Path::new("/o"),
         persistent: Path::new("/k"),
         kubelet: &kubelet,
