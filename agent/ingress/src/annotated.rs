@@ -5,11 +5,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::header::{HeaderMap, HeaderValue};
+use http::header::{COOKIE, HeaderMap, HeaderValue};
 use skiff_routing::annotations::{Affinity, AuthUrl, Behavior, Canary, cookie_attribute};
 use skiff_routing::{AltName, Authorities, BackendTls, Port, Target};
-
-use crate::variables::cookie;
 
 #[derive(Debug, PartialEq)]
 pub struct Annotated {
@@ -59,6 +57,11 @@ impl Annotated {
         let all = self.canaries.len();
         (0..=all).find(has_session).or_else(|| (1..=all).find(is_chosen)).unwrap_or(0)
     }
+}
+
+pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
+    let mut all = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    all.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// Whether a request selects or rejects a canary by a header, or else by a cookie.

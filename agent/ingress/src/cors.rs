@@ -1,8 +1,8 @@
 //! CORS filter. If a route configures CORS, the pod's CORS headers are dropped.
 //!
 //! Source: Gateway API reference, `HTTPCORSFilter`; the Fetch standard, "CORS protocol". Browsers ignore `*` on
-//! requests with credentials, so it is expanded for them. Ingresses follow ingress-nginx instead, where `*` stays as it is
-//! and so never admits credentials, although those are allowed by default.
+//! requests with credentials, so it is expanded for them. Ingresses follow ingress-nginx instead, where `*` stays as it
+//! is and so never admits credentials, although those are allowed by default.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,

@@ -62,6 +62,13 @@ impl DeniedPath {
     }
 }
 
+/// A path as NGINX matches it: decoded, and with repeated slashes merged.
+pub fn decoded(path: &str) -> Vec<u8> {
+    let mut bytes: Vec<u8> = percent_decode_str(path).collect();
+    bytes.dedup_by(|a, b| *a == b'/' && *b == b'/');
+    bytes
+}
+
 /// Decoded, in lower case, without parameters and empty segments. The root is empty.
 pub fn normalize(path: &str) -> String {
     let decoded = percent_decode_str(path).decode_utf8_lossy().to_lowercase();

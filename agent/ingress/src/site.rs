@@ -15,9 +15,8 @@ use percent_encoding::percent_decode_str;
 use skiff_routing::{Action, BackendTls, Match, Pair, Pattern, Protocol, Subject};
 
 use crate::annotated::Annotated;
-use crate::denied::{DeniedPath, normalize};
+use crate::denied::{DeniedPath, decoded, normalize};
 use crate::hosts::keys;
-use crate::variables::decoded;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Site {

@@ -2,13 +2,15 @@
 
 use std::net::IpAddr;
 
-use http::header::{COOKIE, HeaderMap, HeaderValue};
+use http::header::{HeaderMap, HeaderValue};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use skiff_routing::Pattern;
 use skiff_routing::annotations::{Piece, Template};
 
+use crate::annotated::cookie;
+use crate::denied::decoded;
 use crate::request_target::{RequestTarget, bad_request, has_dot_segments};
 use crate::response::LocalReply;
 
@@ -26,18 +28,6 @@ pub struct Variables<'r> {
     pub headers: &'r HeaderMap,
     /// The regular expression that matched the path.
     pub pattern: Option<&'r Pattern>,
-}
-
-/// A path as NGINX matches it: decoded, and with repeated slashes merged.
-pub fn decoded(path: &str) -> Vec<u8> {
-    let mut bytes: Vec<u8> = percent_decode_str(path).collect();
-    bytes.dedup_by(|a, b| *a == b'/' && *b == b'/');
-    bytes
-}
-
-pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
-    let mut all = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    all.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 impl Variables<'_> {
