@@ -1,6 +1,6 @@
 //! Top-level command-line definition and subcommand dispatch.
 
-use crate::commands::{backup, build, container, demo, install, kube, recover, run, status, store, up};
+use crate::commands::{backup, build, compose, container, demo, install, kube, recover, run, status, store, up};
 use crate::data_dir;
 use crate::workload::{load, web};
 use anyhow::Context as _;
@@ -34,6 +34,7 @@ enum Command {
     #[command(hide = true)]
     ReleaseCgroup,
     Build(build::BuildArgs),
+    Compose(Box<compose::ComposeArgs>),
     Container(container::ContainerArgs),
     #[command(flatten)]
     Short(container::ContainerShortcut),
@@ -77,8 +78,8 @@ pub(crate) fn command() -> clap::Command {
 pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
     let root = command();
-    let arguments = crate::config_file::complete(&root, std::env::args_os().collect())?;
-    let matches = root.get_matches_from(arguments);
+    let arguments = crate::config_file::complete(&root, kube::move_leading_flags(std::env::args_os().collect()))?;
+    let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();
     match cli.command {
@@ -110,6 +111,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::NodeShutdown(args) => skiff_node::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
         Command::Build(args) => return block_on(2, build::run(args)),
+        Command::Compose(args) => return block_on(1, compose::run(*args)),
         Command::Container(args) => return block_on(2, container::run(args)),
         Command::Short(verb) => return block_on(2, container::run(verb.into())),
         // This must run before any thread is spawned, because it creates namespaces.

@@ -51,6 +51,8 @@ pub const CYCLES: &[&[&str]] = &[
 pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
     // The output of `skiff backup`, and the responses of the backup API.
     ("cli/src/commands/backup/", &[]),
+    // Compose files.
+    ("cli/compose/", &[]),
     // OpenAPI and discovery documents.
     ("proto/api/src/openapi.rs", &[]),
     ("controller/apiserver/src/endpoints/", &[]),

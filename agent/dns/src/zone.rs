@@ -211,7 +211,8 @@ impl Zone {
     }
 
     fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceNames>> {
-        let known = self.services.get(&(namespace.to_owned(), name.to_owned()));
+        // Compose services often have underscores in their names, which a Service cannot have.
+        let known = self.services.get(&(namespace.to_owned(), name.replace('_', "-")));
         let dns = self.dns.as_ref().filter(|_| (namespace, name) == DNS_SERVICE).map(|(_, names)| names);
         known.or(dns)
     }
@@ -431,6 +432,7 @@ mod tests {
         check("WEB.default.svc.Cluster.Local.", A, "10.43.0.9");
         check("web.default.svc.cluster.local.", AAAA, "NoData");
         check("web.default.svc.cluster.local.", MX, "NoData");
+        check("kube_dns.kube-system.svc.cluster.local.", MX, "NoData");
         check("nope.default.svc.cluster.local.", A, "NoName");
         check("web.nope.svc.cluster.local.", A, "NoName");
         check("default.svc.cluster.local.", A, "NoData");

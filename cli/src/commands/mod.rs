@@ -13,6 +13,7 @@ pub mod access;
 pub mod backup;
 pub mod build;
 pub mod cluster;
+pub mod compose;
 pub mod container;
 pub mod demo;
 pub mod families;

@@ -16,3 +16,10 @@ pub const PEER_SAMPLE: usize = 8;
 
 /// API path of the Lease that names the leading server.
 pub const LEADER_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/skiff-leader";
+
+/// Pod annotation with the comma-separated volumes that start with the image's files at their mount point.
+pub const COPY_UP: &str = "skiff.dev/copy-up";
+/// Pod annotation with a `USER[:GROUP]` that replaces that of its images. It may use names.
+pub const IMAGE_USER: &str = "skiff.dev/image-user";
+/// Service annotation that also publishes pods that are not ready, unless they are terminating or their node is lost.
+pub const PUBLISH_UNREADY: &str = "skiff.dev/publish-unready";

@@ -270,8 +270,10 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     };
     let uid = number(own.run_as_user.or(shared.run_as_user))?;
     let gid = number(own.run_as_group.or(shared.run_as_group))?;
+    let annotated = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::IMAGE_USER));
+    let image_user = annotated.unwrap_or(&image.user);
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
-        let user = image.user.split(':').next().unwrap_or_default();
+        let user = image_user.split(':').next().unwrap_or_default();
         match (uid, user.parse::<u32>()) {
             (Some(0), _) => return Err("container's runAsUser breaks non-root policy".into()),
             (Some(_), _) => {}
@@ -295,7 +297,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_defau
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let privileged = own.privileged.unwrap_or(false);
     Ok(Security {
-        user: image.user.clone(),
+        user: image_user.clone(),
         uid,
         gid,
         groups,

@@ -22,8 +22,8 @@ use crate::spec::admit;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
 use crate::spec::translate::{ContainerInputs, PodPaths, identity};
-use crate::steps::node_settings;
 use crate::steps::pull::{ImagePull, peer_summary};
+use crate::steps::{copy_up, node_settings};
 use crate::storage::volumes::{self, ResolvedVolume, VolumeContent};
 use crate::traits::{EnsuredImage, PullPolicy};
 
@@ -187,6 +187,9 @@ impl ContainerStarter {
         self.add_node_settings(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
+        copy_up::fill(self.ctx.deps.runtime.images(), &self.pod, container, &image.id, &places)
+            .await
+            .map_err(failed)?;
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();

@@ -25,6 +25,8 @@ pub(super) struct Backend {
 
 pub(super) fn select_backends(c: &Context<'_>, service: &Service) -> Vec<Backend> {
     let publish_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses) == Some(true);
+    let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::PUBLISH_UNREADY));
+    let publish_unready = annotation.is_some_and(|value| value == "true");
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let selector = service.spec.as_ref().and_then(|s| s.selector.clone()).unwrap_or_default();
     let candidates: Vec<_> = (c.view.pods_labelled(namespace, &selector))
@@ -45,7 +47,8 @@ pub(super) fn select_backends(c: &Context<'_>, service: &Service) -> Vec<Backend
             let terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
             let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
             let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
-            Backend { zone, ready: publish_all || (serving && !terminating), serving, terminating, pod }
+            let is_published = serving || (publish_unready && !lost(&pod));
+            Backend { zone, ready: publish_all || (is_published && !terminating), serving, terminating, pod }
         })
         .collect()
 }

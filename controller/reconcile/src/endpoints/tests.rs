@@ -102,6 +102,12 @@ fn selects_endpoints() {
         cluster(vec![all, pod(1, "n", false, none())]),
         &["create [http=8080/TCP] 1:r"],
     );
+    let unready = service(json!({"metadata": {"annotations": {"skiff.dev/publish-unready": "true"}}}));
+    check(
+        "the annotation publishes unready pods, but not those of a lost node",
+        cluster(vec![unready, pod(1, "n", false, none()), pod(2, "m", false, none())]).with_lost_nodes(&["m"]),
+        &["create [http=8080/TCP] 1:r 2:"],
+    );
     check(
         "a Service without a selector is managed externally",
         cluster(vec![service(json!({"spec": {"selector": null}}))]),

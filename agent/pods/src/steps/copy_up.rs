@@ -1,0 +1,30 @@
+//! Fills the volumes that a pod's `skiff.dev/copy-up` annotation names from its images, as Docker fills named volumes.
+
+use crate::storage::volumes::{ResolvedVolume, VolumeContent};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_runtime::ImageStore;
+
+/// Only writable PVCs and CSI volumes that are mounted whole are filled, never a path of the host.
+pub async fn fill(
+    images: &ImageStore,
+    pod: &Pod,
+    container: &Container,
+    image: &str,
+    places: &[ResolvedVolume],
+) -> Result<(), String> {
+    let Some(names) = pod.metadata.annotations.as_ref().and_then(|all| all.get(skiff_types::keys::COPY_UP)) else {
+        return Ok(());
+    };
+    for mount in container.volume_mounts.iter().flatten() {
+        let is_whole = mount.sub_path.iter().chain(&mount.sub_path_expr).all(String::is_empty);
+        let is_wanted = is_whole && names.split(',').any(|name| name.trim() == mount.name);
+        let Some(place) = places.iter().find(|place| is_wanted && place.name == mount.name) else { continue };
+        if matches!(place.content, VolumeContent::Persistent | VolumeContent::Mounted(_)) && !place.read_only {
+            let (images, image, path, dir) =
+                (images.clone(), image.to_owned(), mount.mount_path.clone(), place.path.clone());
+            let copied = tokio::task::spawn_blocking(move || images.copy_up(&image, &path, &dir)).await;
+            copied.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        }
+    }
+    Ok(())
+}

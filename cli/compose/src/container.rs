@@ -1,0 +1,195 @@
+//! Converts a service's image, build, command, environment and health check.
+
+use crate::fields::{Fields, scalar};
+use crate::output::{Build, Context, Draft, push};
+use crate::unsupported;
+use anyhow::{Context as _, bail, ensure};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// How often a container is checked until it is healthy for the first time.
+const START_INTERVAL_SECONDS: u64 = 2;
+
+pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    image(context, draft)?;
+    let (entrypoint, command) =
+        (words(context, &mut draft.fields, "entrypoint")?, words(context, &mut draft.fields, "command")?);
+    // An empty entrypoint removes the image's, and an empty list in a pod would not.
+    let (entrypoint, command) = match entrypoint {
+        Some(words) if words.iter().all(String::is_empty) => (command, None),
+        _ => (entrypoint, command),
+    };
+    for (key, words) in [("command", entrypoint), ("args", command)] {
+        if let Some(words) = words.filter(|words| !words.is_empty()) {
+            draft.container[key] = words.iter().map(|word| literal(word)).collect();
+        }
+    }
+    for (name, value) in pairs(context, &mut draft.fields, "environment")? {
+        push(&mut draft.container["env"], json!({"name": name, "value": literal(&value)}));
+    }
+    if let Some(dir) = draft.fields.text("working_dir")? {
+        draft.container["workingDir"] = dir.into();
+    }
+    for (own, key) in [("tty", "tty"), ("stdin_open", "stdin")] {
+        if draft.fields.is_set(own)? {
+            draft.container[key] = true.into();
+        }
+    }
+    if let Some(signal) = draft.fields.text("stop_signal")? {
+        draft.container["lifecycle"]["stopSignal"] =
+            format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG")).into();
+        draft.pod["os"] = json!({"name": "linux"});
+    }
+    draft.pod["terminationGracePeriodSeconds"] = draft.fields.seconds("stop_grace_period")?.unwrap_or(10).into();
+    health_check(context, draft)
+}
+
+/// Escapes text in which Kubernetes would expand `$(NAME)` and `$$`.
+fn literal(text: &str) -> String {
+    let doubled = |(at, c): (usize, char)| {
+        (c == '$' && text[at + 1..].starts_with(['$', '('])).then_some('$').into_iter().chain([c])
+    };
+    text.char_indices().flat_map(doubled).collect()
+}
+
+/// The entries of a mapping. A name without a value takes it from the variables, or is left out.
+pub fn pairs(context: &Context<'_>, fields: &mut Fields, key: &str) -> anyhow::Result<Vec<(String, String)>> {
+    let mut pairs = Vec::new();
+    for (name, value) in fields.entries(key)? {
+        let value = match value {
+            Value::Null => context.project.variables.values.get(&name).cloned(),
+            _ => Some(scalar(&value).with_context(|| format!("{}.{name} must be a string; quote it", fields.at(key)))?),
+        };
+        pairs.extend(value.map(|value| (name, value)));
+    }
+    Ok(pairs)
+}
+
+fn image(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    let (named, is_built) = (draft.fields.text("image")?, draft.fields.rest.contains_key("build"));
+    ensure!(named.is_some() || is_built, "{} has neither image nor build", draft.fields.path);
+    let image =
+        named.unwrap_or_else(|| format!("skiff.local/{}/{}:latest", context.settings.namespace, draft.service.name));
+    let parsed = skiff_runtime::image::ImageName::parse(&image);
+    parsed.with_context(|| {
+        format!("{}: {image:?} is not an image name; is a variable unset?", draft.fields.at("image"))
+    })?;
+    draft.container["image"] = image.as_str().into();
+    draft.container["imagePullPolicy"] = match draft.fields.text("pull_policy")?.as_deref() {
+        None | Some("missing" | "if_not_present" | "build") => "IfNotPresent",
+        // Built images reach the nodes from the cluster's registry.
+        Some("never") if is_built => "IfNotPresent",
+        Some("never") => "Never",
+        Some(_) => "Always",
+    }
+    .into();
+    let platform = draft.fields.text("platform")?;
+    if let Some(architecture) = platform.as_ref().and_then(|platform| platform.split('/').nth(1)) {
+        let architecture = architecture.replace("x86_64", "amd64").replace("aarch64", "arm64");
+        draft.pod["nodeSelector"]["kubernetes.io/arch"] = architecture.into();
+    }
+    if is_built {
+        let mut build = build(context, draft.fields.mapping("build")?, image)?;
+        build.flags.extend(platform.map(|platform| format!("--platform={platform}")));
+        draft.service.build = Some(build);
+    }
+    Ok(())
+}
+
+fn build(context: &mut Context<'_>, mut fields: Fields, image: String) -> anyhow::Result<Build> {
+    let dir = fields.text("context")?.map_or_else(|| context.project.dir.clone(), PathBuf::from);
+    if dir.is_relative() {
+        context.result.missing.push(format!("{} is a URL; clone it and give the folder", fields.at("context")));
+    }
+    let mut flags = Vec::new();
+    flags.extend(fields.text("dockerfile")?.map(|file| format!("--file={}", dir.join(file).display())));
+    flags.extend(fields.text("target")?.map(|stage| format!("--target={stage}")));
+    for (key, flag) in [("args", "build-arg"), ("labels", "label")] {
+        flags.extend(pairs(context, &mut fields, key)?.iter().map(|(name, value)| format!("--{flag}={name}={value}")));
+    }
+    for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+        flags.extend(fields.is_set(key)?.then(|| flag.to_owned()));
+    }
+    for mut secret in fields.mappings("secrets")? {
+        let name = secret.required("source")?;
+        let mut definition = context.definition("secrets", &name, &secret.path)?;
+        let source = match definition.text("environment")? {
+            Some(variable) => format!("env={variable}"),
+            None => format!("src={}", definition.required("file")?),
+        };
+        flags.push(format!("--secret=id={},{source}", secret.text("target")?.unwrap_or(name)));
+        unsupported::report(context, secret)?;
+    }
+    unsupported::report(context, fields)?;
+    Ok(Build { image, context: dir, flags })
+}
+
+/// A command as a list, or as a string that is split like a shell's words.
+fn words(context: &mut Context<'_>, fields: &mut Fields, key: &str) -> anyhow::Result<Option<Vec<String>>> {
+    let Some(text) = fields.rest.get(key).and_then(scalar) else {
+        return fields.rest.contains_key(key).then(|| fields.texts(key)).transpose();
+    };
+    fields.take(key);
+    let (words, operator) = split(&text).with_context(|| fields.at(key))?;
+    if let Some(operator) = operator {
+        context
+            .warn(format!("{} ends at `{operator}`, as in Compose; to use a shell, write sh -c '...'", fields.at(key)));
+    }
+    Ok(Some(words))
+}
+
+/// Also returns the unquoted shell operator at which the words end.
+fn split(text: &str) -> anyhow::Result<(Vec<String>, Option<char>)> {
+    let (mut words, mut word, mut quote, mut characters) = (Vec::new(), None::<String>, None, text.chars());
+    let mut operator = None;
+    while let Some(character) = characters.next() {
+        match (character, quote) {
+            ('\\', None | Some('"')) => {
+                word.get_or_insert_default().push(characters.next().context("it ends with a backslash")?)
+            }
+            (_, Some(open)) if character == open => quote = None,
+            ('"' | '\'', None) => (quote, word) = (Some(character), Some(word.unwrap_or_default())),
+            (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
+            (';' | '&' | '|' | '<' | '>', None) => {
+                word = word.filter(|word| character != '>' || word.parse::<u8>().is_err());
+                operator = Some(character);
+                break;
+            }
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    ensure!(quote.is_none(), "a quote is not closed");
+    words.extend(word);
+    Ok((words, operator))
+}
+
+/// Docker does not restart an unhealthy container, so the check is no liveness probe.
+fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    let mut check = draft.fields.mapping("healthcheck")?;
+    let test = match check.rest.get("test") {
+        Some(Value::String(_)) => vec!["CMD-SHELL".to_owned(), check.required("test")?],
+        _ => check.texts("test")?,
+    };
+    let command = match test.split_first().map(|(kind, words)| (kind.as_str(), words)) {
+        _ if check.is_set("disable")? => return Ok(()),
+        Some(("NONE", _)) => return Ok(()),
+        None if check.rest.is_empty() => return Ok(()),
+        None => return Ok(context.warn(format!("{} has no test, and the image's HEALTHCHECK is not used", check.path))),
+        Some(("CMD", words @ [_, ..])) => words.to_vec(),
+        Some(("CMD-SHELL", words @ [_, ..])) => [&["/bin/sh".to_owned(), "-c".to_owned()], words].concat(),
+        Some(_) => bail!("{} must be CMD or CMD-SHELL followed by a command", check.at("test")),
+    };
+    let mut seconds = |key, default| anyhow::Ok(check.seconds(key)?.filter(|seconds| *seconds > 0).unwrap_or(default));
+    let (interval, timeout) = (seconds("interval", 30)?, seconds("timeout", 30)?);
+    let start_interval = seconds("start_interval", START_INTERVAL_SECONDS)?;
+    // A container may take any time to become healthy, which covers the start period.
+    seconds("start_period", 0)?;
+    let retries = check.count("retries")?.filter(|retries| *retries > 0).unwrap_or(3);
+    let exec = json!({"command": command.iter().map(|word| literal(word)).collect::<Vec<_>>()});
+    let probe = |period, failures| json!({"exec": exec, "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
+    draft.container["readinessProbe"] = probe(interval, retries);
+    if start_interval < interval {
+        draft.container["startupProbe"] = probe(start_interval, 1_000_000);
+    }
+    unsupported::report(context, check)
+}

@@ -1,0 +1,222 @@
+//! Copies env files, secrets, configs and bind-mounted files into Secrets and ConfigMaps.
+
+use crate::fields::{Fields, scalar};
+use crate::names::{dns_label, for_path};
+use crate::output::{Context, Draft, push};
+use crate::unsupported;
+use anyhow::{Context as _, bail, ensure};
+use serde_json::{Map, Value, json};
+use skiff_types::base64;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// The size limit of an object is 1 MiB, and binary content grows by a third in a request.
+const BYTES_MAX: u64 = 1000 << 10;
+/// A larger folder holds code or data, not configuration. This size also fits `kubectl apply`.
+const FOLDER_BYTES_MAX: u64 = 180 << 10;
+const FILES_MAX: usize = 500;
+
+/// A file to mount, with its path below the mount point.
+pub struct File {
+    path: String,
+    content: Vec<u8>,
+    mode: u32,
+}
+
+pub fn convert(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    env_files(context, draft)?;
+    for section in ["secrets", "configs"] {
+        draft.fields.mappings(section)?.into_iter().try_for_each(|grant| grant_file(context, draft, section, grant))?;
+    }
+    Ok(())
+}
+
+fn env_files(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<()> {
+    let name = dns_label(&format!("{}-env", draft.service.name));
+    let (mut values, mut is_complete, mut variables) = (Map::new(), true, context.project.variables.clone());
+    for mut file in draft.fields.mappings("env_file")? {
+        let (path, is_required) = (file.required("path")?, file.flag("required")? != Some(false));
+        let is_raw = file.parsed("format", "raw", |text| (text == "raw").then_some(()))?.is_some();
+        if Path::new(&path).exists() {
+            for (key, value) in variables.read_file(Path::new(&path), is_raw)? {
+                variables.values.entry(key.clone()).or_insert_with(|| value.clone());
+                values.insert(key, value.into());
+            }
+        } else if is_required {
+            context.result.missing.push(format!("{}: {path} does not exist; the Secret {name} needs it", file.path));
+            is_complete = false;
+        }
+        unsupported::report(context, file)?;
+    }
+    context.project.variables.unset.borrow_mut().extend(variables.unset.take());
+    if !values.is_empty() || !is_complete {
+        draft.container["envFrom"] = json!([{"secretRef": {"name": name}}]);
+    }
+    if !values.is_empty() && is_complete {
+        let data: Map<_, _> = values
+            .into_iter()
+            .map(|(key, value)| (key, base64::encode(scalar(&value).unwrap_or_default().as_bytes()).into()))
+            .collect();
+        draft.service.objects.push(context.object("Secret", &name, Some(&draft.service.name), json!({"data": data})));
+    }
+    Ok(())
+}
+
+/// Mounts an entry of a service's `secrets` or `configs`.
+fn grant_file(context: &mut Context<'_>, draft: &mut Draft, section: &str, mut grant: Fields) -> anyhow::Result<()> {
+    let (source, is_secret) = (grant.required("source")?, section == "secrets");
+    let mut definition = context.definition(section, &source, &grant.path)?;
+    let target =
+        Path::new(if is_secret { "/run/secrets" } else { "/" }).join(grant.text("target")?.as_ref().unwrap_or(&source));
+    // YAML has already read an unquoted 0440 as a number.
+    let radix = if grant.rest.get("mode").is_some_and(Value::is_string) { 8 } else { 10 };
+    let parse =
+        |text: &str| u32::from_str_radix(text.trim_start_matches("0o"), radix).ok().filter(|mode| *mode <= 0o777);
+    let mode = grant.parsed("mode", "a file mode such as 0440", parse)?;
+    let own_name = definition.text("name")?;
+    let external = definition.take("external").filter(|external| *external != false && *external != "false");
+    let mut name = dns_label(&format!("{}-{}-{source}", draft.service.name, &section[..section.len() - 1]));
+    let mut file = File { path: key(&source), content: Vec::new(), mode: 0o444 };
+    let mut is_available = external.is_none();
+    if let Some(external) = external {
+        name = dns_label(&own_name.or_else(|| scalar(external.get("name")?)).unwrap_or(source));
+        let kind = if is_secret { "Secret" } else { "ConfigMap" };
+        context
+            .warn(format!("{} is external, so create the {kind} {name} with the key {}", definition.path, file.path));
+    } else if let Some(variable) = definition.text("environment")? {
+        let value = context.project.variables.values.get(&variable);
+        file.content =
+            value.with_context(|| format!("{}: set the variable {variable}", definition.path))?.clone().into();
+    } else if let Some(content) = definition.take("content") {
+        file.content =
+            scalar(&content).with_context(|| format!("{} must be a string", definition.at("content")))?.into();
+    } else {
+        let path = definition.required("file")?;
+        is_available = Path::new(&path).exists();
+        if is_available {
+            ensure!(!Path::new(&path).is_dir(), "{}: {path} is a folder; list it under `volumes`", definition.path);
+            let mut found = read(Path::new(&path))?.unwrap_or_default();
+            let found =
+                found.pop().with_context(|| format!("{}: {path} is not a regular file below 1 MB", definition.path))?;
+            (file.content, file.mode) = (found.content, 0o444 | (found.mode & 0o111));
+        } else {
+            context
+                .result
+                .missing
+                .push(format!("{}: {path} does not exist; the object {name} needs it", definition.path));
+        }
+    }
+    // The file belongs to root, so another owner can read it only if everyone in the container can.
+    let has_owner = [grant.text("uid")?, grant.text("gid")?].iter().flatten().any(|id| id != "0");
+    if has_owner {
+        context.warn(format!(
+            "{}: uid and gid are not supported, so all users of the container can read the file",
+            grant.path
+        ));
+    }
+    file.mode = mode.map_or(file.mode, |mode| if has_owner { mode | 0o444 } else { mode });
+    let mount = Mount { name, target: target.to_string_lossy().into_owned(), is_secret, is_file: true, is_available };
+    mount.add(context, draft, &[file]);
+    unsupported::report(context, definition)?;
+    unsupported::report(context, grant)
+}
+
+/// Reads a file, or the files below a folder. `None` if they do not fit into one object, or one is not a regular file.
+pub fn read(root: &Path) -> anyhow::Result<Option<Vec<File>>> {
+    let (mut files, mut open, mut bytes, mut seen) = (Vec::new(), vec![root.to_owned()], 0, 0);
+    while let Some(path) = open.pop() {
+        let reading = || format!("reading {}", path.display());
+        // Files that a container wrote as another user are unreadable, and are data rather than configuration.
+        let (metadata, entries) =
+            match path.metadata().and_then(|m| Ok((m.clone(), m.is_dir().then(|| path.read_dir()).transpose()?))) {
+                Ok(found) => found,
+                Err(_) if path != root => return Ok(None),
+                Err(error) => bail!("{}: {error}", reading()),
+            };
+        (bytes, seen) = (bytes + if metadata.is_file() { metadata.len() } else { 0 }, seen + 1);
+        match entries {
+            _ if bytes > if path == root { BYTES_MAX } else { FOLDER_BYTES_MAX } || seen > FILES_MAX => {
+                return Ok(None);
+            }
+            Some(entries) => open.extend(entries.flatten().map(|entry| entry.path())),
+            None if !metadata.is_file() => return Ok(None),
+            None => {
+                let below = path.strip_prefix(root)?.to_string_lossy();
+                let name = if below.is_empty() {
+                    key(&root.file_name().unwrap_or_default().to_string_lossy())
+                } else {
+                    below.into_owned()
+                };
+                let content = std::fs::read(&path).with_context(reading)?;
+                files.push(File { path: name, content, mode: metadata.permissions().mode() & 0o777 });
+            }
+        }
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(Some(files))
+}
+
+/// Mounts a copy of `source`. `None` for `files` means that the file `source` does not exist.
+pub fn bind(context: &Context<'_>, draft: &mut Draft, source: &Path, target: &str, files: Option<&[File]>) -> String {
+    let absent = [File {
+        path: key(&source.file_name().unwrap_or_default().to_string_lossy()),
+        content: Vec::new(),
+        mode: 0o644,
+    }];
+    let is_private =
+        |file: &File| file.mode & 0o004 == 0 || [".env", ".key", ".pem"].iter().any(|end| file.path.ends_with(end));
+    let (name, is_secret) = (for_path(&draft.service.name, target), files.unwrap_or(&absent).iter().any(is_private));
+    let mount =
+        Mount { name, target: target.into(), is_secret, is_file: !source.is_dir(), is_available: files.is_some() };
+    mount.add(context, draft, files.unwrap_or(&absent));
+    mount.name
+}
+
+/// A valid key of a ConfigMap or Secret for a path.
+fn key(path: &str) -> String {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match path.chars().all(is_valid) && !path.starts_with("..") && path.len() < 200 {
+        true => path.to_owned(),
+        false => for_path("", path),
+    }
+}
+
+struct Mount {
+    name: String,
+    target: String,
+    is_secret: bool,
+    is_file: bool,
+    /// Whether the object is created here. Otherwise the pod waits for it.
+    is_available: bool,
+}
+
+impl Mount {
+    fn add(&self, context: &Context<'_>, draft: &mut Draft, files: &[File]) {
+        let (mut content, mut items) = (json!({}), Vec::new());
+        for file in files {
+            let (field, value) = match std::str::from_utf8(&file.content) {
+                Ok(text) if !self.is_secret => ("data", text.to_owned()),
+                _ => (if self.is_secret { "data" } else { "binaryData" }, base64::encode(&file.content)),
+            };
+            content[field][key(&file.path)] = value.into();
+            // The copy belongs to root, and the user of the original may be the container's.
+            let mode = if self.is_file && file.mode & 0o200 == 0 { file.mode } else { file.mode | 0o044 };
+            items.push(json!({"key": key(&file.path), "path": file.path, "mode": mode}));
+        }
+        let name = &self.name;
+        let (kind, volume) = match self.is_secret {
+            true => ("Secret", json!({"name": name, "secret": {"secretName": name, "items": items}})),
+            false => ("ConfigMap", json!({"name": name, "configMap": {"name": name, "items": items}})),
+        };
+        let object = context.object(kind, name, Some(&draft.service.name), content);
+        if self.is_available && !draft.service.objects.contains(&object) {
+            draft.service.objects.push(object);
+        }
+        let mut mount = json!({"name": name, "mountPath": self.target, "readOnly": true});
+        if let Some(file) = files.first().filter(|_| self.is_file) {
+            mount["subPath"] = file.path.as_str().into();
+        }
+        push(&mut draft.pod["volumes"], volume);
+        push(&mut draft.container["volumeMounts"], mount);
+    }
+}

@@ -1,0 +1,37 @@
+//! The names and labels of generated objects.
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+pub const PROJECT_LABEL: &str = "compose.skiff.dev/project";
+pub const SERVICE_LABEL: &str = "compose.skiff.dev/service";
+/// On a pod template: changes with the files and the built image that the pod uses.
+pub const HASH_ANNOTATION: &str = "compose.skiff.dev/hash";
+
+const LABEL_MAX: usize = 63;
+
+pub fn hash(bytes: impl AsRef<[u8]>) -> String {
+    hex::encode(&Sha256::digest(bytes)[..8])
+}
+
+/// Turns any name into an RFC 1123 label. A long name is shortened with a hash, so that it stays distinct.
+pub fn dns_label(name: &str) -> String {
+    let label = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    match label.trim_matches('-') {
+        "" => format!("x{}", &hash(name)[..8]),
+        long if long.len() > LABEL_MAX => format!("{}-{}", &long[..LABEL_MAX - 9], &hash(name)[..8]),
+        label => label.to_owned(),
+    }
+}
+
+/// The name of an object for a path. Different paths get different names.
+pub fn for_path(service: &str, path: &str) -> String {
+    let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let parts = [service, last.trim_matches(|c: char| !c.is_ascii_alphanumeric()), &hash(path)[..4]];
+    dns_label(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-"))
+}
+
+/// The labels that select a service's pods.
+pub fn selector(project: &str, service: &str) -> Value {
+    json!({PROJECT_LABEL: project, SERVICE_LABEL: service})
+}

@@ -1,0 +1,198 @@
+//! Converts Compose projects from disk, and checks the objects and messages.
+
+use serde_json::{Value, json};
+use skiff_compose::{Condition, Conversion, Settings, Source};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Converts a folder with these files, and returns an error as its message.
+fn project(files: &[(&str, &[u8])], node: Option<&str>) -> Result<Conversion, String> {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let root =
+        std::env::temp_dir().join(format!("compose-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed)));
+    let dir = root.join("My_Shop");
+    for (name, content) in files {
+        std::fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+        std::fs::write(dir.join(name), content).unwrap();
+    }
+    let source =
+        Source { working_dir: dir, environment: [("SHELL_VAR".into(), "shell".into())].into(), ..Source::default() };
+    let result = source.load().and_then(|project| {
+        let (namespace, node) = (project.name.clone(), node.map(str::to_owned));
+        skiff_compose::convert(
+            &project,
+            &Settings { namespace, node, volume_size: "1Gi".into(), ..Settings::default() },
+        )
+    });
+    std::fs::remove_dir_all(root).unwrap();
+    result.map_err(|error| format!("{error:#}"))
+}
+
+/// A project whose service `a` has these keys, in flow style.
+fn service(keys: &str) -> Result<Conversion, String> {
+    project(&[("compose.yaml", format!("services: {{a: {{image: i, {keys}}}}}").as_bytes())], None)
+}
+
+fn object<'c>(conversion: &'c Conversion, kind: &str, name: &str) -> &'c Value {
+    let mut objects = conversion.objects();
+    objects
+        .find(|one| one["kind"] == kind && one["metadata"]["name"] == name)
+        .unwrap_or_else(|| panic!("no {kind} {name}"))
+}
+
+fn pod<'c>(conversion: &'c Conversion, name: &str) -> &'c Value {
+    let service = conversion.services.iter().find(|service| service.name == name).unwrap();
+    &service.objects.last().unwrap()["spec"]["template"]["spec"]
+}
+
+#[test]
+fn keys_become_container_fields() {
+    let check = |keys: &str, field: &str, expect: Value| {
+        assert_eq!(
+            pod(&service(keys).unwrap(), "a")["containers"][0].pointer(field).unwrap_or(&Value::Null),
+            &expect,
+            "{keys}"
+        );
+    };
+    check(
+        r#"command: 'sh -c "echo \"$$(date)\" $$$$" "" #x'"#,
+        "/args",
+        json!(["sh", "-c", "echo \"$$(date)\" $$$", "", "#x"]),
+    );
+    check("entrypoint: '', command: [run, 1]", "/command", json!(["run", "1"]));
+    check(
+        "environment: {A: yes, B: 8080, SHELL_VAR: , UNSET: }",
+        "/env",
+        json!([{"name": "A", "value": "yes"}, {"name": "B", "value": "8080"}, {"name": "SHELL_VAR", "value": "shell"}]),
+    );
+    check("environment: [A=b=c, B=]", "/env", json!([{"name": "A", "value": "b=c"}, {"name": "B", "value": ""}]));
+    check(
+        "mem_limit: 1.5g, cpus: '0.5'",
+        "/resources",
+        json!({"requests": {"cpu": "0", "memory": "0"}, "limits": {"cpu": "500m", "memory": "1536Mi"}}),
+    );
+    check("deploy: {resources: {reservations: {memory: 64MB}}}", "/resources", json!({"requests": {"memory": "64Mi"}}));
+    check(
+        "user: '1000:root', cap_drop: [cap_chown]",
+        "/securityContext",
+        json!({"runAsUser": 1000, "runAsGroup": 0, "capabilities": {"drop": ["CHOWN"]}}),
+    );
+    check(
+        "read_only: 'true', security_opt: ['no-new-privileges:true']",
+        "/securityContext",
+        json!({"readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false}),
+    );
+    let probe = json!({"exec": {"command": ["/bin/sh", "-c", "true"]}, "periodSeconds": 90, "timeoutSeconds": 1, "failureThreshold": 3});
+    check("healthcheck: {test: 'true', interval: 1m30s, timeout: 500ms}", "/readinessProbe", probe);
+    check("healthcheck: {test: [CMD, x], disable: true}", "/readinessProbe", Value::Null);
+}
+
+#[test]
+fn keys_without_effect_are_named() {
+    let check = |keys: &str, expect: &str| {
+        let warnings = service(keys).unwrap().warnings;
+        assert!(warnings.len() == 1 && warnings[0].contains(expect), "{keys}: {warnings:?}");
+    };
+    check("ulimits: {nofile: 1}", "services.a.ulimits is not supported");
+    check("deploy: {update_config: {}}", "services.a.deploy.update_config");
+    check("command: a && b", "ends at `&`");
+    check("working_dir: /$NOPE", "NOPE is not set");
+    check("ports: ['127.0.0.1:8080:80']", "port-forward -n my-shop deployment/a 8080:80");
+    check("container_name: a.example", "use a-example");
+}
+
+#[test]
+fn errors_name_the_key() {
+    let check = |keys: &str, expect: &str| {
+        let error = service(keys).unwrap_err();
+        assert!(error.contains(expect), "{keys}: {error}");
+    };
+    check("read_onyl: true", "services.a.read_onyl is not a Compose key; did you mean read_only?");
+    check("volumes_from: [b]", "services.a.volumes_from is not supported");
+    check("network_mode: 'service:vpn'", "services.a.network_mode");
+    check("security_opt: ['seccomp:p.json']", "services.a.security_opt");
+    check("volumes: ['data:/d']", "\"data\" is not defined");
+    check("volumes: ['./d:/d:or']", "unknown option \"or\"");
+    check("ports: ['80:http']", "services.a.ports.target: \"http\" is not a port");
+    check("ports: !reset []", "compose.yaml");
+    check("depends_on: [a]", "cycle: a -> a");
+    check("extends: a", "cycle");
+    check("environment: ['A=${PASSWORD:?needed}']", "services.a.environment: set the variable PASSWORD");
+    check("environment: [A: b]", "write NAME=VALUE");
+}
+
+#[test]
+fn ports_and_networks_open_only_what_compose_opens() {
+    let text = "networks: {back: {internal: true}}\nservices:\n  my_db: {image: i, networks: [back]}\n  \
+        web: {image: i, networks: [default, back], ports: ['22:22', '[::]:53-54:63-64/udp', 9000, '127.0.0.1:1:2']}";
+    let conversion = project(&[("compose.yaml", text.as_bytes())], None).unwrap();
+    let ports = |name| {
+        let ports = object(&conversion, "Service", name)["spec"]["ports"].as_array().unwrap().iter();
+        ports.map(|port| format!("{}:{}", port["name"].as_str().unwrap(), port["targetPort"])).collect::<Vec<_>>()
+    };
+    assert_eq!(ports("web-ports"), ["tcp-22:22", "udp-53:63", "udp-54:64"]);
+    assert_eq!(ports("web-node-ports"), ["tcp-9000:9000"]);
+    let back = json!([{"podSelector": {"matchLabels": {"network.compose.skiff.dev/back": "my-shop"}}}]);
+    let database = &object(&conversion, "NetworkPolicy", "my-db")["spec"];
+    assert_eq!((&database["ingress"], &database["egress"]), (&json!([{"from": back}]), &json!([{"to": back}])));
+    let web = &object(&conversion, "NetworkPolicy", "web")["spec"];
+    assert_eq!(web["policyTypes"], json!(["Ingress"]));
+    assert_eq!(web["ingress"][1]["ports"].as_array().unwrap().len(), 3);
+}
+
+#[test]
+fn bind_mounts_depend_on_their_source() {
+    let check = |mount: &str, node, expect: &str, missing: usize| {
+        let text = format!("services: {{a: {{image: i, volumes: ['{mount}']}}}}");
+        let large = vec![0; 200 << 10];
+        let files =
+            [("compose.yaml", text.as_bytes()), ("conf/a b/x.conf", b"x"), ("tls.key", b"k"), ("data/db", &large)];
+        let conversion = project(&files, node).unwrap();
+        let volume = &pod(&conversion, "a")["volumes"][0];
+        assert!(volume.get(expect).is_some(), "{mount}: {volume}");
+        assert_eq!(conversion.missing.len(), missing, "{mount}");
+    };
+    check("./conf:/c", None, "configMap", 0);
+    check("./conf:/c:ro", Some("n"), "configMap", 0);
+    check("./conf:/c", Some("n"), "hostPath", 0);
+    check("./tls.key:/k", None, "secret", 0);
+    check("./new:/d", Some("n"), "persistentVolumeClaim", 0);
+    check("/anonymous", None, "persistentVolumeClaim", 0);
+    check("./data:/d", None, "hostPath", 1);
+    check("/srv/data:/d", None, "hostPath", 1);
+    check("/etc/localtime:/etc/localtime:ro", None, "hostPath", 0);
+    check("./absent.conf:/etc/a.conf", None, "configMap", 1);
+}
+
+#[test]
+fn files_are_merged_and_read_as_people_save_them() {
+    let utf16: Vec<u8> = "\u{feff}TAG=2\r\nSHELL_VAR=file\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let main = "\u{feff}include: [sub/db.yaml]\r\nx-a: &a {restart: always}\r\nservices:\r\n  web:\r\n    <<: *a\r\n    \
+        extends: {file: sub/base.yaml, service: base}\r\n    image: i:${TAG}-${SHELL_VAR}\r\n    command: [one]\r\n    \
+        depends_on: {init: {condition: service_completed_successfully}}\r\n  debug: {image: i, profiles: [debug]}\r\n";
+    let files = [
+        ("docker-compose.yml", main.as_bytes()),
+        ("docker-compose.override.yml", b"services: {web: {command: [two], environment: [B=3]}}"),
+        ("sub/base.yaml", b"services: {base: {environment: {A: 1, B: 2}, env_file: web.env}}"),
+        ("sub/web.env", b"C=\"c\"\r\n"),
+        ("sub/db.yaml", b"services: {init: {build: .}}"),
+        (".env", &utf16),
+    ];
+    let conversion = project(&files, None).unwrap();
+    let [init, web] = &conversion.services[..] else { panic!("{conversion:?}") };
+    assert!(init.build.as_ref().unwrap().context.ends_with("My_Shop/sub"));
+    assert_eq!(object(&conversion, "Job", "init")["metadata"]["namespace"], "my-shop");
+    assert_eq!(web.depends_on, [("init".to_owned(), Condition::Completed)]);
+    let container = &pod(&conversion, "web")["containers"][0];
+    assert_eq!((&container["image"], &container["args"]), (&json!("i:2-shell"), &json!(["two"])));
+    assert_eq!(container["env"], json!([{"name": "A", "value": "1"}, {"name": "B", "value": "3"}]));
+    assert_eq!(object(&conversion, "Secret", "web-env")["data"], json!({"C": "Yw=="}));
+}
+
+#[test]
+fn services_that_share_several_volumes_stay_on_one_node() {
+    let text = "volumes: {x: , y: , z: }\nservices: {a: {image: i, volumes: ['x:/x']}, b: {image: i, volumes: ['y:/y']}, \
+        both: {image: i, volumes: ['x:/x', 'y:/y']}, alone: {image: i, volumes: ['z:/z']}}";
+    let conversion = project(&[("compose.yaml", text.as_bytes())], None).unwrap();
+    let [a, b, both, alone] = ["a", "b", "both", "alone"].map(|name| &pod(&conversion, name)["affinity"]);
+    assert!(a.is_object() && a == b && a == both && alone.is_null());
+}

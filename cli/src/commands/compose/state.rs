@@ -1,0 +1,116 @@
+//! Decides whether a service has reached a state, and waits for it.
+
+use super::objects::{Objects, describe, kind, service};
+use crate::progress::ProgressArgs;
+use anyhow::{bail, ensure};
+use serde_json::Value;
+use skiff_compose::Condition;
+use skiff_types::meta;
+use std::time::{Duration, Instant};
+
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct WaitArgs {
+    /// How long to wait for each service
+    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
+    wait_timeout: u64,
+    #[command(flatten)]
+    pub progress: ProgressArgs,
+}
+
+fn condition<'o>(object: &'o Value, name: &str) -> Option<&'o Value> {
+    object["status"]["conditions"].as_array()?.iter().find(|condition| condition["type"] == name)
+}
+
+fn is_true(object: &Value, name: &str) -> bool {
+    condition(object, name).is_some_and(|condition| condition["status"] == "True")
+}
+
+pub fn is_finished(job: &Value) -> bool {
+    is_true(job, "Complete") || is_true(job, "Failed")
+}
+
+/// A pod's state in a word.
+pub fn status(pod: &Value) -> String {
+    let container = &pod["status"]["containerStatuses"][0];
+    let state = &container["state"];
+    match (state["waiting"]["reason"].as_str(), state["terminated"]["exitCode"].as_i64()) {
+        _ if !pod["metadata"]["deletionTimestamp"].is_null() => "Terminating".into(),
+        (Some(reason), _) => reason.into(),
+        (_, Some(code)) => format!("Exited ({code})"),
+        _ if state["running"].is_null() => "Pending".into(),
+        _ if is_true(pod, "Ready") => "Running".into(),
+        _ => "Running (not ready)".into(),
+    }
+}
+
+/// `pods` are those of the workload's service.
+fn has_reached(workload: &Value, pods: &[&Value], wanted: Condition) -> anyhow::Result<bool> {
+    let count = |field: &str| workload["status"][field].as_u64().unwrap_or(0);
+    let is_running = |pod: &&Value| !pod["status"]["containerStatuses"][0]["state"]["running"].is_null();
+    let (desired, updated, ready) = match kind(workload) {
+        "Job" => {
+            ensure!(!is_true(workload, "Failed"), "{0} failed; see `skiff compose logs {0}`", service(workload));
+            let is_up = count("ready") > 0 || (wanted == Condition::Started && pods.iter().any(is_running));
+            return Ok(is_true(workload, "Complete") || (wanted != Condition::Completed && is_up));
+        }
+        "DaemonSet" => (count("desiredNumberScheduled"), count("updatedNumberScheduled"), count("numberReady")),
+        _ => (workload["spec"]["replicas"].as_u64().unwrap_or(1), count("updatedReplicas"), count("readyReplicas")),
+    };
+    let is_current = workload["status"]["observedGeneration"] == workload["metadata"]["generation"];
+    let has_started =
+        |pod: &&Value| is_running(pod) || !pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_null();
+    Ok(is_current
+        && match wanted {
+            Condition::Started => desired == 0 || (updated > 0 && pods.iter().any(has_started)),
+            _ => updated == desired && ready == desired && count("replicas") <= desired,
+        })
+}
+
+impl WaitArgs {
+    pub async fn until(self, objects: &Objects, workload: &Value, wanted: Condition) -> anyhow::Result<()> {
+        let (name, begun, mut step) = (service(workload), Instant::now(), None);
+        loop {
+            let Some(live) = objects.get(workload).await? else { bail!("{} was deleted", describe(workload)) };
+            let pods = objects.list(&["Pod"]).await?;
+            let mut pods: Vec<_> = pods.iter().filter(|pod| service(pod) == name).collect();
+            pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+            if has_reached(&live, &pods, wanted)? {
+                return Ok(());
+            }
+            let pod = pods.iter().min_by_key(|pod| is_true(pod, "Ready"));
+            let message = format!("waiting for {name}: {}", pod.map_or("Pending".into(), |pod| status(pod)));
+            if begun.elapsed().as_secs() >= self.wait_timeout {
+                let object = pod.map_or_else(|| describe(workload), |pod| format!("pod/{}", meta::name(pod)));
+                let namespace = &objects.api.namespace;
+                bail!(
+                    "timed out {message}; see `skiff compose logs {name}` and `skiff describe -n {namespace} {object}`"
+                );
+            }
+            step.get_or_insert_with(|| self.progress.step(&message)).set_message(&message);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Deletes objects, and waits until they are gone.
+    pub async fn remove(self, objects: &Objects, old: &[Value]) -> anyhow::Result<()> {
+        for object in old {
+            objects.delete(object).await?;
+        }
+        for object in old {
+            let (begun, mut step, name) = (Instant::now(), None, describe(object));
+            while objects.get(object).await?.is_some() {
+                ensure!(
+                    begun.elapsed().as_secs() < self.wait_timeout,
+                    "{name} is still terminating, perhaps on an unreachable node; run the command again later"
+                );
+                step.get_or_insert_with(|| self.progress.step(format!("waiting until {name} is deleted")));
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            drop(step);
+            tell!("{name} deleted");
+        }
+        Ok(())
+    }
+}
