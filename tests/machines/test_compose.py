@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import shutil
 
 import pytest
@@ -120,11 +121,11 @@ def test_a_project_is_built_started_in_order_updated_and_removed(bench):
     database = shop.pods("my_db")[0]["name"]
 
     # Another namespace reaches the published port, but not the database.
-    probe = "wget -qO /dev/null -T 2 http://{} && echo open"
+    probe = "timeout 3 wget -qO /dev/null http://{}; echo status=$?"
     script = "; ".join(probe.format(name) for name in ("web.shop:8080", "my-db.shop:5432"))
     cluster.kubectl("run", "probe", f"--image={IMAGE}", "--restart=Never", "--", "sh", "-c", script)
-    wait_until("the probe ends", lambda: cluster.pods()["probe"]["status"]["phase"] == "Failed")
-    assert sorted(cluster.kubectl("logs", "probe").stdout.splitlines()) == ["open", "wget: download timed out"]
+    wait_until("the probe ends", lambda: cluster.pods()["probe"]["status"]["phase"] == "Succeeded")
+    assert re.findall(r"status=(\d+)", cluster.kubectl("logs", "probe").stdout) == ["0", "143"]
 
     (shop.dir / ".env").write_text("PORT=http\nKEY=other\n")
     assert '"http" is not a port' in shop("up", check=False).stderr

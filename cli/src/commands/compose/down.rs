@@ -1,4 +1,4 @@
-//! `skiff compose down`.
+//! `skiff compose down`: removes a project's services, and on request its volumes.
 
 use super::objects::{CLAIM, Objects, PARTS, WORKLOADS};
 use super::state::WaitArgs;
