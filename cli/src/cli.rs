@@ -1,6 +1,8 @@
 //! Top-level command-line definition and subcommand dispatch.
 
-use crate::commands::{backup, build, compose, container, demo, install, kube, recover, run, status, store, up};
+use crate::commands::{
+    backup, build, compose, container, dashboard, demo, install, kube, recover, run, status, store, up,
+};
 use crate::data_dir;
 use crate::workload::{load, web};
 use anyhow::Context as _;
@@ -23,6 +25,7 @@ enum Command {
     Up(up::UpArgs),
     Down(up::DownArgs),
     Status(status::StatusArgs),
+    Dashboard(dashboard::DashboardArgs),
     Server(Box<run::ServerArgs>),
     Agent(Box<run::AgentArgs>),
     Install(Box<install::InstallArgs>),
@@ -78,7 +81,8 @@ pub(crate) fn command() -> clap::Command {
 pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
     let root = command();
-    let arguments = crate::config_file::complete(&root, kube::move_leading_flags(std::env::args_os().collect()))?;
+    let arguments = container::expand_help_flag(kube::move_leading_flags(std::env::args_os().collect()));
+    let arguments = crate::config_file::complete(&root, arguments)?;
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     crate::secrets::clear_secrets_from_env();
@@ -124,6 +128,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Up(args) => return block_on(1, up::up(args)),
         Command::Down(args) => return block_on(1, up::down(args)),
         Command::Status(args) => return block_on(1, status::status(args)),
+        Command::Dashboard(args) => return block_on(2, dashboard::run(args)),
         Command::DemoImage => block_on(1, crate::workload::image::upload(&skiff_client::Api::from_environment()?))?,
         Command::Web(args) => block_on_this_thread(web::run(args))?,
         Command::Load(args) => block_on_this_thread(load::run(args))?,

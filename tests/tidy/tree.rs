@@ -57,7 +57,11 @@ impl Tree {
             if path.is_dir() {
                 // Skip build output and hidden directories. A `target` directory that cargo did not create has no
                 // `CACHEDIR.TAG`.
-                if !name.starts_with('.') && name != "target" && !path.join("CACHEDIR.TAG").exists() {
+                if !name.starts_with('.')
+                    && name != "target"
+                    && name != "node_modules"
+                    && !path.join("CACHEDIR.TAG").exists()
+                {
                     self.walk(&path);
                 }
             } else if name == "Cargo.toml" {

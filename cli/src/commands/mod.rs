@@ -15,6 +15,7 @@ pub mod build;
 pub mod cluster;
 pub mod compose;
 pub mod container;
+pub mod dashboard;
 pub mod demo;
 pub mod families;
 pub mod install;

@@ -1,0 +1,59 @@
+//! Starts the user's browser, and identifies the local user behind a connection.
+
+use nix::unistd::{Uid, User};
+use std::net::SocketAddr;
+use std::process::Stdio;
+
+fn sudo_user() -> Option<User> {
+    let uid = std::env::var("SUDO_UID").ok().filter(|_| Uid::current().is_root())?.parse().ok()?;
+    User::from_uid(Uid::from_raw(uid)).ok()?
+}
+
+/// Opens `url` with `$BROWSER` or `xdg-open`. Under sudo, the browser runs as the user who called sudo.
+pub fn open(url: &str) -> std::io::Result<()> {
+    let is_set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    // Without a display, xdg-open would start a text browser.
+    if ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].into_iter().all(|name| is_set(name).is_none()) {
+        return Err(std::io::Error::other("this session has no display"));
+    }
+    let mut command = tokio::process::Command::new(is_set("BROWSER").unwrap_or("xdg-open".into()));
+    if let Some(user) = sudo_user() {
+        command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", user.dir);
+        command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
+    }
+    // In its own process group, the browser survives Ctrl-C.
+    command.arg(url).process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.spawn().map(drop)
+}
+
+/// Whether the connection from `peer` to `port` belongs to this user, the user who called sudo, or root.
+pub fn is_own_connection(peer: SocketAddr, port: u16) -> bool {
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+    socket_owner(&table, peer, port)
+        .is_some_and(|uid| uid.is_root() || uid == Uid::current() || sudo_user().is_some_and(|user| user.uid == uid))
+}
+
+fn socket_owner(table: &str, peer: SocketAddr, port: u16) -> Option<Uid> {
+    let SocketAddr::V4(peer) = peer else { return None };
+    let entry = |ip: [u8; 4], port: u16| format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip));
+    // Only an established socket (01) counts: the kernel lists closed ones as root's.
+    let wanted = [&entry(peer.ip().octets(), peer.port()), &entry([127, 0, 0, 1], port), "01"];
+    let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    Some(Uid::from_raw(rows.find(|row| row.get(1..4) == Some(&wanted[..]))?.get(7)?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_owner_is_that_of_the_established_client_socket() {
+        let table = "0: 0100007F:1F90 0100007F:C350 01 0:0 0:0 0 1000 0 7\n\
+                     1: 0100007F:C350 0100007F:1F90 01 0:0 0:0 0 1001 0 8\n\
+                     2: 0100007F:C351 0100007F:1F90 05 0:0 0:0 0 0 0 0";
+        let owner = |peer: &str| socket_owner(table, peer.parse().unwrap(), 8080).map(Uid::as_raw);
+        assert_eq!(owner("127.0.0.1:50000"), Some(1001));
+        assert_eq!(owner("127.0.0.1:50001"), None);
+        assert_eq!(owner("127.0.0.2:50000"), None);
+    }
+}

@@ -1,0 +1,119 @@
+//! Tracks an API server that is up, and moves to another server of the cluster when it fails.
+//!
+//! A machine that loses power closes no connection, so a probe detects the failure, and requests in flight are then
+//! cancelled.
+
+use futures_util::future::{FutureExt as _, select_ok};
+use serde_json::{Value, json};
+use skiff_client::Api;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const PROBE_PERIOD: Duration = Duration::from_millis(500);
+/// How long the current server may take to respond before the others are probed too.
+const HEAD_START: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCOVERY_PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(crate) struct Connection {
+    api: Api,
+    /// Why no server is ready.
+    problem: Option<String>,
+    /// Increases when open connections must be considered dead.
+    generation: u64,
+}
+
+impl Connection {
+    pub(crate) fn summary(&self) -> Value {
+        json!({"server": self.api.host(), "namespace": self.api.namespace, "problem": self.problem})
+    }
+}
+
+/// The cluster behind the dashboard.
+#[derive(Clone)]
+pub struct Upstream(pub(crate) watch::Sender<Connection>);
+
+impl Upstream {
+    pub(crate) fn new(api: Api) -> Upstream {
+        Upstream(watch::Sender::new(Connection { api, problem: None, generation: 0 }))
+    }
+
+    /// A client with the user's credentials for the current server.
+    pub fn api(&self) -> Api {
+        self.0.borrow().api.clone()
+    }
+
+    /// Returns when the server that is current now has failed.
+    pub(crate) fn lost(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.0.subscribe();
+        let generation = changes.borrow().generation;
+        async move { drop(changes.wait_for(|now| now.generation != generation).await) }
+    }
+
+    pub(crate) async fn monitor(self) {
+        let first = self.api().host().to_owned();
+        let hosts = watch::Sender::new(vec![first.clone()]);
+        let discover = async {
+            loop {
+                if let Ok(Some(found)) = timeout(PROBE_TIMEOUT, servers(&self.api())).await {
+                    hosts.send_replace(found.into_iter().chain([first.clone()]).collect());
+                }
+                sleep(DISCOVERY_PERIOD).await;
+            }
+        };
+        let check = async {
+            loop {
+                let hosts = hosts.borrow().clone();
+                self.check(hosts).await;
+                sleep(PROBE_PERIOD).await;
+            }
+        };
+        tokio::join!(discover, check);
+    }
+
+    async fn check(&self, mut hosts: Vec<String>) {
+        let current = self.api();
+        hosts.retain(|host| host != current.host());
+        let outcome = std::sync::OnceLock::new();
+        let own = async {
+            let result = probe(&current).await;
+            let _ = outcome.set(result.as_ref().map(|_| ()).map_err(|error| format!("{error:#}")));
+            result.is_ok_and(|is_ready| is_ready).then(|| current.clone()).ok_or(())
+        };
+        let others = hosts.into_iter().map(|host| current.at(host)).map(|api| async move {
+            sleep(HEAD_START).await;
+            probe(&api).await.is_ok_and(|is_ready| is_ready).then_some(api).ok_or(())
+        });
+        let ready = select_ok(others.map(|other| other.boxed()).chain([own.boxed()])).await.map(|(api, _)| api);
+        let (api, problem, is_lost) = match (ready, outcome.get()) {
+            (Ok(api), _) => (api.clone(), None, api.host() != current.host()),
+            (Err(()), Some(Err(error))) => (current.clone(), Some(error.clone()), true),
+            (Err(()), _) => (current.clone(), Some("the server is not ready; it may have lost quorum".into()), false),
+        };
+        self.0.send_if_modified(|now| {
+            let is_changed = is_lost || now.problem != problem;
+            *now = Connection { api, problem, generation: now.generation + u64::from(is_lost) };
+            is_changed
+        });
+    }
+}
+
+/// Whether a server is ready. A 401 or 403 counts as ready, so that the page shows that error instead.
+async fn probe(api: &Api) -> anyhow::Result<bool> {
+    let response = timeout(PROBE_TIMEOUT, api.send("GET", "/readyz", "", Default::default())).await;
+    let response = response.map_err(|_| anyhow::anyhow!("the API at {} does not respond", api.host()))??;
+    Ok(!response.status().is_server_error())
+}
+
+/// The addresses of the cluster's servers, if the user may read the members or the `kubernetes` Service's endpoints.
+async fn servers(api: &Api) -> Option<Vec<String>> {
+    if let Ok(members) = api.members().await {
+        return Some(members.into_iter().map(|member| member.api_addr).collect());
+    }
+    let slice = api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await.ok()?;
+    let port = u16::try_from(slice["ports"][0]["port"].as_u64()?).ok()?;
+    let ips = slice["endpoints"].as_array()?.iter().filter_map(|entry| entry["addresses"][0].as_str()?.parse().ok());
+    Some(ips.map(|ip| std::net::SocketAddr::new(ip, port).to_string()).collect())
+}

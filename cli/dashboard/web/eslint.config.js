@@ -1,0 +1,19 @@
+// Lint rules. Text from the cluster must stay text, so the ways to insert markup are errors.
+import hooks from "eslint-plugin-react-hooks";
+import typescript from "typescript-eslint";
+
+export default typescript.config(...typescript.configs.recommended, {
+  plugins: { "react-hooks": hooks },
+  rules: {
+    "react-hooks/rules-of-hooks": "error",
+    "react-hooks/exhaustive-deps": "error",
+    eqeqeq: ["error", "smart"],
+    "no-restricted-syntax": [
+      "error",
+      {
+        selector: "[name=/^(dangerouslySetInnerHTML|innerHTML|outerHTML|insertAdjacentHTML)$/]",
+        message: "Render text, not markup.",
+      },
+    ],
+  },
+});

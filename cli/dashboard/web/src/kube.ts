@@ -1,0 +1,138 @@
+// The fields of Kubernetes objects that the dashboard reads, and the states derived from them.
+
+export type Tone = "ok" | "warn" | "bad" | "info" | "muted";
+
+export interface Meta {
+  name: string;
+  namespace?: string;
+  uid: string;
+  resourceVersion?: string;
+  generation?: number;
+  creationTimestamp?: string;
+  deletionTimestamp?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  ownerReferences?: { kind: string; name: string; uid: string; controller?: boolean }[];
+  managedFields?: unknown;
+}
+
+export interface KubeObject {
+  metadata: Meta;
+}
+
+export interface Condition {
+  type: string;
+  status: string;
+  reason?: string;
+  message?: string;
+  lastTransitionTime?: string;
+}
+
+export interface Container {
+  name: string;
+  image?: string;
+  resources?: { requests?: Record<string, string>; limits?: Record<string, string> };
+}
+
+export interface ContainerState {
+  waiting?: { reason?: string; message?: string };
+  running?: { startedAt?: string };
+  terminated?: { reason?: string; message?: string; exitCode: number; finishedAt?: string };
+}
+
+export interface ContainerStatus {
+  name: string;
+  ready: boolean;
+  restartCount: number;
+  state?: ContainerState;
+  lastState?: ContainerState;
+}
+
+export interface Pod extends KubeObject {
+  spec: { nodeName?: string; containers: Container[]; initContainers?: Container[] };
+  status?: {
+    phase?: string;
+    reason?: string;
+    message?: string;
+    podIP?: string;
+    conditions?: Condition[];
+    containerStatuses?: ContainerStatus[];
+    initContainerStatuses?: ContainerStatus[];
+  };
+}
+
+export interface Node extends KubeObject {
+  spec?: { unschedulable?: boolean; taints?: { key: string; value?: string; effect: string }[] };
+  status?: {
+    conditions?: Condition[];
+    allocatable?: Record<string, string>;
+    addresses?: { type: string; address: string }[];
+    nodeInfo?: { kubeletVersion?: string; architecture?: string; osImage?: string; kernelVersion?: string };
+  };
+}
+
+export interface Service extends KubeObject {
+  spec?: {
+    type?: string;
+    clusterIP?: string;
+    externalName?: string;
+    selector?: Record<string, string>;
+    ports?: { port: number; protocol?: string }[];
+  };
+}
+
+export interface Endpoint {
+  addresses: string[];
+  nodeName?: string;
+  targetRef?: { kind?: string; name?: string; uid?: string };
+  conditions?: { ready?: boolean; terminating?: boolean };
+}
+
+export interface EndpointSlice extends KubeObject {
+  endpoints?: Endpoint[] | null;
+}
+
+export interface State {
+  label: string;
+  tone: Tone;
+}
+
+export function condition(object: { status?: { conditions?: Condition[] } }, type: string): Condition | undefined {
+  return object.status?.conditions?.find((one) => one.type === type);
+}
+
+/** The pod's state in a word, close to the STATUS column of `kubectl get pods`. */
+export function podState(pod: Pod): State {
+  const { phase, reason, containerStatuses = [], initContainerStatuses = [] } = pod.status ?? {};
+  const ready = condition(pod, "Ready");
+  if (pod.metadata.deletionTimestamp) return { label: "Terminating", tone: "muted" };
+  if (phase === "Succeeded") return { label: "Completed", tone: "muted" };
+  if (phase === "Failed") return { label: reason ?? "Failed", tone: "bad" };
+  if (ready?.status === "True") return { label: "Ready", tone: "ok" };
+  if (ready?.reason === "NodeLost") return { label: "Unreachable", tone: "bad" };
+  if (!pod.spec.nodeName) return { label: "Pending", tone: "warn" };
+  for (const { state } of [...initContainerStatuses, ...containerStatuses]) {
+    const waiting = state?.waiting?.reason;
+    if (waiting && !["ContainerCreating", "PodInitializing"].includes(waiting)) return { label: waiting, tone: "bad" };
+    if (state?.terminated?.exitCode) return { label: state.terminated.reason ?? "Error", tone: "bad" };
+  }
+  return phase === "Running" ? { label: "Not ready", tone: "warn" } : { label: "Starting", tone: "info" };
+}
+
+export function nodeState(node: Node): State {
+  const ready = condition(node, "Ready")?.status;
+  if (ready === "Unknown") return { label: "Silent", tone: "bad" };
+  if (ready !== "True") return { label: "Not ready", tone: "bad" };
+  const problem = node.status?.conditions?.find((one) => /Pressure|Unavailable/.test(one.type) && one.status === "True");
+  if (problem) return { label: problem.type, tone: "warn" };
+  return node.spec?.unschedulable ? { label: "Cordoned", tone: "warn" } : { label: "Ready", tone: "ok" };
+}
+
+const SUFFIXES = { n: 1e-9, u: 1e-6, m: 1e-3, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18 };
+
+/** Parses a quantity such as "100m" or "1Gi". A missing or invalid one is 0. */
+export function quantity(text = ""): number {
+  const [, number, suffix, binary] = /^(.*?)(?:([numkKMGTPE])(i)?)?$/.exec(text) ?? [];
+  const factor = binary ? 1024 ** ("KMGTPE".indexOf(suffix) + 1) : (SUFFIXES[suffix as keyof typeof SUFFIXES] ?? 1);
+  return Number(number) * factor || 0;
+}

@@ -1,0 +1,108 @@
+// Derives what the map shows from nodes, pods, Services and EndpointSlices.
+import { type EndpointSlice, type Node, nodeState, type Pod, podState, type Service, type State } from "../../kube";
+
+const SPARE_FOR = "skiff.dev/spare-for";
+
+export interface PodView extends State {
+  uid: string;
+  name: string;
+  namespace: string;
+  /** Empty until the pod is scheduled. */
+  node: string;
+  /** For a spare, the pod that it stands in for. */
+  spareFor?: string;
+}
+
+export interface NodeView {
+  name: string;
+  /** Missing if the user may not read nodes. */
+  node?: Node;
+  pods: PodView[];
+}
+
+export interface EndpointView extends State {
+  id: string;
+  name: string;
+  node?: string;
+}
+
+export interface ServiceView {
+  service: Service;
+  endpoints: EndpointView[];
+  serving: number;
+}
+
+/** Caches by object identity, so that a watch event costs work only for the objects that it changed. */
+function cached<K extends object, V>(derive: (key: K) => V): (key: K) => V {
+  const values = new WeakMap<K, V>();
+  return (key) => {
+    const value = values.get(key) ?? derive(key);
+    values.set(key, value);
+    return value;
+  };
+}
+
+function groupBy<T>(items: T[], keyOf: (item: T) => string): Map<string, T[]> {
+  const groups = new Map<string, T[]>();
+  for (const item of items) {
+    const key = keyOf(item);
+    if (!groups.get(key)?.push(item)) groups.set(key, [item]);
+  }
+  return groups;
+}
+
+export const viewPod = cached((pod: Pod): PodView => {
+  const { uid, name, namespace = "", annotations } = pod.metadata;
+  return { ...podState(pod), uid, name, namespace, node: pod.spec.nodeName ?? "", spareFor: annotations?.[SPARE_FOR] };
+});
+
+const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** One entry for each node that exists or that a pod names, after one without a name for unscheduled pods. */
+export function viewNodes(nodes: Node[], pods: PodView[]): NodeView[] {
+  const podsOn = groupBy(pods, (pod) => pod.node);
+  const known = new Map(nodes.map((node) => [node.metadata.name, node]));
+  const names = [...new Set([...known.keys(), ...podsOn.keys()])].sort(byName);
+  return names.map((name) => ({ name, node: known.get(name), pods: podsOn.get(name) ?? [] }));
+}
+
+export function isLost({ node, pods }: NodeView): boolean {
+  return node ? nodeState(node).label === "Silent" : pods.some((pod) => pod.label === "Unreachable");
+}
+
+const viewEndpoints = cached((slice: EndpointSlice) =>
+  (slice.endpoints ?? []).map(({ addresses, nodeName, targetRef, conditions }): EndpointView => {
+    const identity = { id: targetRef?.uid ?? addresses[0], name: targetRef?.name ?? addresses[0], node: nodeName };
+    if (conditions?.ready !== false) return { ...identity, label: "Serving", tone: "ok" };
+    if (conditions.terminating) return { ...identity, label: "Draining", tone: "muted" };
+    return { ...identity, label: "Not ready", tone: "warn" };
+  }),
+);
+
+export function viewServices(services: Service[], slices: EndpointSlice[], lostNodes: Set<string>): ServiceView[] {
+  const slicesOf = groupBy(slices, ({ metadata }) => {
+    return `${metadata.namespace}/${metadata.labels?.["kubernetes.io/service-name"]}`;
+  });
+  const markWithdrawn = (endpoint: EndpointView): EndpointView =>
+    endpoint.tone === "warn" && lostNodes.has(endpoint.node ?? "")
+      ? { ...endpoint, label: "Withdrawn", tone: "bad" }
+      : endpoint;
+  return services.map((service) => {
+    const all = slicesOf.get(`${service.metadata.namespace}/${service.metadata.name}`)?.flatMap(viewEndpoints) ?? [];
+    // A dual-stack pod is in one slice for each family.
+    const endpoints = [...new Map(all.map((endpoint) => [endpoint.id, endpoint])).values()].map(markWithdrawn);
+    return { service, endpoints, serving: endpoints.filter(({ tone }) => tone === "ok").length };
+  });
+}
+
+/** The progress of the failover of a lost node. */
+export function failoverOf(lost: NodeView, pods: PodView[], services: ServiceView[]) {
+  const originals = new Set(lost.pods.flatMap((pod) => [pod.uid, pod.name]));
+  const spares = pods.filter((pod) => pod.spareFor && originals.has(pod.spareFor));
+  const endpoints = services.flatMap((service) => service.endpoints);
+  return {
+    withdrawn: endpoints.filter(({ node, label }) => node === lost.name && label === "Withdrawn").length,
+    spares: spares.length,
+    readySpares: spares.filter(({ tone }) => tone === "ok").length,
+  };
+}

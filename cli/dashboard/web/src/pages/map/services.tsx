@@ -1,0 +1,55 @@
+// A Service's card, with the endpoints that get its traffic.
+import { useState } from "preact/hooks";
+import { plain } from "../../format";
+import type { State } from "../../kube";
+import { Badge, Icon } from "../../ui";
+import { memo } from "./memo";
+import type { ServiceView } from "./model";
+
+const MAX_LISTED = 8;
+
+function stateOf({ service, endpoints, serving }: ServiceView): State {
+  if (service.spec?.type === "ExternalName") return { label: "External", tone: "muted" };
+  if (endpoints.length === 0) return { label: "No endpoints", tone: "warn" };
+  const tone = serving === endpoints.length ? "ok" : serving ? "warn" : "bad";
+  return { label: `${serving} of ${endpoints.length} serving`, tone };
+}
+
+export const ServiceCard = memo((props: ServiceView) => {
+  const { metadata, spec } = props.service;
+  const [isExpanded, setExpanded] = useState(false);
+  const state = stateOf(props);
+  const ports = spec?.ports?.map(({ port }) => port).join(", ");
+  const address = spec?.externalName ?? (spec?.clusterIP === "None" ? "headless" : spec?.clusterIP);
+  const isLong = props.endpoints.length > MAX_LISTED;
+  const listed =
+    isLong && !isExpanded ? props.endpoints.filter(({ tone }) => tone !== "ok").slice(0, MAX_LISTED) : props.endpoints;
+  return (
+    <li class="card service" data-service={metadata.name}>
+      <div>
+        <div class="map-title">
+          <h3 class="clip">{metadata.name}</h3>
+          <Badge tone={state.tone}>{state.label}</Badge>
+        </div>
+        <p class="muted small clip">{plain([metadata.namespace, address, ports].filter(Boolean).join(" · "))}</p>
+      </div>
+      {listed.length > 0 && (
+        <ul class="map-items">
+          {listed.map(({ id, name, node, label, tone }) => (
+            <li key={id} class={`map-item ${tone}`} data-endpoint={name}>
+              <Icon name={tone} />
+              <span class="clip">{plain(name)}</span>
+              {node && <span class="muted clip endpoint-node">{node}</span>}
+              <span class={tone === "ok" ? "sr-only" : "map-item-state"}>{label}</span>
+            </li>
+          ))}
+        </ul>
+      )}
+      {isLong && (
+        <button class="quiet small" aria-expanded={isExpanded} onClick={() => setExpanded(!isExpanded)}>
+          {isExpanded ? "Hide endpoints" : `Show all ${props.endpoints.length} endpoints`}
+        </button>
+      )}
+    </li>
+  );
+});

@@ -1,0 +1,165 @@
+// Live data for components: shared list-and-watch caches, and polling for data that cannot be watched.
+import { useCallback, useEffect, useState } from "preact/hooks";
+import { ApiError, get, query, stream } from "./api";
+import { Cell, useCell } from "./cell";
+import type { KubeObject } from "./kube";
+
+/** Neither field is set while loading. After a transient error, `data` still holds the last known state. */
+export interface Remote<T> {
+  data?: T;
+  error?: ApiError;
+}
+
+/** How long a cache outlives its last user, so that returning to a page is instant. */
+const LINGER_MS = 30_000;
+/** The shortest time between two renders of one cache. */
+const BATCH_MS = 40;
+
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+const isTransient = ({ code }: ApiError) => code === 0 || code === 410 || code === 429 || code >= 500;
+const keyOf = ({ metadata }: KubeObject) => `${metadata.namespace ?? ""} ${metadata.name}`;
+
+type WatchEvent =
+  | { type: "ADDED" | "MODIFIED" | "DELETED" | "BOOKMARK"; object: KubeObject }
+  | { type: "ERROR"; object: { code: number; message: string } };
+
+const caches = new Map<string, Cache>();
+
+class Cache extends Cell<Remote<KubeObject[]>> {
+  private objects = new Map<string, KubeObject>();
+  /** The sorted keys, or undefined after an object was added or deleted. */
+  private order?: string[];
+  /** The resourceVersion to watch from, or undefined if a list must come first. */
+  private version?: string;
+  private isScheduled = false;
+  private publishedAt = 0;
+  private readonly abort = new AbortController();
+
+  constructor(
+    private readonly path: string,
+    private readonly fieldSelector: string,
+  ) {
+    super({});
+    const timer = setInterval(() => {
+      if (this.listeners.size) return;
+      clearInterval(timer);
+      caches.delete(path + query({ fieldSelector }));
+      this.abort.abort();
+    }, LINGER_MS);
+    void this.run();
+  }
+
+  private async run() {
+    while (!this.abort.signal.aborted) {
+      try {
+        if (this.version === undefined) await this.list();
+        await this.watch();
+        await sleep(100);
+      } catch (thrown) {
+        const error = ApiError.from(thrown);
+        if (error.code === 410 || !isTransient(error)) this.version = undefined;
+        if (!isTransient(error) || !this.value.data) this.set({ error });
+        await sleep(isTransient(error) ? 300 : 5000);
+      }
+    }
+  }
+
+  private async list() {
+    const { fieldSelector } = this;
+    const list = await get<KubeObject & { items: KubeObject[] | null }>(this.path + query({ fieldSelector }));
+    this.objects.clear();
+    this.order = undefined;
+    list.items?.forEach((object) => this.put(object));
+    this.version = list.metadata.resourceVersion;
+    this.publish();
+  }
+
+  private async watch() {
+    const { fieldSelector, version: resourceVersion } = this;
+    const path = this.path + query({ watch: true, allowWatchBookmarks: true, resourceVersion, fieldSelector });
+    let partial = "";
+    let failure: ApiError | undefined;
+    const onText = (text: string) => {
+      const lines = (partial + text).split("\n");
+      partial = lines.pop() ?? "";
+      for (const line of lines.filter(Boolean)) {
+        const event = JSON.parse(line) as WatchEvent;
+        if (event.type === "ERROR") failure = new ApiError(event.object.code, event.object.message);
+        else this.apply(event.type, event.object);
+      }
+    };
+    await stream(path, onText, this.abort.signal);
+    if (failure) throw failure;
+  }
+
+  private put(object: KubeObject) {
+    delete object.metadata.managedFields;
+    if (!this.objects.has(keyOf(object))) this.order = undefined;
+    this.objects.set(keyOf(object), object);
+  }
+
+  private apply(type: string, object: KubeObject) {
+    this.version = object.metadata.resourceVersion;
+    if (type === "BOOKMARK") return;
+    if (type !== "DELETED") this.put(object);
+    else if (this.objects.delete(keyOf(object))) this.order = undefined;
+    if (this.isScheduled) return;
+    this.isScheduled = true;
+    setTimeout(() => this.publish(), this.publishedAt + BATCH_MS - performance.now());
+  }
+
+  private publish() {
+    this.isScheduled = false;
+    this.publishedAt = performance.now();
+    this.order ??= [...this.objects.keys()].sort();
+    this.set({ data: this.order.flatMap((key) => this.objects.get(key) ?? []) });
+  }
+}
+
+/** The API path of a resource such as "pods" or "apps/v1/deployments". */
+export function resourcePath(resource: string, namespace = ""): string {
+  const parts = resource.split("/");
+  const plural = parts.pop() ?? "";
+  const scope = namespace && `/namespaces/${encodeURIComponent(namespace)}`;
+  return `${parts.length ? `/apis/${parts.join("/")}` : "/api/v1"}${scope}/${plural}`;
+}
+
+/** The live objects of a resource, sorted by namespace and name. An unchanged object keeps its identity. */
+export function useWatch<T extends KubeObject>(resource: string, namespace = "", fieldSelector = ""): Remote<T[]> {
+  const path = resourcePath(resource, namespace);
+  const key = path + query({ fieldSelector });
+  const cache = caches.get(key) ?? new Cache(path, fieldSelector);
+  caches.set(key, cache);
+  return useCell(cache) as Remote<T[]>;
+}
+
+/** Gets `path` every `periodMs` while the tab is visible, or once if that is 0. A null path gets nothing. */
+export function usePoll<T>(path: string | null, periodMs: number): Remote<T> & { reload: () => void } {
+  const [result, setResult] = useState<Remote<T> & { path?: string }>({});
+  const [round, setRound] = useState(0);
+  useEffect(() => {
+    if (path === null) return;
+    let isActive = true;
+    void (async () => {
+      for (let isFirst = true; isActive; isFirst = false) {
+        let pause = periodMs;
+        try {
+          if (isFirst || !document.hidden) {
+            const data = await get<T>(path);
+            if (isActive) setResult({ path, data });
+          }
+        } catch (thrown) {
+          const error = ApiError.from(thrown);
+          const keeps = (last: typeof result) => last.path === path && isTransient(error);
+          if (isActive) setResult((last) => ({ path, error, data: keeps(last) ? last.data : undefined }));
+          if (!isTransient(error)) pause = Math.max(pause, 10_000);
+        }
+        if (!periodMs) return;
+        await sleep(pause);
+      }
+    })();
+    return () => void (isActive = false);
+  }, [path, periodMs, round]);
+  const reload = useCallback(() => setRound((count) => count + 1), []);
+  return result.path === path ? { data: result.data, error: result.error, reload } : { reload };
+}

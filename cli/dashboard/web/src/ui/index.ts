@@ -1,0 +1,12 @@
+// The design system: the components and styles that pages are made of.
+import "./theme.css";
+import "./components.css";
+
+export { Badge, Card, Meter, PageHeader, Table } from "./basics";
+export { Confirm } from "./confirm";
+export { Icon, type IconName } from "./icon";
+export { Plot } from "./plot";
+export { Empty, Load, Loading, Problem } from "./states";
+export { openTerminal } from "./terminal";
+export { isDark, toggleTheme } from "./theme";
+export { toast, Toasts } from "./toast";

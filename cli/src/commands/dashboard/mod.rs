@@ -1,0 +1,51 @@
+//! `skiff dashboard`: serves the web dashboard on this machine, with the user's own credentials.
+
+use crate::commands::kube::ClusterArgs;
+use axum::Router;
+use skiff_client::Api;
+use skiff_dashboard::{Dashboard, Upstream};
+use std::process::ExitCode;
+
+/// Show the cluster live in a browser
+#[derive(clap::Args, Debug)]
+pub struct DashboardArgs {
+    #[command(flatten)]
+    serve: ServeArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Flags of the dashboard's local server.
+#[derive(clap::Args, Debug, Default)]
+pub struct ServeArgs {
+    /// Port of the dashboard on 127.0.0.1 [default: a free port]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    pub port: u16,
+    /// Print the dashboard's link without opening a browser
+    #[arg(long)]
+    pub no_open: bool,
+}
+
+/// The routes for data that the Kubernetes API does not have.
+fn routes() -> Router<Upstream> {
+    Router::new()
+}
+
+/// Starts the dashboard with `extra` routes, prints its link and opens the browser.
+pub async fn start(api: Api, args: &ServeArgs, extra: Router<Upstream>) -> anyhow::Result<Dashboard> {
+    let show_link = |link: &str| tell!("Dashboard: {link}");
+    let dashboard = Dashboard::start(api, args.port, routes().merge(extra), show_link).await?;
+    if !args.no_open
+        && let Err(error) = dashboard.open_browser().await
+    {
+        eprintln!("Cannot start a browser ({error}). Open the link yourself.");
+    }
+    Ok(dashboard)
+}
+
+pub async fn run(args: DashboardArgs) -> anyhow::Result<ExitCode> {
+    let _dashboard = start(args.cluster.api()?, &args.serve, Router::new()).await?;
+    eprintln!("The link works once. Press Ctrl-C to stop.");
+    tokio::signal::ctrl_c().await?;
+    Ok(ExitCode::SUCCESS)
+}
