@@ -99,8 +99,9 @@ fn parse(file: &Path) -> anyhow::Result<Value> {
     let options = serde_yaml::options! {
         legacy_octal_numbers: true, strict_booleans: true, reject_unsupported_tags: true, with_snippet: false
     };
-    let document: Value =
-        serde_yaml::from_str_with_options(&text, options).map_err(|error| anyhow!("{}: {error}", file.display()))?;
+    let document: Value = serde_yaml::from_str_with_options(&text, options).map_err(|error| {
+        anyhow!("{}: {}", file.display(), error.render_with_formatter(&serde_yaml::UserMessageFormatter))
+    })?;
     ensure!(document.is_object() || document.is_null(), "{} is not a Compose file with `services:`", file.display());
     Ok(if document.is_null() { json!({}) } else { document })
 }

@@ -114,6 +114,7 @@ fn errors_name_the_key() {
     check("volumes: ['./d:/d:or']", "unknown option \"or\"");
     check("ports: ['80:http']", "services.a.ports.target: \"http\" is not a port");
     check("ports: !reset []", "compose.yaml");
+    check("image: j", "key `image` is not allowed here at line 1");
     check("depends_on: [a]", "cycle: a -> a");
     check("extends: a", "cycle");
     check("environment: ['A=${PASSWORD:?needed}']", "services.a.environment: set the variable PASSWORD");
