@@ -20,6 +20,7 @@ const MAX_BODY_BYTES: usize = 8 << 20;
 /// A running dashboard, which stops when it is dropped.
 pub struct Dashboard {
     guard: Arc<Guard>,
+    upstream: Upstream,
     _tasks: JoinSet<()>,
 }
 
@@ -59,9 +60,14 @@ impl Dashboard {
         let serve = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(serve.await) });
-        tasks.spawn(upstream.monitor());
+        tasks.spawn(upstream.clone().monitor());
         guard.show_link().await;
-        Ok(Dashboard { guard, _tasks: tasks })
+        Ok(Dashboard { guard, upstream, _tasks: tasks })
+    }
+
+    /// Calls `load` for new credentials whenever the server rejects the current ones. It never returns.
+    pub async fn renew_credentials(&self, load: impl Fn() -> anyhow::Result<Api> + Clone + Send + 'static) {
+        self.upstream.clone().renew_credentials(load).await;
     }
 
     /// Opens the page in the user's browser.

@@ -15,10 +15,14 @@ const PROBE_PERIOD: Duration = Duration::from_millis(500);
 const HEAD_START: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(5);
+const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
+const MAX_RENEWAL_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(crate) struct Connection {
     api: Api,
+    /// The server that the kubeconfig names.
+    origin: String,
     /// Why no server is ready.
     problem: Option<String>,
     /// Increases when open connections must be considered dead.
@@ -37,7 +41,7 @@ pub struct Upstream(pub(crate) watch::Sender<Connection>);
 
 impl Upstream {
     pub(crate) fn new(api: Api) -> Upstream {
-        Upstream(watch::Sender::new(Connection { api, problem: None, generation: 0 }))
+        Upstream(watch::Sender::new(Connection { origin: api.host().to_owned(), api, problem: None, generation: 0 }))
     }
 
     /// A client with the user's credentials for the current server.
@@ -52,8 +56,34 @@ impl Upstream {
         async move { drop(changes.wait_for(|now| now.generation != generation).await) }
     }
 
+    /// Loads the credentials again whenever the server rejects them, as it does when a token expires.
+    pub(crate) async fn renew_credentials(self, load: impl Fn() -> anyhow::Result<Api> + Clone + Send + 'static) {
+        let (origin, ca) = (self.origin(), self.api().ca);
+        let mut pause = RENEWAL_PERIOD;
+        loop {
+            sleep(pause).await;
+            let response = timeout(PROBE_TIMEOUT, self.api().send("GET", "/api", "", Default::default())).await;
+            if !response.is_ok_and(|response| response.is_ok_and(|response| response.status() == 401)) {
+                pause = RENEWAL_PERIOD;
+                continue;
+            }
+            // An exec plugin may prompt for a login each time.
+            pause = (pause * 2).min(MAX_RENEWAL_PERIOD);
+            // The kubeconfig's current context may have changed, and another cluster's credentials must not be sent.
+            if let Ok(Ok(api)) = tokio::task::spawn_blocking(load.clone()).await
+                && (api.host(), &api.ca) == (origin.as_str(), &ca)
+            {
+                self.0.send_modify(|now| now.api = api.at(now.api.host().to_owned()));
+            }
+        }
+    }
+
+    fn origin(&self) -> String {
+        self.0.borrow().origin.clone()
+    }
+
     pub(crate) async fn monitor(self) {
-        let first = self.api().host().to_owned();
+        let first = self.origin();
         let hosts = watch::Sender::new(vec![first.clone()]);
         let discover = async {
             loop {
@@ -87,14 +117,16 @@ impl Upstream {
             probe(&api).await.is_ok_and(|is_ready| is_ready).then_some(api).ok_or(())
         });
         let ready = select_ok(others.map(|other| other.boxed()).chain([own.boxed()])).await.map(|(api, _)| api);
-        let (api, problem, is_lost) = match (ready, outcome.get()) {
-            (Ok(api), _) => (api.clone(), None, api.host() != current.host()),
-            (Err(()), Some(Err(error))) => (current.clone(), Some(error.clone()), true),
-            (Err(()), _) => (current.clone(), Some("the server is not ready; it may have lost quorum".into()), false),
+        let host = ready.as_ref().unwrap_or(&current).host();
+        let (problem, is_lost) = match (&ready, outcome.get()) {
+            (Ok(_), _) => (None, host != current.host()),
+            (Err(()), Some(Err(error))) => (Some(error.clone()), true),
+            (Err(()), _) => (Some("the server is not ready; it may have lost quorum".into()), false),
         };
         self.0.send_if_modified(|now| {
             let is_changed = is_lost || now.problem != problem;
-            *now = Connection { api, problem, generation: now.generation + u64::from(is_lost) };
+            now.generation += u64::from(is_lost);
+            (now.api, now.problem) = (now.api.at(host.to_owned()), problem);
             is_changed
         });
     }
