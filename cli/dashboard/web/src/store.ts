@@ -51,14 +51,17 @@ class Cache extends Cell<Remote<KubeObject[]>> {
 
   private async run() {
     while (!this.abort.signal.aborted) {
+      let isListed = false;
       try {
         if (this.version === undefined) await this.list();
+        isListed = true;
         await this.watch();
         await sleep(100);
       } catch (thrown) {
         const error = ApiError.from(thrown);
         if (error.code === 410 || !isTransient(error)) this.version = undefined;
-        if (!isTransient(error) || !this.value.data) this.set({ error });
+        // A user who may list but not watch gets a new list after each pause.
+        if (!isListed && (!isTransient(error) || !this.value.data)) this.set({ error });
         await sleep(isTransient(error) ? 300 : 5000);
       }
     }

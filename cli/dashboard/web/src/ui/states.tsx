@@ -31,7 +31,7 @@ export function Problem({ error, what }: { error: ApiError; what: string }) {
     403: `You do not have access to ${what}`,
   };
   const hints: Record<number, string> = {
-    401: "Renew your kubeconfig, and start skiff dashboard again.",
+    401: "Log in again or renew your kubeconfig. The dashboard reloads it by itself.",
     403: "The dashboard has the rights of your kubeconfig. A cluster administrator can grant more.",
   };
   return (

@@ -11,6 +11,8 @@ export async function openTerminal(element: HTMLElement) {
     // A container's output must not be able to offer links.
     linkHandler: { activate: () => undefined },
   });
+  // Shift+Tab leaves the terminal, which would otherwise trap the keyboard.
+  terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
   const addon = new FitAddon();
   terminal.loadAddon(addon);
   terminal.open(element);

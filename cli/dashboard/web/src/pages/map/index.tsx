@@ -12,14 +12,14 @@ import { NodeCard } from "./nodes";
 import { Servers } from "./servers";
 import { ServiceCard } from "./services";
 
-/** Failovers beyond this number are visible only on their nodes' cards. */
-const MAX_NOTICES = 3;
+/** When more nodes are lost, they share one notice. */
+const MAX_NOTICES = 2;
 
 interface NodeMetrics extends KubeObject {
   usage: { cpu: string; memory: string };
 }
 
-function Failover({ name, withdrawn, spares, readySpares }: { name: string } & ReturnType<typeof failoverOf>) {
+function Failover({ name, withdrawn, spares, readySpares }: ReturnType<typeof failoverOf>) {
   return (
     <p class="notice bad" data-failover={name}>
       <Icon name="warn" />
@@ -55,9 +55,8 @@ function useMap(namespace: string) {
     () => services.data && slices.data && viewServices(services.data, slices.data, new Set(lostNames.split(","))),
     [services.data, slices.data, lostNames],
   );
-  const failovers = lost
-    .slice(0, MAX_NOTICES)
-    .map((view) => ({ name: view.name, ...failoverOf(view, podViews, serviceViews ?? []) }));
+  const groups = lost.length > MAX_NOTICES ? [lost] : lost.map((view) => [view]);
+  const failovers = groups.map((group) => failoverOf(group, podViews, serviceViews ?? []));
   return {
     nodes,
     pods: { data: pods.data && podViews, error: pods.error },

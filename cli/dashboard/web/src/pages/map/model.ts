@@ -1,5 +1,5 @@
 // Derives what the map shows from nodes, pods, Services and EndpointSlices.
-import { type EndpointSlice, type Node, nodeState, type Pod, podState, type Service, type State } from "../../kube";
+import { condition, type EndpointSlice, type Node, type Pod, podState, type Service, type State } from "../../kube";
 
 const SPARE_FOR = "skiff.dev/spare-for";
 
@@ -9,7 +9,7 @@ export interface PodView extends State {
   namespace: string;
   /** Empty until the pod is scheduled. */
   node: string;
-  /** For a spare, the pod that it stands in for. */
+  /** For a spare, the UID of the pod that it stands in for. */
   spareFor?: string;
 }
 
@@ -67,7 +67,7 @@ export function viewNodes(nodes: Node[], pods: PodView[]): NodeView[] {
 }
 
 export function isLost({ node, pods }: NodeView): boolean {
-  return node ? nodeState(node).label === "Silent" : pods.some((pod) => pod.label === "Unreachable");
+  return node ? condition(node, "Ready")?.status === "Unknown" : pods.some((pod) => pod.label === "Unreachable");
 }
 
 const viewEndpoints = cached((slice: EndpointSlice) =>
@@ -95,13 +95,16 @@ export function viewServices(services: Service[], slices: EndpointSlice[], lostN
   });
 }
 
-/** The progress of the failover of a lost node. */
-export function failoverOf(lost: NodeView, pods: PodView[], services: ServiceView[]) {
-  const originals = new Set(lost.pods.flatMap((pod) => [pod.uid, pod.name]));
-  const spares = pods.filter((pod) => pod.spareFor && originals.has(pod.spareFor));
+/** The progress of the failover of one or more lost nodes. */
+export function failoverOf(lost: NodeView[], pods: PodView[], services: ServiceView[]) {
+  const names = new Set<string | undefined>(lost.map(({ name }) => name));
+  const elsewhere = pods.filter((pod) => pod.spareFor && !names.has(pod.node));
+  const originals = new Set(elsewhere.length ? lost.flatMap((view) => view.pods.map((p) => p.spareFor ?? p.uid)) : []);
+  const spares = elsewhere.filter((pod) => originals.has(pod.spareFor ?? ""));
   const endpoints = services.flatMap((service) => service.endpoints);
   return {
-    withdrawn: endpoints.filter(({ node, label }) => node === lost.name && label === "Withdrawn").length,
+    name: lost.length === 1 ? lost[0].name : `${lost.length} nodes`,
+    withdrawn: endpoints.filter(({ node, label }) => names.has(node) && label === "Withdrawn").length,
     spares: spares.length,
     readySpares: spares.filter(({ tone }) => tone === "ok").length,
   };

@@ -1,6 +1,6 @@
 // A node's card, with its load and its pods.
 import { useState } from "preact/hooks";
-import { bytes, count } from "../../format";
+import { bytes, count, plain } from "../../format";
 import { nodeState, quantity } from "../../kube";
 import { href, navigate } from "../../router";
 import { Badge, Icon, Meter } from "../../ui";
@@ -20,7 +20,7 @@ function PodRow({ pod }: { pod: PodView }) {
         {pod.name}
       </a>
       {pod.spareFor && <span class="tag">spare</span>}
-      <span class={pod.tone === "ok" ? "sr-only" : "map-item-state"}>{pod.label}</span>
+      <span class={pod.tone === "ok" ? "sr-only" : "map-item-state"}>{plain(pod.label)}</span>
     </li>
   );
 }
@@ -72,7 +72,7 @@ export const NodeCard = memo((props: NodeView & { cpu?: string; memory?: string 
     <li class={`card node${lost ? " lost" : ""}${name ? "" : " unscheduled"}`} data-node={name}>
       <div class="map-title">
         <h3 class="clip">{node ? <a href={href("actions", name)}>{name}</a> : name || "Waiting for a node"}</h3>
-        {state && <Badge tone={state.tone}>{state.label}</Badge>}
+        {state && <Badge tone={state.tone}>{plain(state.label)}</Badge>}
       </div>
       {node && (
         <div class="node-load">

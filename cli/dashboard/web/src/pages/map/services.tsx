@@ -10,6 +10,9 @@ const MAX_LISTED = 8;
 
 function stateOf({ service, endpoints, serving }: ServiceView): State {
   if (service.spec?.type === "ExternalName") return { label: "External", tone: "muted" };
+  // The cluster's DNS has no pods: each node's data plane serves this address.
+  const isDns = service.metadata.namespace === "kube-system" && service.metadata.name === "kube-dns";
+  if (endpoints.length === 0 && isDns) return { label: "On every node", tone: "ok" };
   if (endpoints.length === 0) return { label: "No endpoints", tone: "warn" };
   const tone = serving === endpoints.length ? "ok" : serving ? "warn" : "bad";
   return { label: `${serving} of ${endpoints.length} serving`, tone };
@@ -19,7 +22,7 @@ export const ServiceCard = memo((props: ServiceView) => {
   const { metadata, spec } = props.service;
   const [isExpanded, setExpanded] = useState(false);
   const state = stateOf(props);
-  const ports = spec?.ports?.map(({ port }) => port).join(", ");
+  const ports = [...new Set(spec?.ports?.map(({ port }) => port))].join(", ");
   const address = spec?.externalName ?? (spec?.clusterIP === "None" ? "headless" : spec?.clusterIP);
   const isLong = props.endpoints.length > MAX_LISTED;
   const listed =
