@@ -174,7 +174,10 @@ fn health_check(context: &mut Context<'_>, draft: &mut Draft) -> anyhow::Result<
         _ if check.is_set("disable")? => return Ok(()),
         Some(("NONE", _)) => return Ok(()),
         None if check.rest.is_empty() => return Ok(()),
-        None => return Ok(context.warn(format!("{} has no test, and the image's HEALTHCHECK is not used", check.path))),
+        None => {
+            context.warn(format!("{} has no test, and the image's HEALTHCHECK is not used", check.path));
+            return Ok(());
+        }
         Some(("CMD", words @ [_, ..])) => words.to_vec(),
         Some(("CMD-SHELL", words @ [_, ..])) => [&["/bin/sh".to_owned(), "-c".to_owned()], words].concat(),
         Some(_) => bail!("{} must be CMD or CMD-SHELL followed by a command", check.at("test")),
