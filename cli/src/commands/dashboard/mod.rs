@@ -1,5 +1,12 @@
 //! `skiff dashboard`: serves the web dashboard on this machine, with the user's own credentials.
 
+mod apply;
+mod detached;
+mod health;
+mod scheduling;
+
+pub mod local;
+
 use crate::commands::kube::ClusterArgs;
 use axum::Router;
 use skiff_client::Api;
@@ -28,7 +35,7 @@ pub struct ServeArgs {
 
 /// The routes for data that the Kubernetes API does not have.
 fn routes() -> Router<Upstream> {
-    Router::new()
+    Router::new().merge(local::routes()).merge(apply::routes()).merge(health::routes()).merge(scheduling::routes())
 }
 
 /// Starts the dashboard with `extra` routes, prints its link and opens the browser.
@@ -44,8 +51,9 @@ pub async fn start(api: Api, args: &ServeArgs, extra: Router<Upstream>) -> anyho
 }
 
 pub async fn run(args: DashboardArgs) -> anyhow::Result<ExitCode> {
-    let _dashboard = start(args.cluster.api()?, &args.serve, Router::new()).await?;
+    let dashboard = start(args.cluster.api()?, &args.serve, Router::new()).await?;
     eprintln!("The link works once. Press Ctrl-C to stop.");
-    tokio::signal::ctrl_c().await?;
+    // Ctrl-C ends the process, even while an exec plugin waits for a login.
+    dashboard.renew_credentials(move || args.cluster.api()).await;
     Ok(ExitCode::SUCCESS)
 }

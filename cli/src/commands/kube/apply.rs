@@ -19,9 +19,10 @@ use std::time::{Duration, Instant};
 
 /// How long to wait for the server to serve the kind of a new CRD.
 const DEFINITION_TIMEOUT: Duration = Duration::from_secs(30);
+const FIELD_MANAGER: &str = "skiff";
 
 /// Create or update objects from files
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub struct Options {
     /// File, directory, or - for stdin; may be repeated
     #[arg(short, long = "filename", required = true)]
@@ -36,7 +37,7 @@ pub struct Options {
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
     /// Name of the field manager
-    #[arg(long, default_value = "skiff")]
+    #[arg(long, default_value = FIELD_MANAGER)]
     field_manager: String,
     /// With "server", submit the request without persisting it; with "client", only read the files and resolve kinds
     #[arg(long, default_value = "none", value_parser = ["none", "client", "server"])]
@@ -60,14 +61,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let documents = documents::read_all(&options.filename, options.recursive)?;
     let api = options.cluster.api()?;
     let mut discovery = Discovery::load(&api).await?;
-    let definitions = documents.iter().map(|one| &one.value).filter(|one| one["kind"] == "CustomResourceDefinition");
-    definitions.clone().for_each(|definition| discovery.add_definition(definition));
-    let mut ready = prepare(&documents, &discovery, &api, options.cluster.namespace.as_deref())?;
-    for one in &mut ready {
-        let name = format!("{}.{}", one.resource.plural, one.resource.group);
-        one.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
-    }
-    ready.sort_by_key(|one| one.has_definition);
+    let ready = prepare(&documents, &mut discovery, &api, options.cluster.namespace.as_deref())?;
     if options.dry_run == "client" {
         let lines = ready.iter().map(|one| format!("{}/{} read (dry run)\n", one.resource.qualified(), one.name));
         return print_text(&lines.collect::<String>()).map(|()| ExitCode::SUCCESS);
@@ -84,13 +78,56 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Resolves each document's kind, name and namespace, reporting all errors together.
+/// The effect of a document on the cluster.
+pub(crate) struct Change {
+    /// Such as `deployment.apps/web`.
+    pub name: String,
+    /// `None` for a cluster-scoped object.
+    pub namespace: Option<String>,
+    /// "created", "configured" or "unchanged".
+    pub outcome: &'static str,
+    pub before: Option<Value>,
+    /// The result of the dry run, or the document if it has none.
+    pub after: Value,
+    /// Whether it has a dry run, which it does not if it may need another object of its batch.
+    pub is_validated: bool,
+}
+
+/// Applies documents as `skiff apply` does without flags, and returns the changes instead of printing them.
+pub(crate) async fn changes(api: &Api, documents: &[Document], is_dry_run: bool) -> anyhow::Result<Vec<Change>> {
+    let options = Options { field_manager: FIELD_MANAGER.into(), ..Options::default() };
+    let mut discovery = Discovery::load(api).await?;
+    let ready = prepare(documents, &mut discovery, api, None)?;
+    let mut changes = Vec::new();
+    for (one, result) in ready.iter().zip(dry_run_all(api, &options, &ready).await?) {
+        let before = read(api, one).await?;
+        let is_validated = result.is_some();
+        let after = result.unwrap_or_else(|| one.document.value.clone());
+        let outcome = if is_dry_run {
+            outcome(&options, one, before.as_ref(), &after)
+        } else {
+            let applied = changes.len();
+            let partial = |error| anyhow!("{error:#}\n{applied} of {} objects were applied", ready.len());
+            write(api, &options, one).await.map_err(partial)?
+        };
+        let name = format!("{}/{}", one.resource.qualified(), one.name);
+        let namespace = one.resource.namespaced.then(|| one.namespace.clone());
+        changes.push(Change { name, namespace, outcome, before, after, is_validated });
+    }
+    Ok(changes)
+}
+
+/// Resolves each document's kind, name and namespace, reporting all errors together. Custom resources come last if
+/// their CRD is among the documents.
 fn prepare<'d>(
     documents: &'d [Document],
-    discovery: &'d Discovery,
+    discovery: &'d mut Discovery,
     api: &Api,
     requested: Option<&str>,
 ) -> anyhow::Result<Vec<ResolvedDocument<'d>>> {
+    let definitions = documents.iter().map(|one| &one.value).filter(|one| one["kind"] == "CustomResourceDefinition");
+    definitions.clone().for_each(|definition| discovery.add_definition(definition));
+    let discovery = &*discovery;
     let (mut ready, mut errors) = (Vec::new(), Vec::new());
     for document in documents {
         match prepare_one(document, discovery, &api.namespace, requested) {
@@ -98,6 +135,11 @@ fn prepare<'d>(
             Err((field, error)) => errors.push(format!("{}: {error:#}", document.location(field))),
         }
     }
+    for one in &mut ready {
+        let name = format!("{}.{}", one.resource.plural, one.resource.group);
+        one.has_definition = definitions.clone().any(|definition| definition["metadata"]["name"] == name);
+    }
+    ready.sort_by_key(|one| one.has_definition);
     if errors.is_empty() { Ok(ready) } else { bail!("{}", errors.join("\n")) }
 }
 
@@ -135,25 +177,31 @@ fn prepare_one<'d>(
     })
 }
 
-/// Validates all objects with a server dry run, except those that may need another object of this batch.
-async fn dry_run_all(api: &Api, options: &Options, ready: &[ResolvedDocument<'_>]) -> anyhow::Result<()> {
+/// Validates all objects with a server dry run, except those that may need another object of this batch. Returns
+/// each object as it would be stored.
+async fn dry_run_all(
+    api: &Api,
+    options: &Options,
+    ready: &[ResolvedDocument<'_>],
+) -> anyhow::Result<Vec<Option<Value>>> {
     let new_namespaces: Vec<&str> =
         ready.iter().filter(|r| r.resource.kind == "Namespace").map(|r| r.name.as_str()).collect();
     let admits_pods = |kind: &str| ["ServiceAccount", "PriorityClass", "RuntimeClass"].contains(&kind);
     let skips_pods = ready.iter().any(|one| admits_pods(&one.resource.kind));
-    let mut errors = Vec::new();
-    for one in ready {
+    let (mut results, mut errors) = (vec![None; ready.len()], Vec::new());
+    for (one, result) in ready.iter().zip(&mut results) {
         let in_new_namespace = one.resource.namespaced && new_namespaces.contains(&one.namespace.as_str());
         if in_new_namespace || one.has_definition || (skips_pods && one.resource.kind == "Pod") {
             continue;
         }
         let has_version = ["uid", "resourceVersion"].iter().any(|key| !one.document.value["metadata"][key].is_null());
         let live = if has_version { read(api, one).await? } else { None };
-        if let Err(error) = patch(api, options, one, live.as_ref(), "All").await {
-            errors.push(format!("{error:#}"));
+        match patch(api, options, one, live.as_ref(), "All").await {
+            Ok(object) => *result = Some(object),
+            Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    if errors.is_empty() { Ok(()) } else { bail!("{}\nnothing was changed", errors.join("\n")) }
+    if errors.is_empty() { Ok(results) } else { bail!("{}\nnothing was changed", errors.join("\n")) }
 }
 
 /// Removes the metadata that a server wrote into an exported object. Its `resourceVersion` remains a precondition only
@@ -221,13 +269,17 @@ async fn read(api: &Api, one: &ResolvedDocument<'_>) -> anyhow::Result<Option<Va
 async fn write(api: &Api, options: &Options, one: &ResolvedDocument<'_>) -> anyhow::Result<&'static str> {
     let before = read(api, one).await?;
     let after = patch(api, options, one, before.as_ref(), "").await?;
+    Ok(outcome(options, one, before.as_ref(), &after))
+}
+
+fn outcome(options: &Options, one: &ResolvedDocument<'_>, before: Option<&Value>, after: &Value) -> &'static str {
     let document = without_server_fields(one.document.value.clone(), None);
     let part = |object: &Value| applied(object, &document, &options.field_manager);
-    Ok(match before {
+    match before {
         None => "created",
-        Some(before) if part(&before) == part(&after) => "unchanged",
+        Some(before) if part(before) == part(after) => "unchanged",
         Some(_) => "configured",
-    })
+    }
 }
 
 /// Extracts the parts of an object that applying `document` can change. Comparing resourceVersion would not work,

@@ -57,11 +57,8 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
             return Ok(None);
         }
     };
-    match tokio::time::timeout(API_TIMEOUT, api.get("/api/v1/nodes")).await.unwrap_or_else(|late| Err(late.into())) {
-        Ok(nodes) => {
-            let names = meta::list_at(&nodes, &["items"]).iter().map(|node| meta::name(node).to_owned()).collect();
-            Ok(Some((api, names)))
-        }
+    match node_names(&api).await {
+        Ok(names) => Ok(Some((api, names))),
         Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => Err(error),
         Err(error) => {
             let host = api.host();
@@ -74,8 +71,13 @@ async fn connect(options: &Options, report: &mut DoctorReport) -> anyhow::Result
     }
 }
 
+pub(crate) async fn node_names(api: &Api) -> anyhow::Result<Vec<String>> {
+    let nodes = tokio::time::timeout(API_TIMEOUT, api.get("/api/v1/nodes")).await??;
+    Ok(meta::list_at(&nodes, &["items"]).iter().map(|node| meta::name(node).to_owned()).collect())
+}
+
 /// Returns a summary of the checks that ran.
-async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
+pub(crate) async fn cluster(api: &Api, nodes: &[String], report: &mut DoctorReport) -> String {
     let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
     let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(CONCURRENCY).collect().await;
     let (mut paths, mut reachable) = (0, Vec::new());

@@ -15,6 +15,7 @@ use skiff_reconcile::failover::{Policy, policy};
 use skiff_scheduler::Decision;
 use skiff_view::{Key, Lease, Pod};
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ const START_S: i64 = 1;
 const START_MAX_S: i64 = 60;
 /// How long a node may take to become Ready after the drill.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a drill may last.
+pub(crate) const SECONDS: RangeInclusive<u64> = 5..=600;
 
 /// Simulate the loss of a node: which pods move, which do not fit, and how long they are down
 #[derive(clap::Args, Debug)]
@@ -36,7 +39,7 @@ pub struct Options {
     #[arg(long)]
     dry_run: bool,
     /// Seconds for which the node is disconnected
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=600))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(SECONDS))]
     seconds: u64,
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -44,7 +47,7 @@ pub struct Options {
 
 /// The predicted outcome for a pod.
 #[derive(Debug, PartialEq)]
-enum PodOutcome {
+pub(crate) enum PodOutcome {
     /// A replacement serves on this node, about this many seconds after the loss.
     Moves(String, i64),
     /// The pod or its replacement is down until the node returns.
@@ -52,11 +55,11 @@ enum PodOutcome {
 }
 
 #[derive(Debug, PartialEq)]
-struct Row {
-    pod: Key,
+pub(crate) struct Row {
+    pub pod: Key,
     /// The uid of its controller.
     owner: String,
-    outcome: PodOutcome,
+    pub outcome: PodOutcome,
 }
 
 pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
@@ -64,24 +67,43 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let parts: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
     let [kind, node] = parts[..] else { bail!("specify a node: skiff drill node NAME") };
     ensure!(["node", "nodes", "no"].contains(&kind), "a drill is for a node, not for {kind}: skiff drill node NAME");
-    let mut cluster = WhatIf::load(&api).await?;
-    let path = format!("/api/v1/nodes/{node}");
-    ensure!(cluster.view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node}");
-    let rows = plan(&mut cluster, node)?;
+    let rows = predict(&api, node).await?;
     if options.dry_run {
         print_text(&text(node, &rows, None))?;
         return Ok(ExitCode::SUCCESS);
     }
+    let measured = measure(&api, node, &rows, options.seconds).await?;
+    print_text(&text(node, &rows, Some(&measured)))?;
+    print_text(&format!("\nNode {node} was disconnected for {} s and is Ready again.\n", options.seconds))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Predicts the outcome for each pod of the node.
+pub(crate) async fn predict(api: &Api, node: &str) -> anyhow::Result<Vec<Row>> {
+    let mut cluster = WhatIf::load(api).await?;
+    ensure!(cluster.view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node}");
+    plan(&mut cluster, node)
+}
+
+/// Disconnects the node, and returns each row's recovery time once the node is Ready again. The agent ends the drill
+/// on its own timer, so a caller that exits early leaves nothing behind.
+pub(crate) async fn measure(
+    api: &Api,
+    node: &str,
+    rows: &[Row],
+    seconds: u64,
+) -> anyhow::Result<Vec<Option<Duration>>> {
+    let path = format!("/api/v1/nodes/{node}");
     ensure!(is_ready(&api.get(&path).await?), "node {node} is not Ready: cannot run a drill");
-    let before = serving(&api, &rows, node).await?;
-    api.post(&format!("{path}/proxy/drill?seconds={}", options.seconds), &Value::Null)
+    let before = serving(api, rows, node).await?;
+    api.post(&format!("{path}/proxy/drill?seconds={seconds}"), &Value::Null)
         .await
         .context("requesting that the node disconnect")?;
     let begun = Instant::now();
-    let duration = Duration::from_secs(options.seconds);
+    let duration = Duration::from_secs(seconds);
     let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
     while begun.elapsed() < duration {
-        let now = serving(&api, &rows, node).await?;
+        let now = serving(api, rows, node).await?;
         for (n, took) in measured.iter_mut().enumerate() {
             // Recovered once as many pods serve elsewhere as served in total before.
             if took.is_none() && before[n].0 + before[n].1 <= now[n].1 {
@@ -97,9 +119,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    print_text(&text(node, &rows, Some(&measured)))?;
-    print_text(&format!("\nNode {node} was disconnected for {} s and is Ready again.\n", options.seconds))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(measured)
 }
 
 /// For each row, how many pods of the same owner are ready on the node, and elsewhere.

@@ -7,6 +7,8 @@ use super::output::print_text;
 use super::target::ClusterArgs;
 use super::whatif::WhatIf;
 use anyhow::{Context as _, bail};
+use serde_json::Value;
+use skiff_client::Api;
 use skiff_scheduler::{NodeEvaluation, Score};
 use skiff_view::Key;
 use std::fmt::Write as _;
@@ -31,14 +33,19 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     }
     let key = Key::new(&api.namespace, &name);
     let pod = api.get(&resource.path(Some(&api.namespace), &name)).await?;
-    let mut cluster = WhatIf::load(&api).await?;
-    cluster.unplace(&key)?;
-    let scheduler = pod["spec"]["schedulerName"].as_str().unwrap_or_default();
-    let outlooks = cluster.outlooks(&key).with_context(|| {
-        format!("pod {key} is not placed by Skiff's scheduler: it has finished, or another one ({scheduler}) places it")
-    })?;
+    let outlooks = evaluate(&api, &key, &pod).await?;
     print_text(&text(&key, pod["spec"]["nodeName"].as_str(), &outlooks))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Evaluates each node for `pod` as if it were pending, best node first.
+pub(crate) async fn evaluate(api: &Api, key: &Key, pod: &Value) -> anyhow::Result<Vec<NodeEvaluation>> {
+    let mut cluster = WhatIf::load(api).await?;
+    cluster.unplace(key)?;
+    let scheduler = pod["spec"]["schedulerName"].as_str().unwrap_or_default();
+    cluster.outlooks(key).with_context(|| {
+        format!("pod {key} is not placed by Skiff's scheduler: it has finished, or another one ({scheduler}) places it")
+    })
 }
 
 fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
@@ -80,7 +87,7 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[NodeEvaluation]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
     use skiff_view::Resource;
 
     #[test]

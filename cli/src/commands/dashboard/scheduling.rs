@@ -1,0 +1,70 @@
+//! The data of `skiff explain` and `skiff drill` as JSON.
+
+use super::detached::detached;
+use crate::commands::kube::drill::{self, PodOutcome, Row};
+use crate::commands::kube::{encode, explain};
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use serde_json::{Value, json};
+use skiff_dashboard::{Failure, Upstream};
+use skiff_view::Key;
+use std::time::Duration;
+
+pub fn routes() -> Router<Upstream> {
+    Router::new()
+        .route("/local/explain/{namespace}/{pod}", get(evaluate))
+        .route("/local/drill/{node}", get(predict))
+        .route("/local/drill/{node}/{seconds}", post(measure))
+}
+
+async fn evaluate(
+    State(upstream): State<Upstream>,
+    Path((namespace, name)): Path<(String, String)>,
+) -> Result<Json<Value>, Failure> {
+    detached(move || async move {
+        let api = upstream.api();
+        let pod = api.get(&format!("/api/v1/namespaces/{}/pods/{}", encode(&namespace), encode(&name))).await?;
+        let nodes = explain::evaluate(&api, &Key::new(&namespace, &name), &pod).await?.into_iter().map(
+            |one| json!({"node": one.node, "loadPerMille": one.score.map(|score| score.load), "against": one.against}),
+        );
+        Ok(Json(nodes.collect::<Value>()))
+    })
+    .await
+}
+
+async fn predict(State(upstream): State<Upstream>, Path(node): Path<String>) -> Result<Json<Value>, Failure> {
+    detached(move || async move {
+        let rows = drill::predict(&upstream.api(), &node).await?;
+        Ok(Json(rows.iter().map(|row| impact(row, None)).collect::<Value>()))
+    })
+    .await
+}
+
+async fn measure(
+    State(upstream): State<Upstream>,
+    Path((node, seconds)): Path<(String, u64)>,
+) -> Result<Json<Value>, Failure> {
+    if !drill::SECONDS.contains(&seconds) {
+        let (min, max) = drill::SECONDS.into_inner();
+        return Err(Failure::new(400, format!("a drill lasts from {min} to {max} seconds")));
+    }
+    detached(move || async move {
+        let api = upstream.api();
+        let rows = drill::predict(&api, &node).await?;
+        let measured = drill::measure(&api, &node, &rows, seconds).await?;
+        Ok(Json(rows.iter().zip(measured).map(|(row, took)| impact(row, took)).collect::<Value>()))
+    })
+    .await
+}
+
+fn impact(row: &Row, took: Option<Duration>) -> Value {
+    let pod = row.pod.to_string();
+    match &row.outcome {
+        PodOutcome::Moves(node, seconds) => {
+            let measured = took.map(|took| took.as_millis() as u64);
+            json!({"pod": pod, "node": node, "predictedMs": seconds * 1000, "measuredMs": measured})
+        }
+        PodOutcome::Down(reason) => json!({"pod": pod, "reason": reason}),
+    }
+}
