@@ -43,10 +43,20 @@ pub struct Proxy {
     pub upgrade_idle_timeout: Duration,
     /// The port for HTTPS redirects, or `None` if HTTPS is disabled.
     pub https_port: Option<u16>,
-    /// Response counts, indexed by the first digit of the status code.
+    /// Response counts, indexed by the first digit of the status code. Index 0 counts the requests that their
+    /// clients abandoned before the response.
     pub response_counts: [AtomicU64; 6],
     /// True once the process drains. Tasks that must finish first hold a receiver.
     pub draining: watch::Sender<bool>,
+}
+
+/// Increments a counter when a request ends, also if it is cancelled.
+struct CountOnDrop<'p>(&'p AtomicU64);
+
+impl Drop for CountOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// The routing decision for a request.
@@ -128,9 +138,11 @@ impl Proxy {
             }
             Ok(response)
         };
+        let mut counted = CountOnDrop(&self.response_counts[0]);
         let response = response_counts.await.unwrap_or_else(LocalReply::response);
         let status = response.status().as_u16();
-        self.response_counts[usize::from(status / 100).min(5)].fetch_add(1, Ordering::Relaxed);
+        counted.0 = &self.response_counts[usize::from(status / 100).min(5)];
+        drop(counted);
         if let Some((started, method)) = started {
             let url = requested.map(|requested| format!("{}{}", requested.host, requested.path));
             let (port, took_ms) = (origin.entry.port, started.elapsed().as_millis() as u64);

@@ -21,6 +21,7 @@ mod publisher;
 mod renewals;
 mod service;
 mod session;
+pub mod traffic;
 mod usage;
 
 pub use calls::{CallError, CallStream, Calls};

@@ -61,6 +61,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn remove_image(&self, reference: String) -> ApiFuture<pb::ImageRecord>;
     /// Lists the cluster's servers.
     fn members(&self) -> ApiFuture<pb::MemberList>;
+    /// This server's own version and position in the Raft log.
+    fn progress(&self) -> pb::Progress;
     /// Performs a CA rotation step, if one is given, and returns the rotation status.
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation>;
     /// Removes a server by name or ID, and returns the remaining members.

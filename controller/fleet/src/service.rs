@@ -5,6 +5,7 @@ use crate::heartbeats::{Heartbeats, INTERVAL};
 use crate::node_api::NodeApiError;
 use crate::peers;
 use crate::session::{self, Sessions};
+use crate::traffic::{Cursor, Traffic};
 use crate::usage::UsageReports;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
@@ -42,6 +43,7 @@ pub struct FleetService {
     pub beats: Arc<Heartbeats>,
     pub calls: Arc<Calls>,
     pub usage_reports: Arc<UsageReports>,
+    pub traffic: Arc<Traffic>,
     pub renew_lease: RenewLease,
 }
 
@@ -107,6 +109,7 @@ impl Fleet for FleetService {
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let node = node_of(&request)?;
         let (beats, usage_reports, mut stream) = (self.beats.clone(), self.usage_reports.clone(), request.into_inner());
+        let (traffic, mut cursor) = (self.traffic.clone(), Cursor::default());
         let (send, receive) = mpsc::channel(1);
         // Renewals run in a separate task, so that they never delay heartbeats.
         let (renewal_requests, requested) = watch::channel(0);
@@ -119,6 +122,9 @@ impl Fleet for FleetService {
                 beats.set_trust_state(&node, beat.stance);
                 if let Some(usage) = beat.usage {
                     usage_reports.record(&node, usage, Timestamp::now());
+                }
+                if let Some(responses) = beat.responses {
+                    traffic.record(&mut cursor, responses, Timestamp::now().as_millisecond());
                 }
                 if beat.holds {
                     renewing.take().map(tokio::spawn);
@@ -243,6 +249,11 @@ impl Fleet for FleetService {
     async fn members(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::MemberList>, Status> {
         require_admin(&request)?;
         Ok(Response::new(self.sessions.api.members().await?))
+    }
+
+    async fn member_progress(&self, request: Request<pb::MembersRequest>) -> Result<Response<pb::Progress>, Status> {
+        require_admin(&request)?;
+        Ok(Response::new(self.sessions.api.progress()))
     }
 
     async fn rotate_authority(&self, request: Request<pb::RotationStep>) -> Result<Response<pb::Rotation>, Status> {

@@ -48,7 +48,7 @@ async fn route(shared: Arc<ServerState>, request: Request<Body>) -> Result<Respo
     }
 }
 
-fn error_response(status: &Status) -> Response {
+pub fn error_response(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (code, axum::Json(status.to_value())).into_response()
 }

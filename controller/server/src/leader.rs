@@ -1,7 +1,7 @@
 //! Leader-only tasks besides the controllers: scheduling, failure detection, certificate signing and CSI calls.
 
 use super::failure_detector::{DETECT_INTERVAL, NodeMonitor};
-use super::{ServerState, acme, csr_signer, scheduling};
+use super::{ServerState, acme, csr_signer, scheduling, timeline};
 use jiff::Timestamp;
 use skiff_apiserver::ApiServer;
 use skiff_csi_controller::Dial;
@@ -27,6 +27,10 @@ pub async fn run(
         let (heartbeats, of) = ((beats.clone(), renewals.clone()), leading.clone());
         let judging = move || detect_failures(heartbeats.clone(), of.clone(), judged.clone());
         tasks.spawn(supervise::forever("judge", judging));
+        let (state, heartbeats, of) = (shared.clone(), beats.clone(), leading.clone());
+        tasks.spawn(supervise::forever("timeline", move || {
+            timeline::run(of.clone(), state.clone(), heartbeats.clone())
+        }));
         let (shared, of) = (shared.clone(), leading.clone());
         let certifying = move || csr_signer::run(of.clone(), shared.clone());
         tasks.spawn(supervise::forever("certify", certifying));

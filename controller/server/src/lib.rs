@@ -16,6 +16,7 @@ mod ca;
 mod cert_check;
 mod csr_signer;
 mod descriptors;
+mod elections;
 pub mod encryption;
 mod failure_detector;
 mod fencing;
@@ -41,6 +42,7 @@ mod reports;
 mod revoked;
 mod scheduling;
 mod shared;
+mod timeline;
 pub mod token_keys;
 pub mod upgrade;
 mod welcome;
@@ -175,6 +177,7 @@ async fn start_member(
         ..Default::default()
     })
     .await?;
+    let elections = elections::Elections::follow(&store);
     let images = images::ServerImages::open(&options.data_dir.join("server/images"), &options.registries)?;
     let keeper = encryption::KeyManager::open(&files)?;
     let sealing = EncryptionAtRest::new(keeper.ring.clone(), &options.sealed)
@@ -198,6 +201,8 @@ async fn start_member(
         calls: Arc::default(),
         api: OnceLock::new(),
         backups: Default::default(),
+        traffic: Arc::new(skiff_fleet::traffic::Traffic::new(jiff::Timestamp::now().as_millisecond())),
+        elections,
         recovery: Default::default(),
     })
 }
@@ -283,7 +288,7 @@ async fn start_api(
     let usage = Arc::new(UsageReports::default());
     add_node_reports(&mut config, shared.clone(), beats.clone(), usage.clone());
     let state = shared.clone();
-    config.extra_services = vec![images::registry(shared), admin::service(shared)];
+    config.extra_services = vec![images::registry(shared), admin::service(shared), timeline::service(shared)];
     config.skiff_paths = Some(SkiffPaths(Arc::new(move |method, path| {
         let shared = state.clone();
         Box::pin(async move { encryption::admin::handle(&shared, &method, &path).await })
@@ -303,8 +308,14 @@ async fn start_api(
     let sessions = Sessions { view: view.clone(), fleet_publisher: board, welcome, api: for_nodes };
     let renewals = Arc::new(Renewals::default());
     let leave = fencing::lease_renewer(shared, &view, &renewals);
-    let fleet =
-        FleetService { sessions, beats: beats.clone(), calls: calls.clone(), usage_reports: usage, renew_lease: leave };
+    let fleet = FleetService {
+        sessions,
+        beats: beats.clone(),
+        calls: calls.clone(),
+        usage_reports: usage,
+        traffic: shared.traffic.clone(),
+        renew_lease: leave,
+    };
     let api = api.with_grpc(grpc_auth::grpc_service(fleet, shared.store.clone(), shared.authority.trust().clone()));
     let serving = api.clone();
     let listener = tokio::net::TcpListener::from_std(listener)?;

@@ -35,6 +35,11 @@ pub async fn list(shared: &ServerState) -> pb::MemberList {
     pb::MemberList { members }
 }
 
+pub fn progress(shared: &ServerState) -> pb::Progress {
+    let version = skiff_daemon::process::version().into();
+    pb::Progress { version, applied_index: shared.store.status().applied_index }
+}
+
 /// Whether a server responds to a request at all. Every version serves this one from memory, if only to deny it.
 async fn responds(shared: &ServerState, address: &str) -> bool {
     let Ok(channel) = grpc::with_trust(address, shared.authority.trust(), Some(&shared.own)) else { return false };

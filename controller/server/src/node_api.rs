@@ -409,6 +409,9 @@ impl NodeApi for NodeClients {
     fn members(&self) -> ApiFuture<pb::MemberList> {
         self.run(|u| async move { Ok(members::list(&u.shared).await) })
     }
+    fn progress(&self) -> pb::Progress {
+        members::progress(&self.shared)
+    }
     fn rotate_authority(&self, step: String) -> ApiFuture<pb::Rotation> {
         self.run(|u| async move { u.rotation.handle(&step, &u.shared.authority).await })
     }

@@ -34,6 +34,8 @@ pub(crate) struct ServerState {
     /// Set once the API is ready.
     pub api: OnceLock<ApiServer>,
     pub backups: tokio::sync::watch::Sender<skiff_backup::ServerStatus>,
+    pub traffic: Arc<skiff_fleet::traffic::Traffic>,
+    pub elections: crate::elections::Elections,
     /// Notified when `skiff recover` asks this server to continue alone.
     pub recovery: tokio::sync::Notify,
 }

@@ -29,7 +29,7 @@ use anyhow::Context as _;
 use client::Client;
 use protocol::{Config, Status};
 use skiff_daemon::supervise;
-use skiff_proto::fleet::Welcome;
+use skiff_proto::fleet::{Responses, Welcome};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,8 @@ use tokio::time::{Instant, timeout};
 /// The agent requests the status this often, and sooner after a change, because ports open asynchronously.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const POLL_AFTER_CHANGE: Duration = Duration::from_millis(50);
+/// While the proxy serves requests, its counts are read for each heartbeat.
+const POLL_UNDER_TRAFFIC: Duration = Duration::from_millis(250);
 /// Restart backoff, which resets after a process has run for the maximum delay.
 const RESTART_MIN: Duration = Duration::from_millis(20);
 const RESTART_MAX: Duration = Duration::from_secs(5);
@@ -52,6 +54,7 @@ pub struct DataPlane(Arc<Inner>);
 struct Inner {
     link: Link,
     node: String,
+    started: Instant,
     /// The [`Config`] as JSON.
     config: String,
     /// A sequence number and the state to serve, which is `None` until a server has sent it.
@@ -85,6 +88,7 @@ impl DataPlane {
         let dataplane = DataPlane(Arc::new(Inner {
             link: link.clone(),
             node: options.node.clone(),
+            started: Instant::now(),
             config: serde_json::to_string(&config)?,
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
@@ -170,6 +174,7 @@ impl Inner {
             let has_state = tables.is_some();
             let (status, has_changed) = client.sync(tables, &self.node).await?;
             let is_outdated = status.config != self.config;
+            let poll = if self.report_responses(&status) { POLL_UNDER_TRAFFIC } else { POLL_EVERY };
             self.observe(status);
             self.applied.send_replace(sequence);
             // Without the cluster's state, the old process serves better than a new one could.
@@ -180,8 +185,14 @@ impl Inner {
                 client = Client::spawn(dir, &self.config).await?;
                 continue;
             }
-            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { POLL_EVERY }, wanted.changed()).await;
+            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { poll }, wanted.changed()).await;
         }
+    }
+
+    /// Returns whether the proxy has sent responses since the previous status.
+    fn report_responses(&self, Status { responses, .. }: &Status) -> bool {
+        let (total, errors) = (responses.iter().sum(), [0, 5].iter().filter_map(|class| responses.get(*class)).sum());
+        self.link.report_responses(Responses { at_ms: self.started.elapsed().as_millis() as u64, total, errors })
     }
 
     fn observe(&self, status: Status) {

@@ -75,7 +75,7 @@ pub struct Status {
     /// The message of the Node's `IngressReady` condition; empty while there is nothing to serve.
     #[prost(string, tag = "4")]
     pub ingress_message: String,
-    /// HTTP responses so far, by the first digit of their status code.
+    /// HTTP responses so far, by the first digit of their status code; 0 for requests that the client abandoned.
     #[prost(uint64, repeated, tag = "5")]
     pub responses: Vec<u64>,
 }

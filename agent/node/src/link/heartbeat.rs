@@ -106,6 +106,7 @@ impl Link {
                 usage: has_new_usage.then(|| usage.borrow_and_update().clone()).flatten(),
                 // The pod manager holds one receiver; each additional one belongs to a fenced pod.
                 holds: self.inner.lease.receiver_count() > 1,
+                responses: *self.inner.responses.lock().unwrap_or_else(std::sync::PoisonError::into_inner),
             };
             // Record the time before sending, because the servers count from arrival.
             sent.note(sequence);

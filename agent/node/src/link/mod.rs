@@ -67,6 +67,8 @@ struct Inner {
     beat_now: watch::Sender<u64>,
     /// Resource usage to send with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
+    /// The Ingress response counts, which every heartbeat carries.
+    responses: Mutex<Option<pb::Responses>>,
     lease: watch::Sender<Lease>,
     /// A drill disconnects this node from its servers until this time.
     silent_until: Mutex<Option<Instant>>,
@@ -128,6 +130,7 @@ impl Link {
             applied: AtomicU64::new(0),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
+            responses: Mutex::default(),
             lease: watch::Sender::new(Lease::default()),
             silent_until: Mutex::default(),
             tokens: Mutex::default(),
@@ -432,6 +435,11 @@ impl Link {
             }
         }
         self.inner.usage.send_replace(Some(usage));
+    }
+
+    /// Sets the Ingress response counts for the next heartbeats, and returns whether there were new responses.
+    pub fn report_responses(&self, responses: pb::Responses) -> bool {
+        lock(&self.inner.responses).replace(responses).is_some_and(|before| before.total != responses.total)
     }
 
     fn apply_update(&self, update: &ObjectUpdate) {

@@ -379,10 +379,14 @@ impl Store {
     /// Whether a member is this one, or has sent it a Raft message within `window`. Only a leader hears from all live
     /// members.
     pub fn is_recently_active(&self, member: MemberId, window: Duration) -> bool {
+        member == self.id() || self.silence(member).is_some_and(|silence| silence <= window)
+    }
+
+    /// The time since a member's last Raft message to this one.
+    pub fn silence(&self, member: MemberId) -> Option<Duration> {
         let shared = self.shared();
         let last_ms = crate::lock::lock(&shared.last_heard_ms).get(&member).copied();
-        let silence = last_ms.map(|last_ms| Duration::from_millis(shared.clock.now_ms().saturating_sub(last_ms)));
-        member == self.id() || silence.is_some_and(|silence| silence <= window)
+        last_ms.map(|last_ms| Duration::from_millis(shared.clock.now_ms().saturating_sub(last_ms)))
     }
 
     pub(crate) async fn progress(&self) -> Vec<Progress> {

@@ -1,0 +1,38 @@
+//! The incidents in the store, one key each, and the Ingress counts in this server's memory.
+
+use crate::ServerState;
+use skiff_fleet::traffic::BUCKET_MS;
+use skiff_store::{Error, KeyRange, Op, RangeRequest, Txn};
+use skiff_timeline::{Incident, TrafficSource, Write};
+
+/// Followed by the incident's ID. It is outside the API's keys, so older servers ignore it.
+const KEYS: &str = "/skiff/timeline/";
+
+pub fn now_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+/// Returns the store's revision, and the incidents that changed after the revision `after` with their own, oldest
+/// first. It reads local state, so that it works without a quorum.
+pub async fn read(shared: &ServerState, after: u64) -> Result<(u64, Vec<(u64, Incident)>), Error> {
+    let request = RangeRequest { range: KeyRange::prefix(KEYS), serializable: true, ..Default::default() };
+    let found = shared.store.range(request).await?;
+    let changed = found.kvs.iter().filter(|record| record.mod_revision > after);
+    let decoded = changed.filter_map(|record| Some((record.mod_revision, serde_json::from_slice(&record.value).ok()?)));
+    Ok((found.revision, decoded.collect()))
+}
+
+/// Applies writes in one transaction, unless the Raft term has ended.
+pub async fn write(shared: &ServerState, term: u64, writes: &[Write]) -> Result<(), Error> {
+    let operation = |(id, incident): &Write| match incident {
+        Some(incident) => Op::put(format!("{KEYS}{id}"), serde_json::to_vec(incident).unwrap_or_default()),
+        None => Op::delete(format!("{KEYS}{id}")),
+    };
+    let txn = Txn { success: writes.iter().map(operation).collect(), fence: Some(term), ..Txn::default() };
+    shared.store.txn(txn).await.map(drop)
+}
+
+pub fn with_traffic<T>(shared: &ServerState, work: impl FnOnce(&TrafficSource<'_>) -> T) -> T {
+    let sum = |from_ms, to_ms| shared.traffic.sum(from_ms, to_ms);
+    work(&TrafficSource { since_ms: shared.traffic.since_ms(now_ms()), bucket_ms: BUCKET_MS, sum: &sum })
+}

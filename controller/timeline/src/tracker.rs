@@ -1,0 +1,215 @@
+//! Follows the pods and endpoints of one workload during one incident, and records the time of each step.
+
+use crate::model::{Incident, IncidentType, Phase, PodPhases, Step, Workload};
+use serde::Deserialize;
+use skiff_reconcile::NODE_LOST;
+use skiff_view::{Change, Identity, Pod, View};
+use std::collections::{HashMap, HashSet};
+
+/// The number of pods that are recorded by name, for a workload and for an incident.
+const NAMED_PER_WORKLOAD: usize = 8;
+const NAMED_PER_INCIDENT: usize = 40;
+const NAME_BYTES_MAX: usize = 253;
+
+pub(crate) struct Tracker {
+    pub incident: String,
+    /// The workload's UID.
+    pub workload: String,
+    /// The pods with steps to come, by UID.
+    pods: HashMap<String, Progress>,
+    /// The UIDs of the pods on the lost node.
+    lost: Vec<String>,
+    /// The UIDs that their spares refer to.
+    origins: HashSet<String>,
+}
+
+struct Progress {
+    next: Step,
+    /// `None` if the previous step was not observed.
+    since_ms: Option<i64>,
+    /// Its index in [`Workload::pods`].
+    named: Option<usize>,
+}
+
+/// The fields of an EndpointSlice that trackers read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Slice {
+    endpoints: Option<Vec<Endpoint>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Endpoint {
+    target_ref: Target,
+    conditions: Conditions,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Target {
+    uid: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Conditions {
+    ready: Option<bool>,
+}
+
+/// The kind, name and UID of a pod's workload.
+pub(crate) fn workload_of<'v>(view: &'v View, pod: &'v Identity) -> (&'v str, &'v str, &'v str) {
+    let Some(owner) = pod.controller() else { return ("Pod", &pod.key.name, &pod.uid) };
+    // Owner references are free text: they may name an object of another namespace, or have any length.
+    let set = (owner.kind == "ReplicaSet").then(|| view.identity(&owner.uid)).flatten();
+    let top =
+        set.filter(|set| set.key.namespace == pod.key.namespace).and_then(|set| set.controller()).unwrap_or(owner);
+    let short = |text: &'v str| &text[..text.floor_char_boundary(NAME_BYTES_MAX)];
+    (short(&top.kind), short(&top.name), short(&top.uid))
+}
+
+/// The first step that a new pod has not completed.
+fn next_step(pod: &Pod) -> Step {
+    match &pod.node {
+        None => Step::Scheduling,
+        Some(_) if pod.is_ready() => Step::Endpoint,
+        Some(_) if &*pod.phase == "Running" => Step::Readiness,
+        Some(_) => Step::Start,
+    }
+}
+
+impl Tracker {
+    pub fn new(incident: &str, workload: &str) -> Tracker {
+        let (incident, workload) = (incident.to_owned(), workload.to_owned());
+        Tracker { incident, workload, pods: HashMap::new(), lost: Vec::new(), origins: HashSet::new() }
+    }
+
+    /// Adds a pod of the lost node, whose next step is `next`.
+    pub fn add_lost(&mut self, pod: &Pod, next: Step, since_ms: Option<i64>) {
+        let uid = &pod.identity.uid;
+        self.lost.push(uid.clone());
+        self.origins.insert(pod.spare_for.as_deref().unwrap_or(uid).to_owned());
+        if pod.ready.as_ref().is_some_and(|ready| ready.holds || ready.reason.as_deref() == Some(NODE_LOST)) {
+            self.pods.insert(uid.clone(), Progress { next, since_ms, named: None });
+        }
+    }
+
+    /// Continues a former leader's work from the present state of the pods.
+    pub fn resume(incident: &Incident, workload: &Workload, view: &View) -> Tracker {
+        let mut tracker = Tracker::new(&incident.id, &workload.uid);
+        let owners = view.dependents(&workload.uid).map(|owned| owned.uid.as_str()).chain([workload.uid.as_str()]);
+        let bare = view.identity(&workload.uid).filter(|_| workload.kind == "Pod");
+        let bare = bare.and_then(|identity| view.pods.get(&identity.key));
+        for pod in owners.flat_map(|owner| view.pods_of(owner).map(|(_, pod)| pod)).chain(bare) {
+            let is_new = pod.created.is_some_and(|created| created.as_second() >= incident.detected_ms / 1000);
+            if incident.r#type == IncidentType::Failover && pod.node.as_deref() == Some(&incident.name) {
+                if workload.count(Step::Withdrawal) > workload.count(Step::Restoration) {
+                    tracker.add_lost(pod, Step::Restoration, None);
+                } else {
+                    tracker.add_lost(pod, Step::Withdrawal, None);
+                }
+            } else if is_new && !pod.is_ready() {
+                let named = workload.pods.iter().position(|named| named.name == pod.identity.key.name);
+                let next = next_step(pod);
+                let previous = named.and_then(|index| workload.pods[index].phases.last());
+                let since_ms = previous.filter(|phase| phase.step as u8 + 1 == next as u8).map(|phase| phase.to_ms);
+                tracker.pods.insert(pod.identity.uid.clone(), Progress { next, since_ms, named });
+            }
+        }
+        tracker
+    }
+
+    pub fn awaits_endpoints(&self) -> bool {
+        !self.pods.is_empty()
+    }
+
+    pub fn awaits_restoration(&self) -> bool {
+        self.pods.values().any(|progress| progress.next == Step::Restoration)
+    }
+
+    /// Whether a pod that was just created belongs to the incident.
+    fn is_replacement(&self, incident: &Incident, workload: &Workload, pod: &Pod, view: &View) -> bool {
+        let created = workload.count(Step::Creation);
+        if incident.r#type == IncidentType::Rollout {
+            return pod.spare_for.is_none() && (incident.end_ms.is_none() || created < workload.replicas);
+        }
+        let remaining = || self.lost.iter().filter(|uid| view.identity(uid).is_some_and(|pod| !pod.deleting)).count();
+        match &pod.spare_for {
+            Some(origin) => self.origins.contains(&**origin),
+            None => created as usize + remaining() < workload.replicas as usize,
+        }
+    }
+
+    /// Applies a change to one of the workload's pods, and returns whether the incident changed. `view` may be newer
+    /// than the change.
+    pub fn pod_changed(&mut self, incident: &mut Incident, change: &Change, view: &View, now_ms: i64) -> bool {
+        let Some(index) = incident.workloads.iter().position(|one| one.uid == self.workload) else { return false };
+        let Some(after) = &change.after else {
+            change.before.iter().for_each(|before| drop(self.pods.remove(&before.uid)));
+            return false;
+        };
+        let before = change.before.as_ref().filter(|before| before.uid == after.uid);
+        let is_rolling = incident.r#type == IncidentType::Rollout && incident.end_ms.is_none();
+        let Some(pod) = view.pods.get(&change.key).filter(|pod| pod.identity.uid == after.uid) else { return false };
+        if is_rolling && after.deleting && before.is_some_and(|before| !before.deleting) && pod.was_ready {
+            let progress = Progress { next: Step::Withdrawal, since_ms: Some(now_ms), named: None };
+            self.pods.insert(after.uid.clone(), progress);
+        }
+        let is_new = before.is_none() && !self.pods.contains_key(&after.uid);
+        if is_new && self.is_replacement(incident, &incident.workloads[index], pod, view) {
+            let all_named: usize = incident.workloads.iter().map(|workload| workload.pods.len()).sum();
+            let pods = &mut incident.workloads[index].pods;
+            let named = (pods.len() < NAMED_PER_WORKLOAD && all_named < NAMED_PER_INCIDENT).then(|| {
+                pods.push(PodPhases { name: change.key.name.clone(), ..PodPhases::default() });
+                pods.len() - 1
+            });
+            let progress = Progress { next: Step::Creation, since_ms: Some(incident.detected_ms), named };
+            self.pods.insert(after.uid.clone(), progress);
+        }
+        let Some(progress) = self.pods.get_mut(&after.uid) else { return false };
+        let (workload, was) = (&mut incident.workloads[index], progress.next);
+        for steps in [Step::Creation, Step::Scheduling, Step::Start, Step::Readiness, Step::Endpoint].windows(2) {
+            if progress.next == steps[0] && steps[0] < next_step(pod) {
+                progress.complete(workload, steps[1], now_ms);
+            }
+        }
+        if let Some((named, node)) = progress.named.zip(pod.node.as_deref()) {
+            node.clone_into(&mut workload.pods[named].node);
+        }
+        progress.next != was
+    }
+
+    /// Applies the endpoints of a slice, and returns whether the incident changed.
+    pub fn slice_changed(&mut self, incident: &mut Incident, slice: &Slice, now_ms: i64) -> bool {
+        let (is_failover, end_ms) = (incident.r#type == IncidentType::Failover, incident.end_ms);
+        let Some(workload) = incident.workloads.iter_mut().find(|one| one.uid == self.workload) else { return false };
+        let mut has_changed = false;
+        for Endpoint { target_ref: Target { uid }, conditions } in slice.endpoints.iter().flatten() {
+            let Some(progress) = self.pods.get_mut(uid) else { continue };
+            let step = progress.next;
+            match (step, conditions.ready.unwrap_or(true)) {
+                (Step::Withdrawal, false) if !is_failover || end_ms.is_none() => {}
+                (Step::Endpoint, true) => {}
+                (Step::Restoration, true) if end_ms.is_some() => progress.since_ms = end_ms,
+                _ => continue,
+            }
+            has_changed = true;
+            progress.complete(workload, Step::Restoration, now_ms);
+            if !(is_failover && step == Step::Withdrawal) {
+                self.pods.remove(uid);
+            }
+        }
+        has_changed
+    }
+}
+
+impl Progress {
+    /// Records the end of the present step. Without its beginning, the step has no duration and is left out.
+    fn complete(&mut self, workload: &mut Workload, next: Step, now_ms: i64) {
+        if let Some(phase) = self.since_ms.map(|since_ms| Phase::new(self.next, since_ms, now_ms)) {
+            workload.add(phase);
+            self.named.into_iter().for_each(|named| workload.pods[named].phases.push(phase));
+        }
+        (self.next, self.since_ms) = (next, Some(now_ms));
+    }
+}

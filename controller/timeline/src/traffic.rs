@@ -1,0 +1,64 @@
+//! Ingress request and error rates around an incident.
+
+use crate::model::{Incident, IncidentType, Rates};
+
+/// The rates cover this much before and after an incident.
+const MARGIN_MS: i64 = 5000;
+/// A later step of a failover, such as the node's return after an hour, does not extend them.
+const GAP_MAX_MS: i64 = 30_000;
+const SPAN_MAX_MS: i64 = 5 * 60_000;
+const POINTS_MAX: i64 = 160;
+/// The counts of a moment have arrived from the nodes after this time.
+const DELAY_MS: i64 = 750;
+
+/// A server's recent response counts.
+pub struct TrafficSource<'a> {
+    /// The counts are known from this time on.
+    pub since_ms: i64,
+    pub bucket_ms: i64,
+    /// Responses and errors between two times.
+    pub sum: &'a dyn Fn(i64, i64) -> [f64; 2],
+}
+
+impl Incident {
+    /// The end of the time that its rates cover.
+    pub(crate) fn traffic_end_ms(&self) -> i64 {
+        let mut times: Vec<_> = self.times().collect();
+        times.sort_unstable();
+        let is_near = |last: i64, next: i64| self.r#type != IncidentType::Failover || next - last <= GAP_MAX_MS;
+        let last = times.into_iter().reduce(|last, next| if is_near(last, next) { next } else { last });
+        last.unwrap_or(self.detected_ms).min(self.start_ms + SPAN_MAX_MS) + MARGIN_MS
+    }
+
+    /// The same if its rates are complete, and otherwise 0. Each server has slightly different counts, and a new leader
+    /// must not rewrite them.
+    pub(crate) fn stored_traffic_end_ms(&self) -> i64 {
+        let end_ms = self.traffic_end_ms();
+        let is_complete = |rates: &Rates| rates.from_ms + rates.step_ms * (rates.requests.len() as i64 + 1) > end_ms;
+        if self.traffic.as_ref().is_some_and(is_complete) { end_ms } else { 0 }
+    }
+
+    /// Whether counts that belong to its rates are still to come.
+    pub fn awaits_traffic(&self, now_ms: i64) -> bool {
+        now_ms < self.traffic_end_ms() + DELAY_MS
+    }
+
+    /// Sets its rates, unless there was no traffic or `source` covers less than the present ones.
+    pub fn update_traffic(&mut self, source: &TrafficSource<'_>, now_ms: i64) {
+        let bucket = source.bucket_ms;
+        let from_ms = ((self.start_ms - MARGIN_MS).max(source.since_ms) + bucket - 1) / bucket * bucket;
+        let span_ms = self.traffic_end_ms().min(now_ms - DELAY_MS) - from_ms;
+        let step_ms = (span_ms.max(0) / (POINTS_MAX * bucket) + 1) * bucket;
+        let mut rates = Rates { from_ms, step_ms, ..Rates::default() };
+        for start in (0..span_ms / step_ms).map(|n| from_ms + n * step_ms) {
+            let per_second = |count: f64| (count * 10_000.0 / step_ms as f64).round() / 10.0;
+            let [requests, errors] = (source.sum)(start, start + step_ms).map(per_second);
+            rates.requests.push(requests);
+            rates.errors.push(errors);
+        }
+        let has_traffic = rates.requests.iter().any(|rate| *rate > 0.0);
+        if has_traffic && self.traffic.as_ref().is_none_or(|present| present.from_ms >= from_ms) {
+            self.traffic = Some(rates);
+        }
+    }
+}
