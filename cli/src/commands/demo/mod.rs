@@ -6,20 +6,24 @@
 //! measurements, and the exit code reports whether all checks passed.
 
 pub mod client;
+mod guide;
 mod report;
 mod steps;
 pub mod traffic;
 pub mod writer;
 
 use super::cluster::{ClusterSpec, LocalCluster};
+use super::dashboard::ServeArgs;
 use client::DemoClient;
+use guide::Guide;
 use report::DemoReport;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Run an end-to-end demo with checks on this machine
 #[derive(clap::Args, Debug)]
+#[command(mut_arg("port", |arg| arg.requires("dashboard")), mut_arg("no_open", |arg| arg.requires("dashboard")))]
 pub struct DemoArgs {
     /// Leave the cluster running afterwards
     #[arg(long)]
@@ -27,6 +31,11 @@ pub struct DemoArgs {
     /// Cluster directory [default: a new temporary directory]
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Show the demo in the dashboard, slowly and with a caption for each step
+    #[arg(long)]
+    dashboard: bool,
+    #[command(flatten)]
+    serve: ServeArgs,
 }
 
 /// Runs the demo. The cluster is always removed afterwards, unless `--keep` is set.
@@ -47,14 +56,33 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let cluster = LocalCluster::start(&shape).await?;
     let mut report = DemoReport::default();
     report.time("cluster of 3 servers and 3 agents ready", begun.elapsed(), None);
+    let (mut guide, mut is_interrupted) = (Guide::default(), false);
+    let play = async {
+        if args.dashboard {
+            guide.open(cluster.api.clone(), &args.serve).await?;
+        }
+        run_steps(&cluster, &guide, &mut report).await
+    };
     let played = tokio::select! {
-        played = run_steps(&cluster, &mut report) => played,
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+        played = play => played,
+        _ = tokio::signal::ctrl_c() => {
+            is_interrupted = true;
+            Err(anyhow::anyhow!("interrupted"))
+        }
+    };
+    let last_caption = match &played {
+        Ok(()) => {
+            "That was the demo. The Timeline page has the duration of every step. Ctrl-C in the terminal ends it."
+        }
+        Err(_) => "A step of the demo failed. The terminal shows why, and Ctrl-C there ends the demo.",
     };
     if let Err(e) = played {
         report.aborted(&format!("{e:#}"));
     }
-    report.time("total demo time", begun.elapsed(), Some(std::time::Duration::from_secs(90)));
+    report.time("total demo time", begun.elapsed(), (!args.dashboard).then_some(Duration::from_secs(90)));
+    if !is_interrupted {
+        guide.finish(last_caption).await;
+    }
     if args.keep {
         tell!("\nexport KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
         tell!("skiff down --dir {}   # when you are done", cluster.dir.display());
@@ -80,16 +108,30 @@ fn save_logs(dir: &std::path::Path) {
     tell!("the logs are in {}", to.display());
 }
 
-async fn run_steps(cluster: &LocalCluster, report: &mut DemoReport) -> anyhow::Result<()> {
+async fn run_steps(cluster: &LocalCluster, guide: &Guide, report: &mut DemoReport) -> anyhow::Result<()> {
     let world = DemoClient::new(cluster);
+    guide.announce("Deploying a web server. Its three pods spread over the three nodes.").await;
     steps::deploy(&world, report).await?;
+    guide.announce("Clients start to send 300 requests a second, through the Service and an Ingress.").await;
+    guide.start_ingress_traffic(&world).await?;
     steps::start_traffic(&world, report).await?;
+    guide.announce("Scaling from three pods to six. Each gets traffic once it is ready.").await;
     steps::scale(&world, report).await?;
+    guide.announce("Rolling out version 2, one pod at a time. No request should fail.").await;
     steps::roll_out(&world, report).await?;
+    guide.announce("Killing the Raft leader. Another server takes over, and the pods keep serving.").await;
     steps::kill_leader(&world, report).await?;
+    guide.announce("Running a Job of three pods, two at a time.").await;
     steps::run_job(&world, report).await?;
+    guide
+        .announce("Cutting off node a3. Its endpoints are withdrawn after a second, and spares start elsewhere.")
+        .await;
     let lost = steps::lose_node(&world, report).await?;
+    // The next step's time counts from the loss of the node, so there is no pause.
+    guide.caption("queue-0 must never run twice. Node a3 freezes it, and only then another node starts it.");
     steps::fence(&world, report, &lost).await?;
+    guide.announce("Node a3 returns. Its pods never stopped, so they get traffic again and the spares go.").await;
     steps::restore_node(&world, report, &lost).await?;
+    guide.announce("Killing a container. It restarts in place.").await;
     steps::kill_container(&world, report).await
 }

@@ -35,6 +35,7 @@ pub mod scale;
 pub mod secrets_encrypt;
 mod target;
 mod terminal;
+pub mod timeline;
 pub mod token;
 pub mod token_key;
 pub mod upgrade;
@@ -57,6 +58,7 @@ pub enum Verb {
     Describe(describe::Options),
     Delete(delete::Options),
     Drill(drill::Options),
+    Timeline(timeline::Options),
     Doctor(doctor::Options),
     Explain(explain::Options),
     Logs(logs::Options),
@@ -86,6 +88,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Delete(options) => delete::run(options).await,
         Verb::Doctor(options) => doctor::run(options).await,
         Verb::Drill(options) => drill::run(options).await,
+        Verb::Timeline(options) => timeline::run(options).await,
         Verb::Explain(options) => explain::run(options).await,
         Verb::Logs(options) => logs::run(options).await,
         Verb::Exec(options) => exec::run(options).await,

@@ -1,0 +1,244 @@
+//! `skiff timeline`: prints the history of failovers, rollouts and leader changes.
+
+use super::output::JsonArgs;
+use super::target::{ClusterArgs, encode};
+use anyhow::bail;
+use jiff::{Timestamp, tz::TimeZone};
+use serde_json::Value;
+use skiff_client::{Api, ApiError};
+use skiff_timeline::{Incident, IncidentType, Outcome, PATH, Phase, Rates, Report, Step};
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Show past failovers, rollouts and leader changes, with the duration of each step
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("namespace", |arg| arg.help("Namespace [default: all, or the kubeconfig's if you may not read all]")))]
+pub struct Options {
+    /// KIND/NAME of a node, workload, pod or server [default: list all, and show the newest]
+    #[arg(num_args = 0..=2)]
+    resource: Vec<String>,
+    /// Only incidents of this last period, such as 30m or 12h
+    #[arg(long, value_name = "DURATION", value_parser = skiff_types::duration::parse)]
+    since: Option<Duration>,
+    #[command(flatten)]
+    output: JsonArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let words: Vec<_> = options.resource.iter().flat_map(|word| word.split('/')).collect();
+    let subject = match words[..] {
+        [] => None,
+        [kind, name] if !kind.is_empty() && !name.is_empty() => Some((kind, name)),
+        _ => bail!("specify KIND/NAME, such as node/worker-1 or deployment/web"),
+    };
+    let (api, namespace) = (options.cluster.api()?, options.cluster.namespace.as_deref());
+    let report = match fetch(&api, namespace.unwrap_or_default(), 0).await {
+        Err(error) if namespace.is_none() && has_code(&error, 403) => fetch(&api, &api.namespace, 0).await,
+        other => other,
+    };
+    let Report { now_ms, mut incidents, .. } = serde_json::from_value(report?)?;
+    let since_ms = options.since.and_then(|since| now_ms.checked_sub_unsigned(since.as_millis() as u64));
+    incidents.retain_mut(|incident| {
+        since_ms.is_none_or(|since_ms| incident.end_ms.unwrap_or(now_ms) >= since_ms)
+            && subject.is_none_or(|(kind, name)| narrow(incident, kind, name))
+    });
+    if incidents.is_empty() {
+        eprintln!("No matching failover, rollout or leader change is recorded.");
+    }
+    let zone = TimeZone::system();
+    options.output.print(&incidents, || match (subject, incidents.first()) {
+        (None, Some(newest)) => format!("{}\n{}", table(&incidents, &zone), details(newest, &zone)),
+        _ => incidents.iter().rev().map(|incident| details(incident, &zone)).collect::<Vec<_>>().join("\n"),
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn has_code(error: &anyhow::Error, code: u16) -> bool {
+    error.downcast_ref::<ApiError>().is_some_and(|error| error.code == code)
+}
+
+/// Requests the [`Report`] of a namespace, or of all if it is empty.
+pub async fn fetch(api: &Api, namespace: &str, after: u64) -> anyhow::Result<Value> {
+    api.get(&format!("{PATH}?namespace={}&after={after}", encode(namespace))).await.map_err(|mut error| {
+        if let Some(error) = error.downcast_mut::<ApiError>().filter(|error| error.code == 404) {
+            let message = "this server records no timeline; upgrade it with `skiff upgrade`";
+            error.status = serde_json::json!({"reason": "NotFound", "message": message});
+        }
+        error
+    })
+}
+
+/// Whether a kind as a user typed it means `kind`.
+fn is_kind(typed: &str, kind: &str) -> bool {
+    let typed = typed.split('.').next().unwrap_or_default().to_lowercase();
+    let short = [("no", "Node"), ("po", "Pod"), ("deploy", "Deployment"), ("sts", "StatefulSet"), ("ds", "DaemonSet")];
+    let other = [("rs", "ReplicaSet"), ("rc", "ReplicationController"), ("member", "Server")];
+    let is_short = short.iter().chain(&other).any(|pair| *pair == (typed.as_str(), kind));
+    is_short || typed.strip_prefix(&kind.to_lowercase()).is_some_and(|rest| ["", "s"].contains(&rest))
+}
+
+/// Reduces an incident to what concerns an object, and returns whether anything does.
+fn narrow(incident: &mut Incident, kind: &str, name: &str) -> bool {
+    let is_named = incident.name == name || incident.former_leader.as_deref() == Some(name);
+    if is_named && is_kind(kind, &incident.kind) {
+        return true;
+    }
+    incident.workloads.retain(|workload| {
+        let has_pod = is_kind(kind, "Pod") && workload.pods.iter().any(|pod| pod.name == name);
+        has_pod || (workload.name == name && is_kind(kind, &workload.kind))
+    });
+    !incident.workloads.is_empty()
+}
+
+fn duration(ms: i64) -> String {
+    match ms.max(0) {
+        ms @ ..10_000 => format!("{ms} ms"),
+        ms @ ..120_000 => format!("{:.1} s", ms as f64 / 1000.0),
+        ms => format!("{:#}", jiff::SignedDuration::from_secs(ms / 1000)),
+    }
+}
+
+fn time(ms: i64, zone: &TimeZone) -> String {
+    let at = Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(zone.clone());
+    at.strftime("%Y-%m-%d %H:%M:%S%.3f %Z").to_string()
+}
+
+/// The kind of an owner reference is free text.
+fn object(kind: &str, namespace: &str, name: &str) -> String {
+    let name = format!("{}/{name}", kind.to_lowercase()).escape_debug().to_string();
+    if namespace.is_empty() { name } else { format!("{name} in {namespace}") }
+}
+
+fn title(incident: &Incident) -> String {
+    let object = object(&incident.kind, &incident.namespace, &incident.name);
+    match incident.r#type {
+        IncidentType::Failover => format!("Failover of {object}"),
+        IncidentType::Rollout => format!("Rollout of {object}"),
+        IncidentType::Leader => format!("Leader change to {object}"),
+    }
+}
+
+fn result(incident: &Incident) -> String {
+    let after = |ms: i64| duration(ms - incident.start_ms);
+    let end = match (incident.r#type, incident.outcome.zip(incident.end_ms)) {
+        (IncidentType::Failover, None) => "the node is still lost".into(),
+        (_, None) => "in progress".into(),
+        (IncidentType::Leader, Some((_, ms))) => {
+            let former = incident.former_leader.as_ref().map(|name| format!(" from {name}")).unwrap_or_default();
+            format!("took over{former} after {}, term {}", after(ms), incident.term.unwrap_or(0))
+        }
+        (_, Some((Outcome::Returned, ms))) => format!("the node returned after {}", after(ms)),
+        (_, Some((Outcome::Complete, ms))) => format!("complete after {}", after(ms)),
+        (_, Some((Outcome::Superseded, ms))) => format!("superseded after {}", after(ms)),
+        (_, Some((Outcome::Deleted, ms))) => format!("deleted after {}", after(ms)),
+    };
+    incident.recovered_ms.map_or(end.clone(), |ms| format!("replacements ready after {}; {end}", after(ms)))
+}
+
+/// Oldest first, so that the newest is next to the prompt.
+fn table(incidents: &[Incident], zone: &TimeZone) -> String {
+    let rows = incidents.iter().rev().map(|one| [time(one.start_ms, zone), title(one), result(one)]);
+    let rows: Vec<_> = std::iter::once(["TIME", "INCIDENT", "RESULT"].map(String::from)).chain(rows).collect();
+    let [first, second] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    rows.iter().map(|[time, title, result]| format!("{time:first$}   {title:second$}   {result}\n")).collect()
+}
+
+fn phase_line(phase: &Phase, start_ms: i64, has_pods: bool) -> String {
+    let name = match phase.step {
+        Step::Detection => "Detection",
+        Step::Election => "Election",
+        Step::Takeover => "Takeover",
+        Step::Withdrawal => "Endpoint withdrawal",
+        Step::Creation => "Pod creation",
+        Step::Scheduling => "Scheduling",
+        Step::Start => "Container start",
+        Step::Readiness => "Readiness",
+        Step::Endpoint => "Endpoint added",
+        Step::Restoration => "Endpoint restored",
+    };
+    let [from, to, took] = [phase.from_ms - start_ms, phase.to_ms - start_ms, phase.longest_ms].map(duration);
+    let pods = if has_pods { format!("{:>6}", phase.count) } else { String::new() };
+    format!("    {name:<20}{from:>12}{to:>12}{took:>12}{pods}\n")
+}
+
+fn traffic_line(rates: &Rates) -> String {
+    let total = |rates_per_s: &[f64]| rates_per_s.iter().sum::<f64>() * rates.step_ms as f64 / 1000.0;
+    let span = duration(rates.step_ms * rates.requests.len() as i64);
+    format!("  Ingress: {:.0} requests in {span}, {:.0} failed\n", total(&rates.requests), total(&rates.errors))
+}
+
+fn details(incident: &Incident, zone: &TimeZone) -> String {
+    let mut text = format!("{} at {}\n  {}\n", title(incident), time(incident.start_ms, zone), result(incident));
+    let _ = writeln!(text, "    {:<20}{:>12}{:>12}{:>12}{:>6}", "STEP", "FROM", "TO", "LONGEST", "PODS");
+    text.extend(incident.phases.iter().map(|phase| phase_line(phase, incident.start_ms, false)));
+    for workload in &incident.workloads {
+        if incident.r#type == IncidentType::Failover {
+            let name = object(&workload.kind, &workload.namespace, &workload.name);
+            let replaced = workload.count(Step::Creation);
+            let _ = writeln!(text, "  {name}: {} on the node, {replaced} replaced", workload.replicas);
+        }
+        text.extend(workload.phases.iter().map(|phase| phase_line(phase, incident.start_ms, true)));
+    }
+    text.extend(incident.traffic.as_ref().map(traffic_line));
+    if incident.other_nodes > 0 {
+        let _ = writeln!(text, "  {} more nodes were lost within a minute and are not listed.", incident.other_nodes);
+    }
+    if incident.interrupted {
+        text.push_str("  Recording was interrupted, as by a leader change: steps may be missing and the end late.\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn failover() -> Incident {
+        let phase = |step: &str, from: i64, to: i64| json!({"step": step, "fromMs": from, "toMs": to, "longestMs": to - from, "count": 1});
+        let incident = json!({"kind": "Node", "name": "a", "startMs": 1000, "recoveredMs": 2612, "endMs": 3_601_000,
+            "outcome": "returned", "phases": [phase("detection", 1000, 2050)],
+            "traffic": {"stepMs": 500, "requests": [100.0, 80.0], "errors": [0.0, 6.0]},
+            "workloads": [
+                {"kind": "Deployment", "namespace": "d", "name": "web", "replicas": 1, "pods": [{"name": "web-x"}],
+                    "phases": [phase("creation", 2050, 2560), phase("readiness", 2600, 2612)]},
+                {"kind": "Odd\u{1b}[2J", "namespace": "d", "name": "db", "replicas": 2}]});
+        serde_json::from_value(incident).unwrap()
+    }
+
+    #[test]
+    fn prints_each_step_relative_to_the_start() {
+        let expect = r"Failover of node/a at 1970-01-01 00:00:01.000 UTC
+  replacements ready after 1612 ms; the node returned after 1h
+    STEP                        FROM          TO     LONGEST  PODS
+    Detection                   0 ms     1050 ms     1050 ms
+  deployment/web in d: 1 on the node, 1 replaced
+    Pod creation             1050 ms     1560 ms      510 ms     1
+    Readiness                1600 ms     1612 ms       12 ms     1
+  odd\u{1b}[2j/db in d: 2 on the node, 0 replaced
+  Ingress: 90 requests in 1000 ms, 3 failed
+";
+        assert_eq!(details(&failover(), &TimeZone::UTC), expect);
+    }
+
+    #[test]
+    fn selects_by_kind_and_name() {
+        let check = |kind: &str, name: &str, workloads: Option<usize>| {
+            let mut incident = failover();
+            assert_eq!(
+                narrow(&mut incident, kind, name).then_some(incident.workloads.len()),
+                workloads,
+                "{kind}/{name}"
+            );
+        };
+        check("no", "a", Some(2));
+        check("Nodes", "a", Some(2));
+        check("deployments.apps", "web", Some(1));
+        check("pod", "web-x", Some(1));
+        check("node", "web", None);
+        check("sts", "web", None);
+    }
+}
