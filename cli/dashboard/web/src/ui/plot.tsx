@@ -32,7 +32,7 @@ function options(props: { current: Props }, element: HTMLElement): uPlot.Options
     dash: index ? [6, 3 * index] : undefined,
     width: 2,
     value: (plot, value, at) => {
-      const shown = plot.cursor.idx == null ? plot.data[at].at(-1) : value;
+      const shown = plot.cursor.idx == null ? plot.data[at]?.at(-1) : value;
       return shown == null ? "–" : format(shown);
     },
   }));

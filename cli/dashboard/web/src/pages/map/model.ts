@@ -79,6 +79,9 @@ const viewEndpoints = cached((slice: EndpointSlice) =>
   }),
 );
 
+const isBuiltIn = ({ metadata }: Service) => metadata.namespace === "kube-system" || metadata.name === "kubernetes";
+
+/** The user's Services come before the cluster's own. */
 export function viewServices(services: Service[], slices: EndpointSlice[], lostNodes: Set<string>): ServiceView[] {
   const slicesOf = groupBy(slices, ({ metadata }) => {
     return `${metadata.namespace}/${metadata.labels?.["kubernetes.io/service-name"]}`;
@@ -87,7 +90,7 @@ export function viewServices(services: Service[], slices: EndpointSlice[], lostN
     endpoint.tone === "warn" && lostNodes.has(endpoint.node ?? "")
       ? { ...endpoint, label: "Withdrawn", tone: "bad" }
       : endpoint;
-  return services.map((service) => {
+  return [...services.filter((service) => !isBuiltIn(service)), ...services.filter(isBuiltIn)].map((service) => {
     const all = slicesOf.get(`${service.metadata.namespace}/${service.metadata.name}`)?.flatMap(viewEndpoints) ?? [];
     // A dual-stack pod is in one slice for each family.
     const endpoints = [...new Map(all.map((endpoint) => [endpoint.id, endpoint])).values()].map(markWithdrawn);
