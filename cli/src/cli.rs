@@ -81,7 +81,7 @@ pub(crate) fn command() -> clap::Command {
 pub fn run() -> anyhow::Result<ExitCode> {
     crate::secrets::move_secrets_to_env().context("re-executing with the token in the environment")?;
     let root = command();
-    let arguments = container::expand_help_flag(kube::move_leading_flags(std::env::args_os().collect()));
+    let arguments = kube::move_leading_flags(std::env::args_os().collect());
     let arguments = crate::config_file::complete(&root, arguments)?;
     let matches = root.get_matches_from(container::resolve_short_help(arguments));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());

@@ -174,17 +174,6 @@ pub fn resolve_short_help(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// In `run`, `-h NAME` sets the host name, as in Docker. Without a name it is `--help`.
-pub fn expand_help_flag(mut arguments: Vec<std::ffi::OsString>) -> Vec<std::ffi::OsString> {
-    if let Some(words) = arguments.get(1..)
-        && (words == ["run", "-h"] || words == ["container", "run", "-h"])
-    {
-        arguments.pop();
-        arguments.push("--help".into());
-    }
-    arguments
-}
-
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
     let place = || ContainerHost::open(&args.data_dir, &[]);
     match args.verb {
