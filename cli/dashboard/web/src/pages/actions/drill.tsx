@@ -42,14 +42,20 @@ async function run(node: string, seconds: number, impacts: Impact[]) {
 function Impacts({ impacts, isMeasured }: { impacts: Impact[]; isMeasured?: boolean }) {
   if (!impacts.length) return <p>No pod runs on this node, so its loss has no impact.</p>;
   const measured = ({ measuredMs, node }: Impact) =>
-    measuredMs == null ? node && <Badge tone="warn">Not recovered</Badge> : <strong>{duration(measuredMs)}</strong>;
+    measuredMs == null ? (
+      node && <Badge tone="warn">Not recovered</Badge>
+    ) : (
+      <strong>{(measuredMs / 1000).toFixed(1)} s</strong>
+    );
   return (
     <Table label="Impact" columns={["Pod", "Predicted", ...(isMeasured ? ["Measured"] : []), "Outcome"]}>
       {impacts.map((impact) => (
         <tr class="nowrap">
           <td>{impact.pod}</td>
-          <td>{impact.predictedMs ? duration(impact.predictedMs) : <Badge tone="bad">Down</Badge>}</td>
-          {isMeasured && <td>{measured(impact)}</td>}
+          <td data-label="Predicted">
+            {impact.predictedMs ? duration(impact.predictedMs) : <Badge tone="bad">Down</Badge>}
+          </td>
+          {isMeasured && <td data-label={impact.node && "Measured"}>{measured(impact)}</td>}
           <td class="prose">
             {impact.node ? `Serves again on ${impact.node}` : `Stays down: ${plain(impact.reason ?? "")}`}
           </td>

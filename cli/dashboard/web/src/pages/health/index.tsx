@@ -89,8 +89,8 @@ interface Certificate {
 }
 
 const RENEWAL = {
-  ca: "Rotate it with skiff ca rotate",
-  user: "Replace your kubeconfig",
+  ca: "Manual, with skiff ca rotate",
+  user: "Manual, with a new kubeconfig",
   server: "Automatic",
   node: "Automatic",
 };
@@ -157,7 +157,7 @@ function Backups() {
                 <td>
                   <StateBadge state={backupState(one, now)} />
                 </td>
-                <td>
+                <td class="prose">
                   {one.last ? `${age(one.last)} ago, ${new Date(one.last).toLocaleString()}` : "None yet"}
                   {one.error && <p class="mono">{plain(one.error)}</p>}
                 </td>

@@ -1,6 +1,6 @@
 // The Workloads page: a list of workloads and pods, and the routes to the page of each.
 import { useState } from "preact/hooks";
-import { age, plain } from "../../format";
+import { plain } from "../../format";
 import { podState, type KubeObject, type Pod } from "../../kube";
 import { href } from "../../router";
 import { useNamespace } from "../../session";
@@ -8,7 +8,7 @@ import { useWatch } from "../../store";
 import { Card, Empty, Load, PageHeader } from "../../ui";
 import { WorkloadActions } from "../actions/workload";
 import { controllerOf, fields, isKind, link, RESOURCES, rollout, type Kind, type Workload } from "./model";
-import { LongTable, PodTable, StateBadge } from "./parts";
+import { Age, LongTable, PodTable, StateBadge } from "./parts";
 import { PodPage } from "./pod";
 import { WorkloadPage } from "./workload";
 
@@ -26,7 +26,9 @@ function row({ kind, workload }: { kind: Kind; workload: Workload }) {
       <td>{ready !== undefined && `${ready} of ${state.desired}`}</td>
       <td>{kind}</td>
       <td>{workload.metadata.namespace}</td>
-      <td>{age(workload.metadata.creationTimestamp)}</td>
+      <td>
+        <Age since={workload.metadata.creationTimestamp} />
+      </td>
     </tr>
   );
 }

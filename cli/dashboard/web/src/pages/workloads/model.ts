@@ -107,7 +107,7 @@ export function rollout(kind: Kind, workload: Workload): Rollout {
   if ((status.observedGeneration ?? 0) < (metadata.generation ?? 0)) {
     return is("Updating", "info", "Waiting for the controller to observe the change.");
   }
-  if (spec.paused) return is("Paused", "muted", "The rollout is paused. `kubectl rollout resume` continues it.");
+  if (spec.paused) return is("Paused", "muted", "The rollout is paused. Continue it with kubectl rollout resume.");
   if (failure?.status === "True") return is("Failing", "bad", failure.message ?? "Pods cannot be created.");
   if (progress?.reason === "ProgressDeadlineExceeded") {
     return is(
@@ -164,7 +164,7 @@ export function reasons(pod: Pod): Reason[] {
   if (ready?.reason === "NodeLost") return [{ text: `Its node ${pod.spec.nodeName} does not respond` }];
   if (!pod.spec.nodeName) {
     const text = scheduled?.reason === "Unschedulable" ? "No node can take it" : "It waits for the scheduler";
-    return [{ text, message: scheduled?.message }];
+    return [{ text, message: scheduled?.message?.split(" no new claims")[0] }];
   }
   const found: Reason[] = reason ? [{ text: reason, message }] : [];
   for (const status of [...initContainerStatuses, ...containerStatuses]) {

@@ -1,6 +1,7 @@
 // The parts that the pages of workloads and pods share: pod tables, events, metadata and failure reasons.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { Cell, useCell } from "../../cell";
 import { age, plain } from "../../format";
 import { podState, type KubeObject, type Pod, type State } from "../../kube";
 import { href } from "../../router";
@@ -10,6 +11,14 @@ import { controllerOf, fields, isKind, link, reasons } from "./model";
 import "./workloads.css";
 
 const PAGE_ROWS = 100;
+
+const clock = new Cell(0);
+setInterval(() => document.hidden || clock.set(Date.now()), 1000);
+
+export function Age({ since }: { since?: string }) {
+  useCell(clock);
+  return <time dateTime={since}>{age(since)}</time>;
+}
 
 export const StateBadge = ({ state }: { state: State }) => <Badge tone={state.tone}>{plain(state.label)}</Badge>;
 
@@ -50,7 +59,9 @@ export function PodTable({ pods }: { pods: Pod[] }) {
       <td>{pod.metadata.namespace}</td>
       <td>{pod.spec.nodeName}</td>
       <td>{pod.status?.containerStatuses?.reduce((sum, one) => sum + one.restartCount, 0)}</td>
-      <td>{age(pod.metadata.creationTimestamp)}</td>
+      <td>
+        <Age since={pod.metadata.creationTimestamp} />
+      </td>
     </tr>
   );
   const columns = ["Name", "Status", "Namespace", "Node", "Restarts", "Age"];
@@ -128,7 +139,9 @@ export function Events({ object: { metadata } }: { object: KubeObject }) {
   const time = (event: Event) => event.lastTimestamp ?? event.metadata.creationTimestamp ?? "";
   const row = (event: Event) => (
     <tr key={event.metadata.uid}>
-      <td class="nowrap">{age(time(event))}</td>
+      <td class="nowrap">
+        <Age since={time(event)} />
+      </td>
       <td>
         <Badge tone={event.type === "Warning" ? "warn" : "muted"}>{plain(event.reason ?? "")}</Badge>
       </td>

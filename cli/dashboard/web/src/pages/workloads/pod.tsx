@@ -47,7 +47,8 @@ function Scheduling({ pod: { metadata } }: { pod: Pod }) {
 function containerState({ ready, state: { running, terminated, waiting } = {} }: Partial<ContainerStatus> = {}): State {
   if (running) return ready ? { label: "Ready", tone: "ok" } : { label: "Not ready", tone: "warn" };
   if (terminated) return { label: terminated.reason ?? "Exited", tone: terminated.exitCode ? "bad" : "muted" };
-  return { label: waiting?.reason ?? "Waiting", tone: "warn" };
+  const label = waiting?.reason ?? "Waiting";
+  return { label, tone: /Err|BackOff|Invalid/.test(label) ? "bad" : "info" };
 }
 
 function containersOf({ spec, status }: Pod) {

@@ -36,7 +36,7 @@ export function useUsage(all: Pod[], labels: Record<string, string> = {}): Usage
     const names = new Set(pods.map((pod) => pod.metadata.name));
     const used = data.items?.filter((one) => names.has(one.metadata.name)).flatMap((one) => one.containers ?? []) ?? [];
     const total = (resource: string) => sum(used.map(({ usage }) => quantity(usage[resource])));
-    const sample = { time: Date.now() / 1000, cpu: total("cpu"), memory: total("memory") };
+    const sample = { time: Math.round(Date.now() / 1000), cpu: total("cpu"), memory: total("memory") };
     if (used.length) history.samples = [...history.samples, sample].slice(-SAMPLES_MAX);
   }
   return { samples: history.samples, pods, error, isLoading: pods.length > 0 && !data };
@@ -52,12 +52,14 @@ export function UsagePlots({ usage: { samples, pods, error, isLoading } }: { usa
   const times = samples.map(({ time }) => time);
   const end = times[times.length - 1];
   const containers = pods.flatMap((pod) => pod.spec.containers);
-  const plot = (title: string, resource: "cpu" | "memory", format: (value: number) => string) => {
+  const plot = (title: string, resource: "cpu" | "memory", unit: number, print: (value: number) => string) => {
+    // Values are plotted in `unit`, so that the axis has round ticks.
+    const format = (value: number) => print(value * unit);
     const requested = sum(containers.map(({ resources }) => quantity(resources?.requests?.[resource])));
     const limits = containers.map(({ resources }) => quantity(resources?.limits?.[resource]));
     const level = (label: string, value: number, tone: "muted" | "bad") =>
-      value ? [{ label, tone, values: times.map(() => value) }] : [];
-    const values = samples.map((sample) => sample[resource]);
+      value ? [{ label, tone, values: times.map(() => value / unit) }] : [];
+    const values = samples.map((sample) => sample[resource] / unit);
     const series = [
       { label: "Used", values },
       ...level("Requested", requested, "muted"),
@@ -71,8 +73,8 @@ export function UsagePlots({ usage: { samples, pods, error, isLoading } }: { usa
   };
   return (
     <div class="grid">
-      {plot("CPU", "cpu", cores)}
-      {plot("Memory", "memory", bytes)}
+      {plot("CPU", "cpu", 1, cores)}
+      {plot("Memory", "memory", 2 ** 20, bytes)}
     </div>
   );
 }
