@@ -21,10 +21,22 @@ interface Props {
 const LEFT_PX = 64;
 const RIGHT_PX = 16;
 
+/** The local time of day, with tenths of a second where they are not zero. */
+function clock(seconds?: number): string {
+  if (seconds == null) return "–";
+  const time = new Date(Math.round(seconds * 10) * 100);
+  return time.toTimeString().slice(0, 8) + (time.getMilliseconds() ? `.${time.getMilliseconds() / 100}` : "");
+}
+
 function options(props: { current: Props }, element: HTMLElement): uPlot.Options {
   const colour = (name: string) => getComputedStyle(element).getPropertyValue(`--${name}`);
   const format = (value: number) => (props.current.format ?? String)(value);
-  const axis = { stroke: colour("muted"), grid: { stroke: colour("line"), width: 1 }, ticks: { show: false } };
+  const axis = {
+    stroke: colour("muted"),
+    font: `12px ${getComputedStyle(element).fontFamily}`,
+    grid: { stroke: colour("line"), width: 1 },
+    ticks: { show: false },
+  };
   const series = props.current.series.map(({ label, tone = "info" }, index): uPlot.Series => ({
     label,
     stroke: colour(tone),
@@ -45,8 +57,11 @@ function options(props: { current: Props }, element: HTMLElement): uPlot.Options
       x: { range: (_, min, max) => props.current.range ?? [min, max] },
       y: { range: (_, _min, max) => [0, max * 1.1 || 1] },
     },
-    axes: [axis, { ...axis, size: LEFT_PX, values: (_, ticks) => ticks.map(format) }],
-    series: [{ label: "Time" }, ...series],
+    axes: [
+      { ...axis, size: 28, space: 100, values: (_, ticks) => ticks.map(clock) },
+      { ...axis, size: LEFT_PX, values: (_, ticks) => ticks.map(format) },
+    ],
+    series: [{ label: "Time", value: (plot, time) => clock(time ?? plot.data[0]?.at(-1)) }, ...series],
   };
 }
 

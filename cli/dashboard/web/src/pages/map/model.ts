@@ -58,11 +58,11 @@ export const viewPod = cached((pod: Pod): PodView => {
 
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
-/** One entry for each node that exists or that a pod names, after one without a name for unscheduled pods. */
+/** One entry for each node that exists or that a pod names, then one without a name for unscheduled pods. */
 export function viewNodes(nodes: Node[], pods: PodView[]): NodeView[] {
   const podsOn = groupBy(pods, (pod) => pod.node);
   const known = new Map(nodes.map((node) => [node.metadata.name, node]));
-  const names = [...new Set([...known.keys(), ...podsOn.keys()])].sort(byName);
+  const names = [...new Set([...known.keys(), ...podsOn.keys()])].sort((a, b) => +!a - +!b || byName(a, b));
   return names.map((name) => ({ name, node: known.get(name), pods: podsOn.get(name) ?? [] }));
 }
 
