@@ -3,28 +3,43 @@ import { useState } from "preact/hooks";
 import { count, duration, plain } from "../../format";
 import { Badge, Icon } from "../../ui";
 import { Chart } from "./chart";
-import { type Incident, type Workload, axisOf, completed, pendingPhase, phaseOf, status, subject, title, total } from "./model";
+import {
+  type Incident,
+  type Workload,
+  axisOf,
+  completed,
+  pendingPhase,
+  phaseOf,
+  replaced,
+  status,
+  subject,
+  title,
+  total,
+} from "./model";
 
 /** A step that takes longer no longer widens the axis while it lasts. */
 const PENDING_MAX_MS = 60_000;
 
-function figures(incident: Incident, nowMs: number): [string, string][] {
-  const { type, startMs, detectedMs, endMs, recoveredMs, workloads, traffic } = incident;
+/** In a failover, withdrawal and replacement are those of `workload`. */
+function figures(incident: Incident, workload: Workload | undefined, nowMs: number): [string, string][] {
+  const { type, startMs, detectedMs, endMs, traffic } = incident;
   const after = (ms?: number) => (ms === undefined ? "–" : duration(ms - startMs));
-  const lasted = endMs === undefined ? duration(Math.max(0, Math.floor((nowMs - startMs) / 1000) * 1000)) : after(endMs);
+  const lasted =
+    endMs === undefined ? duration(Math.max(0, Math.floor((nowMs - startMs) / 1000) * 1000)) : after(endMs);
   const failed: [string, string][] = traffic
     ? [["Failed requests", `${total(traffic, traffic.errors)} of ${total(traffic, traffic.requests)}`]]
     : [];
   if (type === "leader") return [["Controllers running after", lasted], ["Term", String(incident.term)], ...failed];
-  if (type === "rollout") {
-    const ready = `${completed(workloads[0], "readiness")} of ${workloads[0].replicas}`;
+  if (type === "rollout" && workload) {
+    const ready = `${replaced(workload)} of ${workload.replicas}`;
     return [[endMs === undefined ? "Running for" : "Took", lasted], ["New pods ready", ready], ...failed];
   }
-  const withdrawals = workloads.flatMap((workload) => phaseOf(workload, "withdrawal")?.toMs ?? []);
+  const isReplaced = workload && replaced(workload) >= completed(workload, "creation");
+  const serving = phaseOf(workload, "endpoint") ?? phaseOf(workload, "readiness");
   return [
     ["Detected after", after(incident.phases.length ? detectedMs : undefined)],
-    ["Withdrawn after", after(withdrawals.length ? Math.max(...withdrawals) : undefined)],
-    ["All replaced after", after(recoveredMs)],
+    ["Withdrawn after", after(phaseOf(workload, "withdrawal")?.toMs)],
+    ["Replaced after", after(isReplaced ? serving?.toMs : undefined)],
     [endMs === undefined ? "Node lost for" : "Node was lost for", lasted],
     ...failed,
   ];
@@ -32,7 +47,8 @@ function figures(incident: Incident, nowMs: number): [string, string][] {
 
 /** Workloads that lost endpoints and got replacements come first. */
 function ranked(workloads: Workload[]): Workload[] {
-  const rank = (one: Workload) => Math.sign(completed(one, "creation")) * 1000 + completed(one, "withdrawal") + one.replicas;
+  const rank = (one: Workload) =>
+    Math.sign(completed(one, "creation")) * 1000 + completed(one, "withdrawal") + one.replicas;
   return [...workloads].sort((a, b) => rank(b) - rank(a));
 }
 
@@ -42,7 +58,9 @@ function notes(incident: Incident, workload: Workload | undefined, hasTrafficAcc
   return [
     isFailover && incident.phases.length > 0 && "Times count from the node's last heartbeat.",
     isFailover && !workload && "No pod ran on the node.",
-    isFailover && workload && !completed(workload, "creation") &&
+    isFailover &&
+      workload &&
+      !completed(workload, "creation") &&
       `No pod of ${plain(workload.name)} ${isLasting ? "has been replaced so far" : "was replaced"}.`,
     workload?.phases.some((phase) => phase.count > 1) && "A duration is that of the slowest pod.",
     incident.traffic && "A failed request got a 5xx response, or its client stopped waiting.",
@@ -52,7 +70,12 @@ function notes(incident: Incident, workload: Workload | undefined, hasTrafficAcc
 }
 
 function Warning({ children }: { children: string }) {
-  return <p class="notice warn"><Icon name="warn" />{children}</p>;
+  return (
+    <p class="notice warn">
+      <Icon name="warn" />
+      {children}
+    </p>
+  );
 }
 
 export function IncidentView(props: { incident: Incident; nowMs: number; hasTrafficAccess: boolean }) {
@@ -62,38 +85,63 @@ export function IncidentView(props: { incident: Incident; nowMs: number; hasTraf
   const workloads = ranked(incident.workloads);
   const workload = workloads.find((one) => one.uid === uid) ?? workloads.at(0);
   const pending = pendingPhase(incident, workload, nowMs);
-  const phases = [...incident.phases, ...(workload?.phases ?? [])].filter(({ step }) => isWhole || step !== "restoration");
+  const phases = [...incident.phases, ...(workload?.phases ?? [])].filter(
+    ({ step }) => isWhole || step !== "restoration",
+  );
   const times = phases.map(({ toMs }) => toMs).concat(pending ? Math.min(nowMs, pending.fromMs + PENDING_MAX_MS) : []);
   const { label, tone } = status(incident);
   const started = new Date(incident.startMs);
-  const time = started.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 });
+  const time = started.toLocaleTimeString([], {
+    hour: "2-digit",
+    minute: "2-digit",
+    second: "2-digit",
+    fractionalSecondDigits: 3,
+  });
   return (
     <section class="card tl-incident" aria-label="Incident">
       <div class="card-header">
         <div>
           <h2>{title(incident)}</h2>
-          <p class="muted">{subject(incident)} · {started.toLocaleDateString([], { dateStyle: "medium" })}, {time}</p>
+          <p class="muted">
+            {subject(incident)} · {started.toLocaleDateString([], { dateStyle: "medium" })}, {time}
+          </p>
         </div>
         <Badge tone={tone}>{label}</Badge>
       </div>
       <dl class="tl-figures">
-        {figures(incident, nowMs).map(([name, value]) => <div><dt>{name}</dt><dd>{value}</dd></div>)}
+        {figures(incident, workload, nowMs).map(([name, value]) => (
+          <div>
+            <dt>{name}</dt>
+            <dd>{value}</dd>
+          </div>
+        ))}
       </dl>
-      {incident.interrupted && <Warning>Recording was interrupted, as by a leader change. Steps may be missing, and the end may be late.</Warning>}
-      {incident.otherNodes > 0 && <Warning>{`Not listed: ${count(incident.otherNodes, "more node")} lost within a minute.`}</Warning>}
+      {incident.interrupted && (
+        <Warning>
+          Recording was interrupted, as by a leader change. Steps may be missing, and the end may be late.
+        </Warning>
+      )}
+      {incident.otherNodes > 0 && (
+        <Warning>{`Not listed: ${count(incident.otherNodes, "more node")} lost within a minute.`}</Warning>
+      )}
       <div class="row tl-controls">
         {incident.type === "failover" && workload && (
           <select aria-label="Workload" value={workload.uid} onChange={(event) => setUid(event.currentTarget.value)}>
             {workloads.map((one) => (
               <option key={one.uid} value={one.uid}>
-                {plain(`${one.kind} ${one.namespace}/${one.name}`)}: {completed(one, "creation")} of {count(one.replicas, "pod")} replaced
+                {plain(`${one.kind} ${one.namespace}/${one.name}`)}: {replaced(one)} of {count(one.replicas, "pod")}{" "}
+                replaced
               </option>
             ))}
           </select>
         )}
         <div class="tl-range" role="group" aria-label="Time range">
-          <button aria-pressed={!isWhole} onClick={() => setWhole(false)}>Phases</button>
-          <button aria-pressed={isWhole} onClick={() => setWhole(true)}>Whole incident</button>
+          <button aria-pressed={!isWhole} onClick={() => setWhole(false)}>
+            Phases
+          </button>
+          <button aria-pressed={isWhole} onClick={() => setWhole(true)}>
+            Whole incident
+          </button>
         </div>
       </div>
       <Chart incident={incident} workload={workload} pending={pending} axis={axisOf(incident, times, isWhole)} />

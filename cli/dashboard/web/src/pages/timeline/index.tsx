@@ -21,7 +21,10 @@ const DATE = new Intl.DateTimeFormat([], { dateStyle: "short", timeStyle: "short
 /** Loads the whole history rarely, and the incidents that have changed since then often. */
 function useHistory(namespace: string): Remote<Report> {
   const all = usePoll<Report>(`/local/timeline${query({ namespace })}`, 20_000);
-  const recent = usePoll<Report>(all.data ? `/local/timeline${query({ namespace, after: all.data.revision })}` : null, 150);
+  const recent = usePoll<Report>(
+    all.data ? `/local/timeline${query({ namespace, after: all.data.revision })}` : null,
+    150,
+  );
   const { reload } = all;
   const failure = !all.data && all.error && all.error.code >= 500 && all.error;
   useEffect(() => {
@@ -44,7 +47,9 @@ function Entry({ incident, isCurrent }: { incident: Incident; isCurrent: boolean
   return (
     <li>
       <a href={href("timeline", incident.id)} aria-current={isCurrent} data-type={incident.type}>
-        <span class={`tl-icon ${incident.outcome ? "muted" : tone}`}><Icon name={TYPES[incident.type].icon} /></span>
+        <span class={`tl-icon ${incident.outcome ? "muted" : tone}`}>
+          <Icon name={TYPES[incident.type].icon} />
+        </span>
         <strong class="clip">{title(incident)}</strong>
         <span>{incident.outcome ? took(incident) : label}</span>
         <small class="clip">{subject(incident)}</small>
@@ -61,10 +66,18 @@ function History({ report, id }: { report: Report; id?: string }) {
   return (
     <div class="tl">
       {current ? (
-        <IncidentView key={current.id} incident={current} nowMs={report.nowMs} hasTrafficAccess={report.hasTrafficAccess} />
+        <IncidentView
+          key={current.id}
+          incident={current}
+          nowMs={report.nowMs}
+          hasTrafficAccess={report.hasTrafficAccess}
+        />
       ) : (
         <div class="card">
-          <Empty title={id ? "This incident is not in the history" : "Nothing of this type is recorded"} icon="timeline">
+          <Empty
+            title={id ? "This incident is not in the history" : "Nothing of this type is recorded"}
+            icon="timeline"
+          >
             {id && "It belongs to another namespace, or newer incidents have replaced it."}
           </Empty>
         </div>
@@ -74,10 +87,16 @@ function History({ report, id }: { report: Report; id?: string }) {
           <h2>History</h2>
           <select aria-label="Type" value={type} onChange={(event) => setType(event.currentTarget.value)}>
             <option value="">All</option>
-            {Object.entries(TYPES).map(([value, { label }]) => <option value={value}>{label}</option>)}
+            {Object.entries(TYPES).map(([value, { label }]) => (
+              <option value={value}>{label}</option>
+            ))}
           </select>
         </div>
-        <ol>{incidents.map((one) => <Entry key={one.id} incident={one} isCurrent={one === current} />)}</ol>
+        <ol>
+          {incidents.map((one) => (
+            <Entry key={one.id} incident={one} isCurrent={one === current} />
+          ))}
+        </ol>
       </section>
     </div>
   );
@@ -89,7 +108,13 @@ export function Timeline({ path }: { path: string[] }) {
   return (
     <>
       <PageHeader title="Timeline">
-        {id ? <a class="button" href={href("timeline")}>Follow the newest</a> : <span class="muted">Following the newest incident</span>}
+        {id ? (
+          <a class="button" href={href("timeline")}>
+            Follow the newest
+          </a>
+        ) : (
+          <span class="muted">Following the newest incident</span>
+        )}
       </PageHeader>
       <Load remote={history} what="the timeline">
         {(report) =>
@@ -98,7 +123,8 @@ export function Timeline({ path }: { path: string[] }) {
           ) : (
             <div class="card">
               <Empty title="Nothing has happened yet" icon="timeline">
-                Failovers, rollouts and leader changes appear here as they happen. To see one, run <code>skiff drill node NAME</code>.
+                Failovers, rollouts and leader changes appear here as they happen. To see one, run{" "}
+                <code>skiff drill node NAME</code>.
               </Empty>
             </div>
           )

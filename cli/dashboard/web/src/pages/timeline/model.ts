@@ -70,6 +70,8 @@ export interface Report {
 
 export const phaseOf = (workload: Workload | undefined, step: Step) => workload?.phases.find((p) => p.step === step);
 export const completed = (workload: Workload, step: Step) => phaseOf(workload, step)?.count ?? 0;
+export const replaced = (workload: Workload) =>
+  Math.max(completed(workload, "readiness"), completed(workload, "endpoint"));
 
 export function title({ type, name }: Incident): string {
   return { failover: `Failover of ${name}`, rollout: `Rollout of ${name}`, leader: `${name} became leader` }[type];
@@ -81,7 +83,8 @@ export function subject({ type, kind, namespace, formerLeader, term }: Incident)
 }
 
 export function status({ type, outcome }: Incident): { label: string; tone: Tone } {
-  if (!outcome) return type === "failover" ? { label: "Node lost", tone: "bad" } : { label: "In progress", tone: "info" };
+  if (!outcome)
+    return type === "failover" ? { label: "Node lost", tone: "bad" } : { label: "In progress", tone: "info" };
   const labels = { returned: "Node returned", complete: "Complete", superseded: "Superseded", deleted: "Deleted" };
   return { label: labels[outcome], tone: outcome === "returned" || outcome === "complete" ? "ok" : "muted" };
 }
@@ -134,4 +137,5 @@ export function offset(ms: number): string {
   return Math.round(ms) ? `${ms < 0 ? "−" : "+"}${text}` : "0";
 }
 
-export const total = (rates: Rates, series: number[]) => Math.round((series.reduce((a, b) => a + b, 0) * rates.stepMs) / 1000);
+export const total = (rates: Rates, series: number[]) =>
+  Math.round((series.reduce((a, b) => a + b, 0) * rates.stepMs) / 1000);

@@ -19,7 +19,13 @@ interface Props {
 function options(library: typeof uPlot, props: { current: Props }, element: HTMLElement): uPlot.Options {
   const series = (tone: string, alpha: string): uPlot.Series => {
     const stroke = getComputedStyle(element).getPropertyValue(`--${tone}`);
-    return { stroke, fill: stroke + alpha, width: 2, points: { show: false }, paths: library.paths.stepped?.({ align: 1 }) };
+    return {
+      stroke,
+      fill: stroke + alpha,
+      width: 2,
+      points: { show: false },
+      paths: library.paths.stepped?.({ align: 1 }),
+    };
   };
   const point = (plot: uPlot) => {
     const { rates, onPoint } = props.current;
@@ -52,7 +58,9 @@ export function RatesPlot(props: Props) {
   useEffect(() => {
     let created: uPlot | undefined;
     let isActive = true;
-    const resize = new ResizeObserver(([{ contentRect }]) => created?.setSize({ width: contentRect.width, height: HEIGHT_PX }));
+    const resize = new ResizeObserver(([{ contentRect }]) =>
+      created?.setSize({ width: contentRect.width, height: HEIGHT_PX }),
+    );
     void import("../../lazy/uplot").then(({ uPlot }) => {
       if (!isActive || !element.current) return;
       created = new uPlot(options(uPlot, latest, element.current), undefined, element.current);
