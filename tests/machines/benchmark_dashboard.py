@@ -13,6 +13,7 @@ import statistics
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from bench import IMAGE, Bench, Cluster, network_of
@@ -105,6 +106,17 @@ def churn(cluster, nodes):
         thread.join()
 
 
+def populate(cluster, nodes, pods):
+    def fill(index):
+        writer = Writer(cluster)
+        writer.add_node(f"n{index}")
+        for number in range(index, pods, nodes):
+            writer.add_pod(f"pod-{number}", f"n{index}")
+
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(fill, range(nodes)))
+
+
 def report(name, samples):
     p95 = sorted(samples)[int(0.95 * (len(samples) - 1))]
     figures = f"median {statistics.median(samples):.0f}, p95 {p95:.0f}, max {max(samples):.0f}"
@@ -157,12 +169,7 @@ def main():
     options = parser.parse_args()
     with contextlib.closing(Bench(Path(tempfile.mkdtemp(prefix="machines-")))) as bench:
         cluster = Cluster(bench, agents=0)
-        writer = Writer(cluster)
-        for number in range(options.nodes):
-            writer.add_node(f"n{number}")
-        for number in range(options.pods):
-            writer.add_pod(f"pod-{number}", f"n{number % options.nodes}")
-            writer.set_ready(f"pod-{number}")
+        populate(cluster, options.nodes, options.pods)
         with Dashboard(bench, cluster.kubeconfig) as dashboard:
             expect(dashboard.page.get_by_role("region", name="Nodes")).to_contain_text(f"of {options.pods} pods")
             if options.screenshot:
