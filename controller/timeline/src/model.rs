@@ -160,6 +160,11 @@ impl Workload {
         self.phases.iter().find(|phase| phase.step == step).map_or(0, |phase| phase.count)
     }
 
+    /// The number of new pods that became ready. One of the two steps may be missing after a leader change.
+    pub fn replaced(&self) -> u32 {
+        self.count(Step::Readiness).max(self.count(Step::Endpoint))
+    }
+
     pub(crate) fn add(&mut self, one: Phase) {
         match self.phases.binary_search_by_key(&one.step, |phase| phase.step) {
             Err(index) => self.phases.insert(index, one),
@@ -188,7 +193,7 @@ impl Incident {
         if !may_list_nodes {
             self.other_nodes = 0;
         }
-        let is_replaced = |workload: &Workload| workload.count(Step::Readiness) >= workload.count(Step::Creation);
+        let is_replaced = |workload: &Workload| workload.replaced() >= workload.count(Step::Creation);
         if self.r#type == IncidentType::Failover && self.workloads.iter().all(is_replaced) {
             let phases = self.workloads.iter().flat_map(|workload| &workload.phases);
             let serving = phases.filter(|phase| matches!(phase.step, Step::Readiness | Step::Endpoint));

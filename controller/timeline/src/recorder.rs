@@ -167,7 +167,8 @@ impl Recorder {
             let Some(incident) = self.incidents.get_mut(&id) else { continue };
             let (end_ms, traffic_end_ms) = (incident.end_ms, incident.traffic_end_ms());
             let node = (incident.r#type == IncidentType::Failover && end_ms.is_none()).then(|| incident.name.clone());
-            if !incident.awaits_traffic(at.now_ms) && covered_ms != traffic_end_ms {
+            let has_counts = !incident.awaits_traffic(at.now_ms);
+            if has_counts && covered_ms != traffic_end_ms {
                 let before = incident.traffic.clone();
                 incident.update_traffic(traffic, at.now_ms);
                 if incident.traffic != before {
@@ -178,7 +179,7 @@ impl Recorder {
             node.inspect(|node| self.node_changed(node, at));
             let is_awaited = || self.trackers.values().flatten().any(|t| t.incident == id && t.awaits_restoration());
             let ended_ms = end_ms.map_or(0, |end_ms| at.now_ms - end_ms);
-            if ended_ms > LINGER_MAX_MS || (ended_ms > LINGER_MS && !is_awaited()) {
+            if ended_ms > LINGER_MAX_MS || (ended_ms > LINGER_MS && has_counts && !is_awaited()) {
                 self.close(&id);
             }
         }

@@ -336,9 +336,9 @@ fn owner_references_neither_leak_names_nor_inflate_the_record() {
 fn rates_cover_the_failover_but_not_a_late_return() {
     let mut world = failing_over();
     world.rates = [100.0, 2.5];
-    world.at(8000).change_leader();
+    world.at(10_000).change_leader();
     world.rates = [99.0, 2.0];
-    world.at(9000);
+    world.at(11_000);
     world.at(3_600_000).set_lost("a", false);
     let rates = world.at(3_601_000).stored.values().next().unwrap().traffic.clone().unwrap();
     assert_eq!(

@@ -145,7 +145,9 @@ impl Tracker {
     pub fn pod_changed(&mut self, incident: &mut Incident, change: &Change, view: &View, now_ms: i64) -> bool {
         let Some(index) = incident.workloads.iter().position(|one| one.uid == self.workload) else { return false };
         let Some(after) = &change.after else {
-            change.before.iter().for_each(|before| drop(self.pods.remove(&before.uid)));
+            if let Some(before) = &change.before {
+                self.pods.remove(&before.uid);
+            }
             return false;
         };
         let before = change.before.as_ref().filter(|before| before.uid == after.uid);

@@ -8,8 +8,9 @@ const MARGIN_MS: i64 = 5000;
 const GAP_MAX_MS: i64 = 30_000;
 const SPAN_MAX_MS: i64 = 5 * 60_000;
 const POINTS_MAX: i64 = 160;
-/// The counts of a moment have arrived from the nodes after this time.
+/// The counts of a moment usually arrive within this time, and those of busy nodes within the maximum.
 const DELAY_MS: i64 = 750;
+const DELAY_MAX_MS: i64 = 2500;
 
 /// A server's recent response counts.
 pub struct TrafficSource<'a> {
@@ -40,7 +41,7 @@ impl Incident {
 
     /// Whether counts that belong to its rates are still to come.
     pub fn awaits_traffic(&self, now_ms: i64) -> bool {
-        now_ms < self.traffic_end_ms() + DELAY_MS
+        now_ms < self.traffic_end_ms() + DELAY_MAX_MS
     }
 
     /// Sets its rates, unless there was no traffic or `source` covers less than the present ones.

@@ -96,7 +96,7 @@ fn narrow(incident: &mut Incident, kind: &str, name: &str) -> bool {
 fn duration(ms: i64) -> String {
     match ms.max(0) {
         ms @ ..10_000 => format!("{ms} ms"),
-        ms @ ..120_000 => format!("{:.1} s", ms as f64 / 1000.0),
+        ms @ 10_000..120_000 => format!("{:.1} s", ms as f64 / 1000.0),
         ms => format!("{:#}", jiff::SignedDuration::from_secs(ms / 1000)),
     }
 }
@@ -177,7 +177,7 @@ fn details(incident: &Incident, zone: &TimeZone) -> String {
     for workload in &incident.workloads {
         if incident.r#type == IncidentType::Failover {
             let name = object(&workload.kind, &workload.namespace, &workload.name);
-            let replaced = workload.count(Step::Creation);
+            let replaced = workload.replaced();
             let _ = writeln!(text, "  {name}: {} on the node, {replaced} replaced", workload.replicas);
         }
         text.extend(workload.phases.iter().map(|phase| phase_line(phase, incident.start_ms, true)));
