@@ -39,6 +39,10 @@ pub fn sees_health_only(local: &Local) -> anyhow::Result<()> {
             ensure_rejected(path, anonymous_api.get(path).await, 403)?;
             ensure_rejected(path, stranger.get(path).await, 401)?;
         }
+        for path in ["/skiff/timeline", "/skiff/servers"] {
+            ensure_rejected(path, anonymous_api.get(path).await, 401)?;
+            ensure_rejected(path, stranger.get(path).await, 401)?;
+        }
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "mine"}});
         ensure_rejected("a write", anonymous_api.post("/api/v1/namespaces/default/configmaps", &map).await, 403)
     })

@@ -47,6 +47,7 @@ const ATTACKS: &[(&str, Attack)] = &[
     ("a user: a token for another audience is rejected", users::audiences),
     ("a user: writing a missing object needs create permission", users::creating),
     ("a user: only administrators can access encryption keys", users::encryption_keys),
+    ("a user: the timeline shows only their namespace", users::timeline),
     ("a user: cannot grant permissions they lack", users::granting),
     ("a user: deleting a token's Secret revokes it", users::kept_tokens),
     ("a stolen node: API requests are restricted", node::requests),

@@ -136,6 +136,25 @@ pub fn encryption_keys(local: &Local) -> anyhow::Result<()> {
     })
 }
 
+/// The timeline shows what the requester could learn by listing pods and nodes.
+pub fn timeline(local: &Local) -> anyhow::Result<()> {
+    let admin = local.cluster()?.api;
+    block_on(async {
+        let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]);
+        let viewer = with_token(local, "historian", &account(&admin, "historian", rules).await?)?;
+        let node = crate::credentials::with_node(local, "a1")?;
+        for path in ["/skiff/timeline", "/skiff/timeline?namespace=kube-system", "/skiff/servers"] {
+            ensure_rejected(&format!("an account: {path}"), viewer.get(path).await, 403)?;
+            ensure_rejected(&format!("a node: {path}"), node.get(path).await, 403)?;
+        }
+        let (own, all) = (viewer.get("/skiff/timeline?namespace=default").await?, admin.get("/skiff/timeline").await?);
+        ensure!(all.to_string().contains(r#""type":"leader""#) && all["hasTrafficAccess"] == true, "{all}");
+        ensure!(!own.to_string().contains(r#""type":"leader""#) && own["hasTrafficAccess"] == false, "{own}");
+        ensure_rejected("a write", admin.post("/skiff/timeline", &json!({})).await, 405)?;
+        ensure_rejected("a bad query", admin.get("/skiff/timeline?after=x").await, 400)
+    })
+}
+
 /// A Secret-based token is valid only while its Secret exists.
 pub fn kept_tokens(local: &Local) -> anyhow::Result<()> {
     let admin = local.cluster()?.api;
