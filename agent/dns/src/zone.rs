@@ -318,7 +318,7 @@ mod tests {
             r#"{"metadata":{"name":"ring2","namespace":"default"},"spec":{"type":"ExternalName","externalName":"ring.default.svc.cluster.local"}}"#,
             r#"{"metadata":{"name":"far","namespace":"default"},"spec":{"type":"ExternalName","externalName":"near.default.svc.cluster.local"}}"#,
             r#"{"metadata":{"name":"out","namespace":"default"},"spec":{"type":"ExternalName","externalName":"away.default.svc.cluster.local"}}"#,
-            r#"{"metadata":{"name":"my-db","namespace":"default"},"spec":{"clusterIP":"10.43.0.7"}}"#,
+            r#"{"metadata":{"name":"my-db","namespace":"default"},"spec":{"clusterIP":"10.43.0.71"}}"#,
             r#"{"metadata":{"name":"empty","namespace":"default"},"spec":{"clusterIP":"None"}}"#,
         ] {
             put(&mut zone, service, &[]);
@@ -433,7 +433,7 @@ mod tests {
         check("WEB.default.svc.Cluster.Local.", A, "10.43.0.9");
         check("web.default.svc.cluster.local.", AAAA, "NoData");
         check("web.default.svc.cluster.local.", MX, "NoData");
-        check("my_db.default.svc.cluster.local.", A, "10.43.0.7");
+        check("my_db.default.svc.cluster.local.", A, "10.43.0.71");
         check("nope.default.svc.cluster.local.", A, "NoName");
         check("web.nope.svc.cluster.local.", A, "NoName");
         check("default.svc.cluster.local.", A, "NoData");
