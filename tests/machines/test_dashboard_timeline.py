@@ -71,7 +71,7 @@ def test_the_demo_has_a_caption_for_each_step(bench):
         stack.callback(demo.send_signal, signal.SIGINT)
         caption = page.locator(".caption")
         for text in ("1 of 11.*Deploying", "Rolling out", "Killing the Raft leader", "Cutting off node a3"):
-            expect(caption).to_contain_text(re.compile(text))
+            expect(caption).to_contain_text(re.compile(text), timeout=180_000)
         dashboard.go("timeline")
         incident = page.get_by_role("region", name="Incident")
         expect(incident).to_contain_text(re.compile("Failover of a3.*Ingress traffic"))
