@@ -36,7 +36,7 @@ enum Command {
     /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
     #[command(hide = true)]
     ReleaseCgroup,
-    Build(build::BuildArgs),
+    Build(Box<build::BuildArgs>),
     Compose(Box<compose::ComposeArgs>),
     Container(container::ContainerArgs),
     #[command(flatten)]
@@ -114,7 +114,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Recover(args) => return block_on(1, recover::run(args)),
         Command::NodeShutdown(args) => skiff_node::shutdown::request(&args)?,
         Command::ReleaseCgroup => handover::release()?,
-        Command::Build(args) => return block_on(2, build::run(args)),
+        Command::Build(args) => return block_on(2, build::run(*args)),
         Command::Compose(args) => return block_on(1, compose::run(*args)),
         Command::Container(args) => return block_on(2, container::run(args)),
         Command::Short(verb) => return block_on(2, container::run(verb.into())),

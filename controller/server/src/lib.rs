@@ -307,14 +307,13 @@ async fn start_api(
     tokio::spawn(supervise::forever("welcome", move || welcome::publish_changes(about.clone(), sender.clone())));
     let sessions = Sessions { view: view.clone(), fleet_publisher: board, welcome, api: for_nodes };
     let renewals = Arc::new(Renewals::default());
-    let leave = fencing::lease_renewer(shared, &view, &renewals);
     let fleet = FleetService {
         sessions,
         beats: beats.clone(),
         calls: calls.clone(),
         usage_reports: usage,
         traffic: shared.traffic.clone(),
-        renew_lease: leave,
+        renew_lease: fencing::lease_renewer(shared, &view, &renewals),
     };
     let api = api.with_grpc(grpc_auth::grpc_service(fleet, shared.store.clone(), shared.authority.trust().clone()));
     let serving = api.clone();
