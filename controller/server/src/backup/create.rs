@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_stream::StreamExt as _;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -20,6 +20,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 /// Files of `server/` that belong to this machine and not to the cluster.
 const MACHINE_FILES: [&str; 5] = ["server.key", "peers.json", "admin.kubeconfig", "format", "restored.json"];
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_millis(200);
 /// A volume fails if its node sends nothing for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -40,6 +41,16 @@ pub(super) fn in_background<T: Send + 'static>(
 /// Runs a future as a task and waits for it. Threads that it starts then do not inherit this one's priority.
 fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> anyhow::Result<T> {
     Ok(Handle::current().block_on(tokio::spawn(future))?)
+}
+
+/// Rests before each item for as long as the previous one took. A backup at the lowest priority still delays writes
+/// while it works.
+fn paced<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut resumed = Instant::now();
+    items.inspect(move |_| {
+        std::thread::sleep(resumed.elapsed().min(REST_MAX));
+        resumed = Instant::now();
+    })
 }
 
 /// Writes the archive, from a thread of [`in_background`].
@@ -82,7 +93,7 @@ fn write_entries(
     let files = cluster_files(&dir)?;
     let store = shared.store.clone();
     let chunks = wait(async move { store.export().await })??;
-    let chunks = futures_util::stream::iter(chunks.map(|(_, chunk)| io::Result::Ok(chunk)));
+    let chunks = futures_util::stream::iter(paced(chunks).map(|(_, chunk)| io::Result::Ok(chunk)));
     archive.add_stream(SNAPSHOT, SyncIoBridge::new(StreamReader::new(chunks)))?.context("reading the store")?;
     // The snapshot must not need a key that the archive lacks.
     let keys = |files: &BTreeMap<String, Vec<u8>>| {
